@@ -4,7 +4,7 @@ mod batches;
 mod checkpoint;
 mod collection;
 pub(super) mod delete;
-mod export;
+pub(super) mod export;
 mod grouping;
 mod import;
 mod revert;

@@ -1,4 +1,7 @@
-//! `knot store`.
+//! `knot store`: checks and salvages the segment files of a stopped server, and compacts those of a running one.
+//!
+//! A *survey* reads every document in a folder, and counts it as intact, doubtful or lost. `check` only prints those
+//! counts. `salvage` also writes the readable documents to a backup or an export.
 
 mod survey;
 
@@ -14,10 +17,11 @@ use knot_domain::accounts::{OWN_COLLECTIONS, Secret};
 use knot_domain::backup::BackupWriter;
 use knot_engine::archive::ArchiveEntry;
 use knot_engine::documents::{DocumentId, Scope};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::survey::{Doubtful, Folder, Survey};
 use super::backup::files::{failure, is_standard, write_to};
+use super::bulk::export::LineFormat;
 use super::client::{Ask, Client, ClientArgs};
 use super::error::CliError;
 use super::output::print;
@@ -78,7 +82,7 @@ pub(super) fn run(command: StoreCommand) -> Result<(), CliError> {
         StoreCommand::Check { folder, json } => {
             let survey = Folder::open(&folder)?.survey(Doubtful::Keep, &mut |_, _| Ok(()))?;
             print(survey.report(json))?;
-            verdict(&survey)
+            ensure_intact(&survey)
         }
         StoreCommand::Salvage(args) => salvage(&args),
         StoreCommand::Compact(client) => super::block_on(compact(&client)),
@@ -107,7 +111,7 @@ fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     } else {
         print(survey.report(args.json))?;
     }
-    verdict(&survey)
+    ensure_intact(&survey)
 }
 
 fn write_backup(
@@ -161,12 +165,14 @@ fn export(to: &mut impl Write, id: &DocumentId, value: &Value) -> io::Result<()>
     if id.collection().starts_with(OWN_COLLECTIONS) {
         return Ok(());
     }
-    let zone = if let Scope::Zone(zone) = id.scope() { format!("\"zone\":{},", json!(&**zone)) } else { String::new() };
-    writeln!(to, "{{{zone}\"collection\":{},\"key\":{},\"value\":{value}}}", json!(id.collection()), json!(id.key()))
+    let zone = if let Scope::Zone(zone) = id.scope() { Some(&**zone) } else { None };
+    let mut line = String::new();
+    LineFormat::new(zone, id.collection()).append(&mut line, id.key(), &value.to_string());
+    to.write_all(line.as_bytes())
 }
 
-fn verdict(survey: &Survey) -> Result<(), CliError> {
-    if survey.is_whole() { Ok(()) } else { Err(CliError::Unwell) }
+fn ensure_intact(survey: &Survey) -> Result<(), CliError> {
+    if survey.is_intact() { Ok(()) } else { Err(CliError::Unwell) }
 }
 
 async fn compact(args: &ClientArgs) -> Result<(), CliError> {

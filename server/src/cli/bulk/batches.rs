@@ -1,7 +1,8 @@
 //! Parses an import into requests, on a thread that runs ahead of the server.
 //!
-//! A resumed import parses its input from the start. It skips the records that the checkpoint has counted, and compares
-//! their hash with the checkpoint's, so that it notices a changed input.
+//! A *record* is one row or JSON value of the input. A resumed import parses its input from the start. It skips the
+//! records that the checkpoint has counted, and compares their hash with the checkpoint's, so that it notices a changed
+//! input.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
@@ -42,7 +43,7 @@ pub(super) struct Batch {
 }
 
 pub(super) enum Source {
-    /// A file can be read twice, so the parser surveys it first.
+    /// A file can be read twice, so a first pass finds the types of its CSV columns.
     RegularFile(File),
     Stream(Box<dyn io::Read + Send>),
 }
@@ -88,7 +89,8 @@ impl Batcher {
         (batcher, receiver)
     }
 
-    /// Keeps the records of one document in one request, as a dry run needs.
+    /// Keeps the records of one document in one request. A dry run needs this: it stores nothing, so the server sees
+    /// the effect of an earlier record only within a request.
     pub(super) fn grouping(self, is_on: bool) -> Self {
         Self { grouping: is_on.then(Grouping::default), ..self }
     }

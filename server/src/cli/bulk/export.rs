@@ -1,4 +1,4 @@
-//! `knot doc export`. Equal documents give equal bytes.
+//! `knot doc export`: prints documents as JSON Lines. Equal documents give equal bytes.
 
 use std::collections::BTreeSet;
 
@@ -76,11 +76,10 @@ async fn export_collection(
     options: ListOptions<'_>,
     totals: &mut Totals,
 ) -> Result<(), CliError> {
-    let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
-    let source = format!("{zone}\"collection\":{}", json!(collection.name));
+    let format = LineFormat::new(collection.zone.as_deref(), &collection.name);
     let print_page = |page: Vec<RawDocument<'_>>| {
         totals.exported += page.len();
-        if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
+        if page.is_empty() { Ok(()) } else { print_streamed(lines(&format, &page)) }
     };
     let omissions = collection.list(client, options, print_page).await?;
 
@@ -112,12 +111,30 @@ fn report(args: &ExportArgs, Totals { exported, damaged, is_incomplete }: Totals
     Ok(())
 }
 
+/// Formats the lines of one collection, such as `{"zone":"au","collection":"users","key":"ann","value":{}}`.
+pub(in crate::cli) struct LineFormat {
+    /// The text before the key, which all lines share.
+    prefix: String,
+}
+
+impl LineFormat {
+    pub(in crate::cli) fn new(zone: Option<&str>, collection: &str) -> Self {
+        let zone = zone.map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
+        Self { prefix: format!("{{{zone}\"collection\":{},\"key\":", json!(collection)) }
+    }
+
+    /// Appends the line of one document, with its line break. `value` must be compact JSON.
+    pub(in crate::cli) fn append(&self, text: &mut String, key: &str, value: &str) {
+        let key = serde_json::to_string(key).unwrap_or_default();
+        text.extend([self.prefix.as_str(), key.as_str(), ",\"value\":", value, "}\n"]);
+    }
+}
+
 /// One line for each document, without the last line break. Servers send compact JSON, so values are copied.
-fn lines(source: &str, page: &[RawDocument<'_>]) -> String {
+fn lines(format: &LineFormat, page: &[RawDocument<'_>]) -> String {
     let mut text = String::new();
     for RawDocument { key, value } in page {
-        let key = serde_json::to_string(key).unwrap_or_default();
-        text.extend(["{", source, ",\"key\":", &key, ",\"value\":", value.map_or("null", RawValue::get), "}\n"]);
+        format.append(&mut text, key, value.map_or("null", RawValue::get));
     }
     text.pop();
     text

@@ -146,7 +146,7 @@ impl Import<'_> {
         let mut counts = Counts { failed: failures.len() as u64, ..Counts::default() };
         if let Some(collection) = collection {
             let written = collection.write(&self.client, self.args.query(), body).await?;
-            self.note_server();
+            self.track_server();
             counts += written.counts;
             for (index, why) in written.failures {
                 if let Some(line) = lines.get(index) {
@@ -194,7 +194,7 @@ impl Import<'_> {
     }
 
     /// Warns after a failover, because acknowledged records may exist only on the server that failed.
-    fn note_server(&mut self) {
+    fn track_server(&mut self) {
         let previous = self.server.replace(self.client.url().to_owned());
         if let Some(previous) = previous
             && previous != self.client.url()

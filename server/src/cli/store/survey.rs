@@ -157,21 +157,21 @@ impl Survey {
         if let ArchiveEntry::Damaged(id) = entry {
             self.lost += 1;
             if let Some(id) = id {
-                note_name(&mut self.lost_names, id);
+                push_name(&mut self.lost_names, id);
             }
         } else if let ArchiveEntry::Document(document) = entry
             && !document.is_deleted()
         {
             if is_doubtful {
                 self.doubtful += 1;
-                note_name(&mut self.doubtful_names, document.id());
+                push_name(&mut self.doubtful_names, document.id());
             } else {
                 self.intact += 1;
             }
         }
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_intact(&self) -> bool {
         self.doubtful == 0 && self.lost == 0 && !self.more_may_be_lost && self.problems.is_empty()
     }
 
@@ -200,7 +200,7 @@ impl Survey {
     }
 }
 
-fn note_name(names: &mut Vec<String>, id: &DocumentId) {
+fn push_name(names: &mut Vec<String>, id: &DocumentId) {
     if names.len() < NAMES_MAX {
         names.push(id.to_string());
     }

@@ -1,4 +1,8 @@
-//! The requests that revert one document.
+//! Reverts one document: reads its history, computes its value without the unwanted changes, and writes that value.
+//!
+//! The history yields a *plan*: a version to start from, and the *steps* to repeat on it. A step is a change that the
+//! revert keeps although it follows an undone one, such as another user's edit under `--by`. A field is *entangled* if
+//! its kept value may still contain the undone change. Such a field stays, and is reported.
 
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use tokio::sync::Semaphore;
 use super::RevertArgs;
 use super::candidates::Candidate;
 use super::history::{Heads, History, Plan, author, is_by};
-use super::report::{Action, Outcome, Problem};
+use super::report::{Action, Authorship, Outcome, Problem};
 use super::values::{Reverted, patch};
 use crate::cli::client::{Ask, Client, ClientError, Reply};
 
@@ -22,7 +26,7 @@ const PAGE_CHANGES: u32 = 1_000;
 const CHANGES_MAX: usize = 100_000;
 /// Each step costs the server one or two versions.
 const STEPS_MAX: usize = 1_000;
-/// A server builds four at once, for all its clients.
+/// A server builds four earlier versions at once, for all its clients.
 const VERSIONS_AT_ONCE: usize = 3;
 /// The pauses before the retries of a read that got 503.
 const RETRY_PAUSES_MS: [u64; 3] = [50, 250, 1_000];
@@ -76,12 +80,12 @@ impl<'a> Reverter<'a> {
         let RevertArgs { zone, collection, to_ms, by, include_expired, .. } = self.args;
         let path = document_path(zone.as_deref(), collection, &candidate.key);
         let history = self.history(&path).await?;
-        self.note_authors(&history, outcome);
+        outcome.authorship = self.authorship(&history);
         let Some(plan) = history.plan(*to_ms, by.as_deref())? else { return Ok(()) };
 
         // The ETag is from before the history was read. If it still holds, the history was complete.
         let (current, conflicts) = self.current(&path, candidate).await?;
-        let Reverted { value, replaced, entangled } = self.replay(&path, &plan).await?;
+        let Reverted { value, replaced, entangled } = self.reverted_value(&path, &plan).await?;
         let would_undo_expiry = plan.is_expired && current.is_none() && value.is_some();
         if would_undo_expiry && !include_expired {
             outcome.action = Some(Action::Expired);
@@ -103,16 +107,18 @@ impl<'a> Reverter<'a> {
         if entangled.is_empty() || value.is_none() { Ok(()) } else { Err(Problem::Entangled(entangled).into()) }
     }
 
-    /// Notes for the report which servers have timed the changes, and which users have made the later ones.
-    fn note_authors(&self, history: &History, outcome: &mut Outcome) {
+    /// Finds for the report which servers have timed the changes, and which users have made the later ones.
+    fn authorship(&self, history: &History) -> Authorship {
+        let mut found = Authorship::default();
         for change in &history.changes {
-            outcome.nodes.insert(change.node.clone());
+            found.nodes.insert(change.node.clone());
             if change.time > self.args.to_ms {
-                outcome.authors.extend(author(change).map(str::to_owned));
-                outcome.lacks_name |= !change.expired && change.editor.is_some() && change.editor_name.is_none();
-                outcome.has_user |= self.args.by.as_ref().is_some_and(|user| is_by(change, user));
+                found.authors.extend(author(change).map(str::to_owned));
+                found.lacks_name |= !change.expired && change.editor.is_some() && change.editor_name.is_none();
+                found.has_user |= self.args.by.as_ref().is_some_and(|user| is_by(change, user));
             }
         }
+        found
     }
 
     /// Reads the whole history. Its order is that of arrival, so a change with a later time can be anywhere in it.
@@ -154,7 +160,7 @@ impl<'a> Reverter<'a> {
     }
 
     /// Starts at the plan's first version, and repeats each kept change on it.
-    async fn replay(&self, path: &str, plan: &Plan) -> Result<Reverted, Failure> {
+    async fn reverted_value(&self, path: &str, plan: &Plan) -> Result<Reverted, Failure> {
         if plan.steps.len() > STEPS_MAX {
             let why = format!("other users have changed it more than {STEPS_MAX} times since");
             return Err(Problem::TooLong(why).into());

@@ -101,8 +101,11 @@ impl History {
         heads
     }
 
-    /// This order keeps parents first. It also puts a kept change before the deeper undone ones that it has not seen,
-    /// which could otherwise hide its value.
+    /// Sorts the changes by [`RankedChange::depth`], with the undone ones first within a depth. In the module's
+    /// example, `a`, `b` and `e` have depth 0, `X` and `c` have 1, and `Y` and `d` have 2.
+    ///
+    /// Parents stay before their children. A kept change also comes before the deeper undone changes that are
+    /// concurrent with it, which could otherwise win a conflict and hide its value.
     fn sorted_by_depth(&self, criteria: &Criteria<'_>) -> Vec<RankedChange<'_>> {
         let mut depths = BTreeMap::<&str, usize>::new();
         let mut sorted = Vec::new();
@@ -120,7 +123,7 @@ impl History {
 
     /// Fails if changes after `to_ms` may have been trimmed.
     fn ensure_reaches(&self, to_ms: i64) -> Result<(), Problem> {
-        // The trimmed changes have no times any more. A kept change that is early enough descends from them all.
+        // The trimmed changes have no times any more. A remaining change that is early enough descends from them all.
         if self.is_trimmed && self.changes.iter().all(|change| change.time > to_ms) {
             let begins = self.changes.iter().map(|change| change.time).min().unwrap_or_default();
             return Err(Problem::Trimmed { begins: rfc3339(Wall(begins)) });

@@ -1,4 +1,8 @@
 //! What a revert prints: a line for each document that it wrote or could not revert, and what it could not know.
+//!
+//! A revert undoes the changes after the time of `--to`, or with `--by` only those of one user. Each change has its
+//! time from the server that accepted it, so the report also names those servers' clocks. A *pointer* is the JSON
+//! Pointer of a field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +37,15 @@ pub(super) struct Outcome {
     /// The pointers at which another user has replaced a value of the user of `--by`.
     pub(super) kept: BTreeSet<String>,
     pub(super) problem: Option<Problem>,
-    /// The ids of the servers whose clocks have timed its changes.
+    pub(super) authorship: Authorship,
+}
+
+/// Which servers and users have written the changes of one document, or of all documents so far.
+#[derive(Default)]
+pub(super) struct Authorship {
+    /// The ids of the servers whose clocks have timed the changes.
     pub(super) nodes: BTreeSet<String>,
-    /// The authors of the changes after the time.
+    /// The authors of the changes after the time of `--to`.
     pub(super) authors: BTreeSet<String>,
     /// The server knows one of the authors only by id, as a leaf knows all other users.
     pub(super) lacks_name: bool,
@@ -77,7 +87,7 @@ pub(super) enum Problem {
     Refused(String),
 }
 
-/// Prints the outcomes as they arrive, and sums them up. The last four fields combine those of each [`Outcome`].
+/// Prints the outcomes as they arrive, and sums them up.
 pub(super) struct Report<'a> {
     args: &'a RevertArgs,
     selection: &'a Selection,
@@ -85,10 +95,7 @@ pub(super) struct Report<'a> {
     failed: usize,
     /// The outcomes that `--json` prints at the end.
     rows: Vec<Value>,
-    nodes: BTreeSet<String>,
-    authors: BTreeSet<String>,
-    lacks_name: bool,
-    has_user: bool,
+    authorship: Authorship,
 }
 
 /// A server whose clock has timed changes.
@@ -121,10 +128,7 @@ impl<'a> Report<'a> {
             counts: BTreeMap::new(),
             failed: 0,
             rows: Vec::new(),
-            nodes: BTreeSet::new(),
-            authors: BTreeSet::new(),
-            lacks_name: false,
-            has_user: false,
+            authorship: Authorship::default(),
         };
         for key in &selection.damaged {
             report.add(Outcome { key: key.clone(), problem: Some(Problem::Damaged), ..Outcome::default() })?;
@@ -133,11 +137,8 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn add(&mut self, outcome: Outcome) -> Result<(), CliError> {
-        let Outcome { key, action, fields, kept, problem, nodes, authors, lacks_name, has_user } = outcome;
-        self.nodes.extend(nodes);
-        self.authors.extend(authors);
-        self.lacks_name |= lacks_name;
-        self.has_user |= has_user;
+        let Outcome { key, action, fields, kept, problem, authorship } = outcome;
+        self.authorship.merge(authorship);
         self.failed += usize::from(problem.is_some());
         if let Some(action) = action {
             *self.counts.entry(action).or_default() += 1;
@@ -155,11 +156,11 @@ impl<'a> Report<'a> {
         }
 
         if let Some(action) = action {
-            let fields = if fields.is_empty() { String::new() } else { format!("  {}", listed(fields)) };
+            let fields = if fields.is_empty() { String::new() } else { format!("  {}", join_some(fields)) };
             print(printable(&format!("{:<9} {key}{fields}", action.word())))?;
         }
         if !kept.is_empty() {
-            print(printable(&format!("{:<9} {key}  {}", "kept", listed(kept))))?;
+            print(printable(&format!("{:<9} {key}  {}", "kept", join_some(kept))))?;
         }
         if let Some(problem) = problem {
             print(printable(&format!("{:<9} {key}: {problem}", "failed")))?;
@@ -171,7 +172,7 @@ impl<'a> Report<'a> {
     pub(super) async fn finish(self, client: &Client, error: Option<CliError>) -> Result<(), CliError> {
         let has_finished = error.is_none();
         let known = if has_finished { fetch_clocks(client).await } else { BTreeMap::new() };
-        let clocks = clocks(&self.nodes, known);
+        let clocks = clocks(&self.authorship.nodes, known);
         self.print_totals(&clocks, has_finished)?;
         if let Some(error) = error {
             eprintln!("the revert stopped early, and its last writes may have been applied: run it again to finish");
@@ -191,18 +192,19 @@ impl<'a> Report<'a> {
     /// Fails if no later change is by the user of `--by`, as after a typing error.
     fn ensure_user_found(self) -> Result<(), CliError> {
         let Some(user) = &self.args.by else { return Ok(()) };
-        if self.has_user {
+        if self.authorship.has_user {
             return Ok(());
         }
 
-        if self.lacks_name {
+        if self.authorship.lacks_name {
             return Err(CliError::Absent(printable(&format!(
                 "cannot tell whether {user} has changes, because this server knows only the ids of some authors; \
                  pass an id, or use a cluster server; authors: {}",
-                listed(self.authors)
+                join_some(self.authorship.authors)
             ))));
         }
-        let others = if self.authors.is_empty() { "none".to_owned() } else { listed(self.authors) };
+        let others =
+            if self.authorship.authors.is_empty() { "none".to_owned() } else { join_some(self.authorship.authors) };
         Err(CliError::Absent(printable(&format!("{user} has no changes after that time; authors: {others}"))))
     }
 
@@ -251,6 +253,15 @@ impl<'a> Report<'a> {
 
     fn count(&self, action: Action) -> usize {
         self.counts.get(&action).copied().unwrap_or(0)
+    }
+}
+
+impl Authorship {
+    fn merge(&mut self, other: Self) {
+        self.nodes.extend(other.nodes);
+        self.authors.extend(other.authors);
+        self.lacks_name |= other.lacks_name;
+        self.has_user |= other.has_user;
     }
 }
 
@@ -323,20 +334,22 @@ fn clocks(nodes: &BTreeSet<String>, mut known: BTreeMap<String, Clock>) -> Vec<C
 fn list_clocks(clocks: &[Clock]) -> String {
     let named: Vec<String> = clocks.iter().filter(|clock| clock.name.is_some()).map(Clock::label).collect();
     if named.is_empty() {
-        listed(clocks.iter().map(Clock::label))
+        join_some(clocks.iter().map(Clock::label))
     } else if named.len() < clocks.len() {
-        format!("{}, and leaves or servers without a known name", listed(named))
+        format!("{}, and leaves or servers without a known name", join_some(named))
     } else {
-        listed(named)
+        join_some(named)
     }
 }
 
 fn list_pointers(pointers: &BTreeSet<String>) -> String {
-    listed(pointers.iter().map(|pointer| if pointer.is_empty() { "the document".to_owned() } else { pointer.clone() }))
+    join_some(
+        pointers.iter().map(|pointer| if pointer.is_empty() { "the document".to_owned() } else { pointer.clone() }),
+    )
 }
 
 /// Joins the first few names, and counts the others.
-fn listed(names: impl IntoIterator<Item = String>) -> String {
+fn join_some(names: impl IntoIterator<Item = String>) -> String {
     let mut names = names.into_iter();
     let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.count() {

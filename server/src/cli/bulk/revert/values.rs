@@ -1,5 +1,7 @@
 //! Repeats kept changes on a reverted value, and expresses the result as a patch.
 //!
+//! With `--by`, a revert *undoes* the changes of one user, and *keeps* those of the others.
+//!
 //! The history has values, not operations. So a kept change is the difference between the versions before and after it,
 //! and a three-way merge carries that difference over:
 //!
@@ -45,7 +47,7 @@ impl Reverted {
                     let pointers = if may_build_on(&dispute) { &mut self.entangled } else { &mut self.replaced };
                     pointers.insert(dispute.pointer);
                 }
-                reject_repeats("", &mut value, after, reverted, &mut self.entangled);
+                keep_arrays_with_duplicates("", &mut value, after, reverted, &mut self.entangled);
                 Some(value)
             }
             // An edit of a document whose creation is undone, or a creation in place of one whose delete is undone.
@@ -74,33 +76,43 @@ pub(super) fn patch(from: &Value, to: &Value) -> (&'static str, Value) {
 
 /// Whether the kept value may still contain an undone change. An integer can be a counter. Any other scalar, and a
 /// removal, have replaced what was there.
+/// The kept change is the side `mine` of the merge.
 fn may_build_on(dispute: &Dispute) -> bool {
     dispute.mine.as_ref().is_some_and(|kept| kept.is_i64() || kept.is_array() || kept.is_object())
 }
 
-/// If a kept change has put back an element that an undone one had removed, the merge has it twice. It can also have
-/// been meant as a second one, so such an array gets the kept value.
-fn reject_repeats(pointer: &str, merged: &mut Value, kept: &Value, reverted: &Value, entangled: &mut BTreeSet<String>) {
+/// Finds the arrays in which the merge has duplicated an element, gives them the kept value, and reports them.
+///
+/// Say that an undone change removed `"a"`, and a kept change added it again. The merge then has `"a"` twice, and
+/// nothing tells whether the second author wanted one copy or two.
+fn keep_arrays_with_duplicates(
+    pointer: &str,
+    merged: &mut Value,
+    kept: &Value,
+    reverted: &Value,
+    entangled: &mut BTreeSet<String>,
+) {
     if merged == kept || merged == reverted {
         return;
     }
 
     let [in_merged, in_kept, in_reverted] = [&*merged, kept, reverted].map(count_elements);
-    let has_repeats = in_merged.iter().any(|(name, count)| Some(count) > in_kept.get(name).max(in_reverted.get(name)));
-    if has_repeats {
+    let has_duplicates =
+        in_merged.iter().any(|(name, count)| Some(count) > in_kept.get(name).max(in_reverted.get(name)));
+    if has_duplicates {
         *merged = kept.clone();
         entangled.insert(pointer.to_owned());
     } else if let Value::Object(fields) = merged {
         for (name, field) in fields {
-            reject_repeats(&below(pointer, name), field, &kept[name], &reverted[name], entangled);
+            keep_arrays_with_duplicates(&below(pointer, name), field, &kept[name], &reverted[name], entangled);
         }
     } else if let Value::Array(elements) = merged
         && in_merged == in_kept
         && in_kept == in_reverted
     {
-        // All three arrays have the same elements, so a repeat can only be inside one of them.
+        // All three arrays have the same elements, so a duplicate can only be inside one of them.
         for (at, element) in elements.iter_mut().enumerate() {
-            reject_repeats(&format!("{pointer}/{at}"), element, &kept[at], &reverted[at], entangled);
+            keep_arrays_with_duplicates(&format!("{pointer}/{at}"), element, &kept[at], &reverted[at], entangled);
         }
     }
 }

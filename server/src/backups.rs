@@ -1,7 +1,7 @@
 //! Backup files on disk, and their schedule.
 //!
 //! Time is cut into intervals from the Unix epoch, and each interval gets one file per zone, such as
-//! `knot-1a2b3c4d-eu-20260101T000003Z.backup`. A *mark* is an empty file beside it, whose suffix notes its state. If
+//! `knot-1a2b3c4d-eu-20260101T000003Z.backup`. An empty *marker file* beside it shows its state by a suffix. If
 //! the operator has configured a *command*, that receives each file to take it off the machine.
 
 mod command;
@@ -101,13 +101,13 @@ impl ScheduledBackup {
     async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<CurrentBackup>> {
         let now = self.accounts.now();
         let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
-        let due = now - now.rem_euclid(interval_ms);
-        let this_interval = due..due.saturating_add(interval_ms);
+        let interval_start_ms = now - now.rem_euclid(interval_ms);
+        let this_interval = interval_start_ms..interval_start_ms.saturating_add(interval_ms);
         if last.is_some_and(|last| !last.failed && this_interval.contains(&last.at)) {
             return Ok(None);
         }
 
-        // A partial backup would take the place of a complete one.
+        // A server that has not synced may lack documents, and its file would count as this interval's backup.
         if self.accounts.handle().query(ServerEngine::is_partial).await.map_err(io::Error::other)? {
             return Err(io::Error::other(
                 "this server has not synced with the other servers of its cluster and its zone yet",
@@ -118,7 +118,7 @@ impl ScheduledBackup {
         let series =
             self.accounts.handle().query(|engine, _| Series::new(config, engine)).await.map_err(io::Error::other)?;
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
-        spawn_blocking(move || series.add(backup, due, now)).await?.map(Some)
+        spawn_blocking(move || series.add(backup, interval_start_ms, now)).await?.map(Some)
     }
 }
 
@@ -137,15 +137,16 @@ impl Series {
         Self { config, prefix, has_damage: !engine.damaged(0, 1).is_empty() }
     }
 
-    /// Writes the file of the interval that began at `due_ms`, unless it exists, and deletes the files beyond `keep`.
-    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<CurrentBackup> {
+    /// Writes the file of the interval that began at `interval_start_ms`, unless it exists, and deletes the files
+    /// beyond `keep`.
+    fn add(&self, backup: Backup, interval_start_ms: i64, now_ms: i64) -> io::Result<CurrentBackup> {
         let BackupConfig { dir, keep, passphrase_file, command, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut earlier = self.list(EXTENSION)?;
         let path = self.path(now_ms);
 
         // The file may exist although no run has recorded it, as when the data disk was full. Names sort by time.
-        let this_interval = self.path(due_ms)..=path.clone();
+        let this_interval = self.path(interval_start_ms)..=path.clone();
         let position = earlier.iter().rposition(|file| this_interval.contains(file));
         let existing = position.map(|position| earlier.remove(position));
         if let Some(file) = &existing
@@ -162,13 +163,13 @@ impl Series {
         let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
         let is_complete = contents.damaged == 0;
 
-        // The marks are created before the file gets its name, so that it never appears without them.
-        for (mark, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, !is_complete)] {
-            for old_mark in self.list(&format!("{EXTENSION}{mark}"))? {
-                fs::remove_file(old_mark)?;
+        // The markers are created before the file gets its name, so that it never appears without them.
+        for (marker, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, !is_complete)] {
+            for old_marker in self.list(&format!("{EXTENSION}{marker}"))? {
+                fs::remove_file(old_marker)?;
             }
             if applies {
-                File::create(with_suffix(&path, mark))?;
+                File::create(with_suffix(&path, marker))?;
             }
         }
         output.finish()?;
@@ -181,6 +182,7 @@ impl Series {
         }
         // After an incomplete backup, older files may hold the only copies of the damaged documents.
         if is_complete {
+            // The new file counts as one of the files to keep.
             for expired in earlier.iter().rev().skip(*keep as usize - 1) {
                 fs::remove_file(expired)?;
             }
@@ -196,6 +198,7 @@ impl Series {
     }
 
     fn path(&self, at_ms: i64) -> PathBuf {
+        // The first 15 characters, such as `20260101T000003`, leave out the milliseconds.
         let time = rfc3339(Wall(at_ms)).replace(['-', ':'], "");
         self.config.dir.join(format!("{}{time:.15}Z{EXTENSION}", self.prefix))
     }

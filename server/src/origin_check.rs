@@ -1,4 +1,8 @@
-//! Checks a leaf's path to its origin, and its token.
+//! The network check of a leaf, for `knot netcheck`.
+//!
+//! It has two steps. A *prober* of `knot-netcheck` first tests the path to the origin, up to the opening of a
+//! WebSocket. If that works, the check logs in with the leaf's token and sends test data, which finds a path that cuts
+//! long transfers. The result is a *diagnosis*: a verdict, and a *finding* for each problem.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ pub use knot_node::hooks::{Defect, Later};
 
 use crate::wiring::Wiring;
 
-/// A simulated server spawns no threads.
+/// What the simulator controls in a server. With these hooks, the server spawns no threads.
 #[derive(Clone)]
 pub struct Simulated {
     /// How long the next commit takes.

@@ -3,9 +3,11 @@
 //! | Function | Job |
 //! |---|---|
 //! | [`start_server`] | builds the runtime and installs the signal handlers |
-//! | `run_and_salvage` | claims the data folder, and repeats the next steps if the store turns out to be damaged |
+//! | `run_and_salvage` | locks the data folder, and repeats the next steps if the store turns out to be damaged |
 //! | `open_and_run` | loads the secrets and certificates, and opens the store |
 //! | `run_until_stopped` | runs the server, and beside it the reloads and the watch of the certificate |
+//!
+//! To *salvage* a damaged store is to open it with the data that is still readable.
 
 mod limits;
 pub(crate) mod preflight;
@@ -32,7 +34,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use self::record::ServerRecord;
+use self::record::ServerFile;
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::{start, start_loaded};
 use crate::config::{Config, ConfigError, HostPort, KeyRing, Settings};
@@ -151,7 +153,7 @@ impl KeyTracker {
     }
 }
 
-/// Restarts the server on damage, since opening the data salvages it.
+/// Runs the server. If it stops on damaged data, this starts it again, because only opening the store salvages it.
 async fn run_and_salvage(
     mut settings: Settings,
     load: LoadSettings,
@@ -184,8 +186,8 @@ async fn run_and_salvage(
 
 /// Keeps a retired server from joining again. Compose and Kubernetes restart a process even after a clean exit.
 pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
-    let mark = data_dir.join(storage::RETIRED_NAME);
-    if mark.exists() { Err(StartError::Retired(mark)) } else { Ok(()) }
+    let marker = data_dir.join(storage::RETIRED_NAME);
+    if marker.exists() { Err(StartError::Retired(marker)) } else { Ok(()) }
 }
 
 async fn open_and_run(
@@ -222,7 +224,7 @@ async fn open_and_run(
             return Err(StartError::WrongRole(why));
         }
         let node = node_key.node_id().to_string();
-        let record = ServerRecord::settle(&mut settings.config, settings.host_defaults, &node, &*storage)?;
+        let server_file = ServerFile::reconcile(&mut settings.config, settings.host_defaults, &node, &*storage)?;
 
         let platform = Platform {
             network: OsNetwork,
@@ -236,9 +238,14 @@ async fn open_and_run(
             reload: Some(reload_sender),
             simulated: None,
         };
-        let reloader =
-            Reloader { load, record: record.clone(), current: settings.clone(), hang_up, requests: reload_requests };
-        run_until_stopped(settings, record, reloader, platform, shutdown).await
+        let reloader = Reloader {
+            load,
+            server_file: server_file.clone(),
+            current: settings.clone(),
+            hang_up,
+            requests: reload_requests,
+        };
+        run_until_stopped(settings, server_file, reloader, platform, shutdown).await
     }
     .await;
 
@@ -275,7 +282,7 @@ async fn open_store(
 
 async fn run_until_stopped(
     settings: Settings,
-    record: ServerRecord,
+    server_file: ServerFile,
     reloader: Reloader,
     platform: Platform<OsNetwork>,
     shutdown: watch::Receiver<bool>,
@@ -283,7 +290,7 @@ async fn run_until_stopped(
     let (ready, running) = oneshot::channel();
     let certificate = platform.tls.as_ref().map(|tls| tls.certificate.clone());
     let mut tasks = JoinSet::new();
-    tasks.spawn(once_serving(running, record, reloader, platform.storage.clone(), certificate.clone()));
+    tasks.spawn(once_serving(running, server_file, reloader, platform.storage.clone(), certificate.clone()));
     if let Some(certificate) = certificate {
         tasks.spawn(watch_certificate(certificate));
     }
@@ -298,7 +305,7 @@ async fn run_until_stopped(
 /// Waits until the server is serving, announces that, and then does the work that needs a running server.
 async fn once_serving(
     running: oneshot::Receiver<Running>,
-    mut record: ServerRecord,
+    mut server_file: ServerFile,
     reloader: Reloader,
     storage: Arc<dyn Storage>,
     certificate: Option<Arc<Certificate>>,
@@ -310,9 +317,9 @@ async fn once_serving(
         warn_on_name_mismatch(&certificate, &url);
     }
 
-    tokio::task::block_in_place(|| record.save_cluster(&*storage, &config.data_dir));
+    tokio::task::block_in_place(|| server_file.save_cluster(&*storage, &config.data_dir));
     drop(storage);
-    record.warn_of_hidden_documents(&handle).await;
+    server_file.warn_of_hidden_documents(&handle).await;
 
     let setup = offer_setup(accounts, url, config.cluster.is_some());
     let admin_token = follow_admin_token(handle.clone(), config.data_dir.clone());
@@ -332,7 +339,7 @@ fn announce(config: &Config, url: &str, advertised: &[Address]) {
 struct Reloader {
     load: LoadSettings,
     /// Supplies the zone and the name, unless they are configured.
-    record: ServerRecord,
+    server_file: ServerFile,
     /// The settings that are in effect.
     current: Settings,
     hang_up: Signal,
@@ -362,7 +369,7 @@ impl Reloader {
                 return Err(error.to_string());
             }
         };
-        self.record.apply(&mut wanted.config, wanted.host_defaults);
+        self.server_file.apply(&mut wanted.config, wanted.host_defaults);
 
         self.apply_keys(handle, &wanted.config).await;
         if self.current.has_same_values(&wanted) {

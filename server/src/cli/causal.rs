@@ -3,8 +3,9 @@
 //! Saving is best effort: without a writable home folder, a token lasts for one command. Each URL has its own file, so
 //! concurrent commands for different clusters do not overwrite each other's tokens.
 //!
-//! The client cannot know which URLs belong to one cluster. So a command also *borrows* the token of the latest write
-//! to any other URL, and drops it if the server calls it foreign or does not receive its writes.
+//! The client cannot know which URLs belong to one cluster. If the latest write went to another URL, a command
+//! therefore sends that write's token too. It drops that token if the server is in another cluster, or does not receive
+//! the write in time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,9 +25,11 @@ const SAVED_FOR: Duration = Duration::from_secs(3_600);
 /// The tokens of one command.
 #[derive(Debug, Default)]
 pub(super) struct CausalTokens {
-    /// There are several if earlier commands used the listed servers separately.
+    /// The tokens saved for this command's URLs. There are several if earlier commands used those URLs separately.
     tokens: Mutex<Vec<String>>,
-    borrowed: Mutex<Option<String>>,
+    /// The token of the latest write, if that went to a URL which this command does not use.
+    of_other_url: Mutex<Option<String>>,
+    /// The file of each of this command's URLs.
     files: Vec<PathBuf>,
 }
 
@@ -36,15 +39,15 @@ impl CausalTokens {
         let mut tokens: Vec<String> = files.iter().flat_map(|file| read(file)).collect();
         tokens.sort_unstable();
         tokens.dedup();
-        // This leaves room for the borrowed token.
+        // This leaves room for the token of another URL.
         tokens.truncate(TOKENS_MAX - 1);
 
-        let borrowed = latest_file().and_then(|file| read(&file).pop()).filter(|latest| !tokens.contains(latest));
-        Self { tokens: Mutex::new(tokens), borrowed: Mutex::new(borrowed), files }
+        let of_other_url = latest_file().and_then(|file| read(&file).pop()).filter(|latest| !tokens.contains(latest));
+        Self { tokens: Mutex::new(tokens), of_other_url: Mutex::new(of_other_url), files }
     }
 
     pub(super) fn current(&self) -> CausalToken {
-        let all: Vec<String> = self.tokens().iter().chain(&*self.borrowed()).cloned().collect();
+        let all: Vec<String> = self.tokens().iter().chain(&*self.of_other_url()).cloned().collect();
         all.join(",").parse().unwrap_or_default()
     }
 
@@ -55,20 +58,20 @@ impl CausalTokens {
         }
 
         *self.tokens() = vec![token.to_owned()];
-        self.drop_borrowed();
+        self.drop_token_of_other_url();
         for file in self.files.iter().chain(&latest_file()) {
             write(file, token);
         }
     }
 
-    /// Stops sending the borrowed token. Returns whether there was one.
-    pub(super) fn drop_borrowed(&self) -> bool {
-        self.borrowed().take().is_some()
+    /// Stops sending the token of another URL. Returns whether there was one.
+    pub(super) fn drop_token_of_other_url(&self) -> bool {
+        self.of_other_url().take().is_some()
     }
 
-    /// Like [`CausalTokens::drop_borrowed`], but later commands do not wait for it either.
-    pub(super) fn give_up_borrowed(&self) -> bool {
-        let had_one = self.drop_borrowed();
+    /// Like [`CausalTokens::drop_token_of_other_url`], but later commands do not wait for it either.
+    pub(super) fn forget_token_of_other_url(&self) -> bool {
+        let had_one = self.drop_token_of_other_url();
         if had_one && let Some(file) = latest_file() {
             let _ = fs::remove_file(file);
         }
@@ -103,8 +106,8 @@ impl CausalTokens {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn borrowed(&self) -> MutexGuard<'_, Option<String>> {
-        self.borrowed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn of_other_url(&self) -> MutexGuard<'_, Option<String>> {
+        self.of_other_url.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -125,7 +128,8 @@ fn read(file: &Path) -> Vec<String> {
     list.split(',').filter(|token| is_current && is_token(token)).map(str::to_owned).collect()
 }
 
-/// Renames, so that a concurrent command reads a whole token. Does not sync, which would slow down every write.
+/// Replaces the file by a rename, so that a concurrent command reads a whole token. It does not sync, which would slow
+/// down every write.
 fn write(file: &Path, list: &str) {
     let new = file.with_extension(std::process::id().to_string());
     let written = file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&new, list));

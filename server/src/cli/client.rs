@@ -1,8 +1,14 @@
-//! The CLI's client. It adds local configuration, saved tokens and the CLI's messages to [`knot_client`].
+//! The CLI's client. It adds the local configuration, saved state and the CLI's messages to [`knot_client`].
 //!
-//! A request carries two kinds of token. An *access token*, such as a saved session or the admin token, authenticates it.
-//! A *causal token* names earlier writes that the server must hold before it answers. A causal token is *borrowed* if
-//! it was saved for another URL, which may belong to another cluster.
+//! A request carries a *credential*, which authenticates it: `--token`, a saved session or the admin token. It also
+//! carries causal tokens, which earlier commands have saved: those for this command's URLs, and that of the latest
+//! write if it went to another URL. Saved state can be out of date, so the client recovers from these refusals:
+//!
+//! | The server says | The client |
+//! |---|---|
+//! | the session has ended | retries with the admin token, if this machine has one |
+//! | a causal token is invalid | retries without the token of the other URL, and then without any |
+//! | it lacks the writes of a causal token | retries without the token of the other URL; then forgets all and fails |
 
 mod args;
 mod error;
@@ -38,22 +44,23 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a client authenticates. `--token` overrides all but `Anonymous`.
 #[derive(Clone, Copy, Debug)]
-enum Credential {
+enum AuthMode {
     /// The saved session while the server accepts it, else the admin token.
     Login,
     AdminToken,
     Anonymous,
 }
 
-/// The access tokens that a client may send to one server.
-struct AccessTokens {
-    token: Option<String>,
+/// The credentials that a client may send to one server.
+struct Credentials {
+    preferred: Option<String>,
+    /// The admin token, if `preferred` is a saved session.
     fallback: Option<String>,
 }
 
-impl Credential {
-    fn tokens(self, args: &ClientArgs, local: &Local, endpoint: &Endpoint) -> Result<AccessTokens, ClientError> {
-        let token = match (&args.token, self) {
+impl AuthMode {
+    fn credentials(self, args: &ClientArgs, local: &Local, endpoint: &Endpoint) -> Result<Credentials, ClientError> {
+        let preferred = match (&args.token, self) {
             (_, Self::Anonymous) => None,
             (Some(token), _) => Some(token.clone()),
             (None, Self::AdminToken) => local.admin_token_for(args, endpoint)?,
@@ -62,12 +69,12 @@ impl Credential {
                 if let Some(session) = sessions::saved_session(&endpoint.url) {
                     // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
                     let fallback = local.admin_token_for(args, endpoint).unwrap_or_default();
-                    return Ok(AccessTokens { token: Some(session), fallback });
+                    return Ok(Credentials { preferred: Some(session), fallback });
                 }
                 local.admin_token_for(args, endpoint)?
             }
         };
-        Ok(AccessTokens { token, fallback: None })
+        Ok(Credentials { preferred, fallback: None })
     }
 }
 
@@ -80,17 +87,17 @@ enum Connections {
 
 /// What the CLI knows about the credentials of one server.
 #[derive(Debug)]
-struct Target {
+struct ServerAuth {
     url: ServerUrl,
-    has_token: bool,
+    has_credential: bool,
     /// The admin token, which replaces a saved session once the server has refused that.
     fallback: Option<Secret>,
     uses_fallback: AtomicBool,
 }
 
-impl Target {
-    fn new(url: ServerUrl, has_token: bool, fallback: Option<String>) -> Self {
-        Self { url, has_token, fallback: fallback.map(Secret::new), uses_fallback: false.into() }
+impl ServerAuth {
+    fn new(url: ServerUrl, has_credential: bool, fallback: Option<String>) -> Self {
+        Self { url, has_credential, fallback: fallback.map(Secret::new), uses_fallback: false.into() }
     }
 
     /// Makes later requests use the admin token. Returns false if there is none, or if it is in use already.
@@ -106,8 +113,8 @@ impl Target {
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: knot_client::Client,
-    /// There is a target for each server that `inner` was built with.
-    targets: Arc<[Target]>,
+    /// There is an entry for each server that `inner` was built with.
+    servers: Arc<[ServerAuth]>,
     /// Why the local configuration was ignored, for the hint after a refused request.
     config_error: Option<String>,
     causal: Arc<CausalTokens>,
@@ -133,7 +140,7 @@ impl Client {
         trusted: Vec<PathBuf>,
         connections: Connections,
     ) -> Result<Self, ClientError> {
-        let targets = endpoints.iter().map(|endpoint| Target::new(endpoint.server.clone(), false, None)).collect();
+        let servers = endpoints.iter().map(|endpoint| ServerAuth::new(endpoint.server.clone(), false, None)).collect();
         let builder = knot_client::Client::builder().servers(endpoints.iter().map(|endpoint| &endpoint.url));
         let builder = match connections {
             Connections::OnePerRequest => builder.without_connection_reuse(),
@@ -141,7 +148,7 @@ impl Client {
         };
         let builder = builder.routing(LocalRouting { endpoints, trusted });
         let inner = builder.on_failover(warn_of_failover).build().map_err(translate)?;
-        Ok(Self { inner, targets, config_error: None, causal: Arc::default() })
+        Ok(Self { inner, servers, config_error: None, causal: Arc::default() })
     }
 
     /// Refuses a list of servers. Use it for commands that would do harm on another server than the intended one.
@@ -152,52 +159,52 @@ impl Client {
 
     /// Builds a client from flags, environment and local configuration.
     pub fn from_args(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::configured(&args.or_last_login(), Credential::Login, Connections::OnePerRequest)
+        Self::configured(&args.or_last_login(), AuthMode::Login, Connections::OnePerRequest)
     }
 
     /// Ignores the latest login, because the local server may be about to create its data folder.
     pub(super) fn for_starting_server(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::configured(args, Credential::Login, Connections::OnePerRequest)
+        Self::configured(args, AuthMode::Login, Connections::OnePerRequest)
     }
 
     /// Reuses its connections. For a command that sends many requests and never waits for input.
     pub(super) fn for_many_requests(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::configured(&args.or_last_login(), Credential::Login, Connections::Reused)
+        Self::configured(&args.or_last_login(), AuthMode::Login, Connections::Reused)
     }
 
     /// Uses the admin token and ignores saved sessions.
     pub(super) fn with_admin_token(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::configured(args, Credential::AdminToken, Connections::OnePerRequest)
+        Self::configured(args, AuthMode::AdminToken, Connections::OnePerRequest)
     }
 
     pub(super) fn anonymous(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::configured(args, Credential::Anonymous, Connections::OnePerRequest)
+        Self::configured(args, AuthMode::Anonymous, Connections::OnePerRequest)
     }
 
     /// Builds a client with the saved causal tokens, and with the credentials of each server.
-    fn configured(args: &ClientArgs, credential: Credential, connections: Connections) -> Result<Self, ClientError> {
+    fn configured(args: &ClientArgs, mode: AuthMode, connections: Connections) -> Result<Self, ClientError> {
         let args = &args.given();
         let local = Local::from_args(args)?;
         let LocalRouting { endpoints, trusted } = args.routing(&local)?;
         let mut inner = Self::from_endpoints(endpoints.clone(), trusted, connections)?.inner;
 
-        let mut targets = Vec::new();
+        let mut servers = Vec::new();
         for endpoint in &endpoints {
-            let AccessTokens { token, fallback } = credential.tokens(args, &local, endpoint)?;
-            if let Some(token) = &token {
+            let Credentials { preferred, fallback } = mode.credentials(args, &local, endpoint)?;
+            if let Some(token) = &preferred {
                 inner = inner.with_token_for(&endpoint.server, token).map_err(translate)?;
             }
-            targets.push(Target::new(endpoint.server.clone(), token.is_some(), fallback));
+            servers.push(ServerAuth::new(endpoint.server.clone(), preferred.is_some(), fallback));
         }
 
         let causal = Arc::new(CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str())));
-        Ok(Self { inner, targets: targets.into(), config_error: local.config_error, causal })
+        Ok(Self { inner, servers: servers.into(), config_error: local.config_error, causal })
     }
 
     /// A client for the same servers that authenticates with `token`. Fails if it is not valid in a header.
     pub fn with_token(&self, token: &str) -> Result<Self, ClientError> {
-        let targets = self.targets.iter().map(|target| Target::new(target.url.clone(), true, None)).collect();
-        Ok(Self { inner: self.inner.with_token(token).map_err(translate)?, targets, ..self.clone() })
+        let servers = self.servers.iter().map(|server| ServerAuth::new(server.url.clone(), true, None)).collect();
+        Ok(Self { inner: self.inner.with_token(token).map_err(translate)?, servers, ..self.clone() })
     }
 
     /// The server in use.
@@ -245,7 +252,7 @@ impl Client {
         T::deserialize(body).map_err(|error| self.malformed(error.to_string()))
     }
 
-    /// Fails on a bad token, so that a command learns of it before it reads and uploads its input.
+    /// Fails on a bad credential, so that a command learns of it before it reads and uploads its input.
     pub(super) async fn ensure_authenticated(&self) -> Result<(), ClientError> {
         match self.send(Ask::new(Method::GET, "/api/users/whoami".to_owned())).await {
             // A token may be limited to collections.
@@ -256,7 +263,8 @@ impl Client {
 
     /// Returns a streaming response.
     ///
-    /// It repeats only a request that had no effect, and each time gives up a token, so the loop ends.
+    /// It repeats only a request that had no effect, and each time gives up a session or a causal token, so the loop
+    /// ends.
     pub(super) async fn send(&self, ask: Ask) -> Result<Answer, ClientError> {
         loop {
             let saved = self.causal.current();
@@ -274,27 +282,53 @@ impl Client {
         }
     }
 
-    /// Gives up the token that has caused `error`, so that a retry can succeed. Fails if the error is final.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "every other kind of error is final")]
+    /// Gives up the session or causal token that has caused `error`, so that a retry can succeed. Fails if the error is
+    /// final. `sent` is the causal token of the failed request.
     fn prepare_retry(&self, error: knot_client::Error, sent: &CausalToken) -> Result<(), ClientError> {
-        // A guard that drops or switches a token is true only if there was one to give up.
-        match error.kind() {
-            // The latest write went to another cluster.
-            ErrorKind::InvalidCausalToken if self.causal.drop_borrowed() => {}
-            // The URL belongs to another cluster now.
-            ErrorKind::InvalidCausalToken if !sent.is_empty() => {
-                self.causal.forget();
-            }
-            // The user chose this server, and may know that it is partitioned.
-            ErrorKind::Behind if self.causal.give_up_borrowed() => {
-                eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
-            }
-            ErrorKind::Behind => return Err(self.give_up_causal_tokens()),
-            ErrorKind::Unauthenticated if error.response().is_some_and(|refusal| self.switch_to_fallback(refusal)) => {
-                warn_of_ended_login();
-            }
-            _ => return Err(self.explain(error)),
+        if error.kind() == ErrorKind::Behind {
+            self.on_server_behind()
+        } else if error.kind() == ErrorKind::InvalidCausalToken {
+            self.on_invalid_causal_token(error, sent)
+        } else if error.kind() == ErrorKind::Unauthenticated {
+            self.on_unauthenticated(error)
+        } else {
+            Err(self.explain(error))
         }
+    }
+
+    fn on_server_behind(&self) -> Result<(), ClientError> {
+        let had_other_url = self.causal.forget_token_of_other_url();
+        if !had_other_url {
+            return Err(self.give_up_causal_tokens());
+        }
+
+        // The user chose this server, and may know that it is partitioned from the other one.
+        eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
+        Ok(())
+    }
+
+    fn on_invalid_causal_token(&self, error: knot_client::Error, sent: &CausalToken) -> Result<(), ClientError> {
+        // The other URL may belong to another cluster.
+        let had_other_url = self.causal.drop_token_of_other_url();
+        if had_other_url {
+            return Ok(());
+        }
+        if sent.is_empty() {
+            return Err(self.explain(error));
+        }
+
+        // This command's own URL belongs to another cluster now.
+        self.causal.forget();
+        Ok(())
+    }
+
+    fn on_unauthenticated(&self, error: knot_client::Error) -> Result<(), ClientError> {
+        let has_switched = error.response().is_some_and(|refusal| self.switch_to_fallback(refusal));
+        if !has_switched {
+            return Err(self.explain(error));
+        }
+
+        warn_of_ended_login();
         Ok(())
     }
 
@@ -305,23 +339,24 @@ impl Client {
     /// The inner client, with the admin token for each server that has refused the saved session.
     fn authenticated(&self) -> Result<knot_client::Client, ClientError> {
         let mut client = self.inner.clone();
-        for target in self.targets.iter() {
-            if target.uses_fallback.load(Ordering::Relaxed)
-                && let Some(token) = &target.fallback
+        for server in self.servers.iter() {
+            if server.uses_fallback.load(Ordering::Relaxed)
+                && let Some(token) = &server.fallback
             {
-                client = client.with_token_for(&target.url, token.reveal()).map_err(translate)?;
+                client = client.with_token_for(&server.url, token.reveal()).map_err(translate)?;
             }
         }
         Ok(client)
     }
 
+    /// Switches the refusing server to the admin token, if it did not know the session. Returns whether it switched.
     fn switch_to_fallback(&self, refusal: &ErrorResponse) -> bool {
         matches!(auth_failure(refusal), Some(AuthFailure::Required | AuthFailure::Joining))
-            && self.target(refusal).is_some_and(Target::switch_to_fallback)
+            && self.refusing_server(refusal).is_some_and(ServerAuth::switch_to_fallback)
     }
 
-    fn target(&self, refusal: &ErrorResponse) -> Option<&Target> {
-        self.targets.iter().find(|target| target.url == refusal.url)
+    fn refusing_server(&self, refusal: &ErrorResponse) -> Option<&ServerAuth> {
+        self.servers.iter().find(|server| server.url == refusal.url)
     }
 
     /// Forgets the causal tokens and says so. Their writes may never arrive, so only one command fails for them.
@@ -349,7 +384,7 @@ impl Client {
         }
     }
 
-    /// Says how to authenticate, if the server has refused the request's token or missed one.
+    /// Says how to authenticate, if the server has refused the request's credential, or the request had none.
     fn login_hint(&self, refusal: &ErrorResponse) -> Option<String> {
         use AuthFailure::{FactorRequired, WrongCode, WrongPassword};
         let is_about_body = matches!(auth_failure(refusal), Some(WrongPassword | WrongCode | FactorRequired));
@@ -357,8 +392,8 @@ impl Client {
             return None;
         }
 
-        let Target { url, has_token, .. } = self.target(refusal)?;
-        if *has_token {
+        let ServerAuth { url, has_credential, .. } = self.refusing_server(refusal)?;
+        if *has_credential {
             return Some(format!(
                 "the token is invalid or the session has expired: run `knot login NAME --server {url}` or `knot logout`; each server has its own admin token, in {ADMIN_TOKEN_FILE} in its data folder"
             ));

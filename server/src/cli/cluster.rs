@@ -1,4 +1,6 @@
-//! `knot cluster` and `knot ping`.
+//! `knot cluster` and `knot ping`: show the members, and retire, evict or readmit them.
+//!
+//! A server that leaves first makes a *handover*: it waits until another server holds all of its data.
 
 mod force_leave;
 mod keys;
@@ -117,8 +119,8 @@ pub(super) struct MemberArgs {
 
 /// How long the command waits for one handover. The server itself tries for 30 s.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
-/// A quicker refusal is not retried. It comes from the last member or a server with unplaced edits, and waiting helps
-/// neither.
+/// A refusal after this time counts as a handover that has timed out, and is retried. A quicker one comes from the last
+/// member or from a server with unplaced edits, and waiting helps neither.
 const HANDOVER_MIN: Duration = Duration::from_secs(10);
 const RETIREMENT_POLL: Duration = Duration::from_millis(250);
 

@@ -94,8 +94,9 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     if is_interactive {
         choices.ask()?;
     }
-    choices.settle_key()?;
-    // The data folder remembers a default zone. A standalone server may become a leaf, whose zone is fixed.
+    choices.ensure_key()?;
+    // A standalone server may become a leaf, which ignores `zone`, so its file leaves the default zone out. The data
+    // folder remembers that zone anyway.
     if !has_zone && !choices.is_clustered() {
         choices.zone.take_if(|zone| *zone == host_name());
     }
@@ -175,7 +176,7 @@ impl Choices {
     }
 
     /// Generates the key of a new cluster. Fails if the key is invalid, or if other choices need one and there is none.
-    fn settle_key(&mut self) -> Result<(), CliError> {
+    fn ensure_key(&mut self) -> Result<(), CliError> {
         if self.new_cluster {
             self.key = Some(generate_key()?);
         }

@@ -59,16 +59,17 @@ impl Local {
         args: &ClientArgs,
         endpoint: &Endpoint,
     ) -> Result<Option<String>, SecretError> {
-        if may_have_our_token(args, endpoint) { read_admin_token(&self.data_dir) } else { Ok(None) }
+        if may_receive_admin_token(args, endpoint) { read_admin_token(&self.data_dir) } else { Ok(None) }
     }
 }
 
 /// The admin token goes to a remote server only with an explicit folder or configuration.
-fn may_have_our_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
+fn may_receive_admin_token(args: &ClientArgs, endpoint: &Endpoint) -> bool {
     args.server.is_none() || args.data_dir.is_some() || args.config.is_some() || endpoint.is_local()
 }
 
-/// Falls back to the configuration's folder, the server's likely working directory.
+/// Looks for a relative path in the working directory, and then in the configuration's `folder`, where the server has
+/// probably started.
 fn resolve_path(path: &Path, folder: Option<&Path>) -> PathBuf {
     let Some(folder) = folder else { return path.to_owned() };
     let beside = folder.join(path);
@@ -103,7 +104,7 @@ mod tests {
     fn the_token_of_this_machine_is_not_sent_elsewhere_unasked() {
         let may = |args: ClientArgs| {
             let endpoint = Endpoint::parse(args.server.as_deref().unwrap_or("http://127.0.0.1:3000")).expect("valid");
-            may_have_our_token(&args, &endpoint)
+            may_receive_admin_token(&args, &endpoint)
         };
         let at = |server: &str| ClientArgs { server: Some(server.to_owned()), ..ClientArgs::default() };
         assert!(may(ClientArgs::default()) && may(at("http://localhost:3000")) && may(at("https://[::1]:1")));

@@ -132,7 +132,7 @@ async fn finish_login(client: &Client, args: &ClientArgs, name: &str, answer: &L
 
 /// Remembers the client's servers as the default of later commands. Says so if something else takes precedence.
 fn save_last_login(client: &Client, cacert: Option<PathBuf>) -> Result<(), CliError> {
-    let urls: Vec<String> = client.each().map(|listed| listed.url().to_owned()).collect();
+    let urls: Vec<String> = client.each().map(|server| server.url().to_owned()).collect();
     LastLogin { urls: urls.clone(), cacert: cacert.and_then(|file| std::path::absolute(file).ok()) }.write()?;
 
     let next = ClientArgs { server: std::env::var("KNOT_SERVER").ok(), ..ClientArgs::default() }.or_last_login();
@@ -143,15 +143,15 @@ fn save_last_login(client: &Client, cacert: Option<PathBuf>) -> Result<(), CliEr
     Ok(())
 }
 
-/// Saves the session for the URLs that the user has listed, and for the other members of their cluster.
+/// Saves the session for the URLs in `--server`, and for the other members of their cluster.
 pub(super) async fn save(client: &Client, token: &SecretText) -> Result<(), CliError> {
     let token = token.reveal().to_owned();
     let members = member_urls(&client.pinned().with_token(&token)?).await?;
 
     let mut sessions = read()?;
     let mut replaced: Vec<String> = Vec::new();
-    for listed in client.each() {
-        replaced.extend(sessions.insert(listed.url().to_owned(), token.clone()));
+    for server in client.each() {
+        replaced.extend(sessions.insert(server.url().to_owned(), token.clone()));
     }
 
     for url in members {
@@ -167,7 +167,7 @@ pub(super) async fn save(client: &Client, token: &SecretText) -> Result<(), CliE
 /// Returns the URLs of the current members that may receive the session.
 async fn member_urls(client: &Client) -> Result<Vec<String>, CliError> {
     let used = Endpoint::parse(client.url())?;
-    // Users who may not see the members get only the URLs that they list.
+    // Users who may not see the members get only the URLs in `--server`.
     let list = get::<MemberList>(client, "/api/cluster").await.unwrap_or_default();
 
     let is_current = |member: &&MemberInfo| member.status != MemberStatus::Evicted && member.retired != Some(true);
@@ -187,7 +187,7 @@ fn may_receive_session(member: &Endpoint, used: &Endpoint) -> bool {
 pub(super) async fn logout(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::anonymous(&args.or_last_login())?;
     let mut sessions = read()?;
-    let Some(token) = client.each().find_map(|listed| sessions.get(listed.url()).cloned()) else {
+    let Some(token) = client.each().find_map(|server| sessions.get(server.url()).cloned()) else {
         return Err(CliError::Usage(format!("not logged in at {}", client.url())));
     };
     // The login has saved this session for the other members too.

@@ -1,24 +1,24 @@
 //! `knot render`: writes a file from a template and documents. `docs/develop/render.md` is its manual.
 //!
 //! ```text
-//!   render --> check and replace, if different --> run the command, if one is owed --> wait for a change
+//!   render --> check and replace, if different --> run the command, if pending ------> wait for a change
 //!     ^                                                                                       |
 //!     '----------------------------- until changes pause -------------------------------------'
 //! ```
 //!
 //! The steps never overlap, so the command sees a file that does not change. A failed step skips the later ones. The
-//! command of `--exec` is *owed* from a change of the file until it has succeeded.
+//! command of `--exec` is *pending* from a change of the file until it has succeeded.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | [`language`] | compiles and evaluates a template, with its functions and limits |
-//! | [`filters`] | keeps values text in the format of the output |
+//! | [`filters`] | quotes and tests values, so that they cannot become syntax of the output |
 //! | [`builtins`] | makes the filters of Jinja strict |
 //! | [`rewrite`] | adds filters to the operator `~` and to assignments |
 //! | [`depth`] | refuses expressions that are too long to compile |
 //! | [`sources`] | a mirror for each document and query that the template has used |
 //! | [`connection`] | the client of those mirrors |
-//! | [`target`] | replaces the file atomically, and remembers whether the command is owed |
+//! | [`target`] | replaces the file atomically, and remembers whether the command is pending |
 //! | [`command`] | runs the command or the check |
 
 mod builtins;
@@ -160,7 +160,7 @@ impl Renderer<'_> {
         let text = self.sources.render(&self.program).await.map_err(RenderFailure::into_error)?;
         let has_changed = self.install(&text).await?;
         self.report(has_changed)?;
-        self.run_owed_command().await
+        self.run_pending_command().await
     }
 
     /// Returns only with an error that waiting cannot cure.
@@ -174,9 +174,9 @@ impl Renderer<'_> {
                 Err(failure) => self.on_failure(failure, &mut progress)?,
             }
 
-            // A command that an earlier process still owes waits until this one has rendered.
+            // A command that an earlier process has left pending waits until this one has rendered.
             if progress.has_rendered {
-                self.retry_owed_command().await;
+                self.retry_pending_command().await;
             }
 
             let due = progress.retry.due.into_iter().chain(self.command_retry.due).min();
@@ -244,23 +244,23 @@ impl Renderer<'_> {
         Ok(true)
     }
 
-    async fn run_owed_command(&mut self) -> Result<(), CliError> {
+    async fn run_pending_command(&mut self) -> Result<(), CliError> {
         let Some(command) = &mut self.command else { return Ok(()) };
-        if !self.target.owes_command() {
+        if !self.target.is_command_pending() {
             return Ok(());
         }
 
         command.run(None).await.map_err(|failure| CliError::NotSo(failure.to_string()))?;
-        self.target.settle_command();
+        self.target.clear_pending();
         Ok(())
     }
 
-    /// Runs an owed command, unless the pause after its latest failure still lasts.
-    async fn retry_owed_command(&mut self) {
+    /// Runs a pending command, unless the pause after its latest failure still lasts.
+    async fn retry_pending_command(&mut self) {
         if self.command_retry.due.is_some_and(|due| due > Instant::now()) {
             return;
         }
-        match self.run_owed_command().await {
+        match self.run_pending_command().await {
             Ok(()) => self.command_retry = Retry::default(),
             Err(error) => {
                 self.command_retry.fail();

@@ -300,7 +300,7 @@ pub(super) async fn find_user(client: &Client, wanted: &str) -> Result<Received<
         return Ok(get(client, &format!("/api/users/{wanted}")).await?);
     }
 
-    // A user renamed after a name conflict is indexed under the requested name.
+    // The loser of a name conflict is shown as `NAME~SUFFIX`, but the search knows only `NAME`.
     let asked_for = wanted.rsplit_once('~').map_or(wanted, |(name, _)| name);
     let is_match = |user: &&Received<UserInfo>| {
         [&user.username, &user.email].iter().any(|name| name.to_lowercase() == wanted.to_lowercase())

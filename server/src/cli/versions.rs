@@ -1,4 +1,4 @@
-//! `knot doc diff`.
+//! `knot doc diff`: reads two versions of a document, and prints the fields that differ.
 
 use hyper::{Method, StatusCode};
 use knot_api::documents::ReadQuery;

@@ -1,10 +1,18 @@
-//! `knot wait`.
+//! `knot wait`: polls until the servers are ready, or with `--in-sync` until they hold each other's earlier writes.
 //!
-//! Two servers are in sync once they have held the same data at some time after the wait began. Each then has all
-//! earlier writes of the other, even if new writes keep arriving.
+//! New writes may keep arriving, so the command does not wait for equal roots now. A server reports two ages for each
+//! peer, and a leaf reports them for its origin:
 //!
-//! A server of a large cluster is connected only to its neighbours. The wait names the other members to it, some at a
-//! time, and remembers which have confirmed.
+//! | Field | Says that this long ago |
+//! |---|---|
+//! | `agreed_ms_ago` | the two were known to hold the same data |
+//! | `confirmed_ms_ago` | each had taken only writes that the other holds by now |
+//!
+//! A peer has *confirmed* once either moment lies after the start of the wait, by a margin for the delay of reports.
+//! After 3 s of waiting, a `confirmed_ms_ago` of 1,000 thus suffices, and one of 4,000 does not.
+//!
+//! A server of a large cluster is connected only to some members, its *neighbours*. The command asks it to connect to
+//! the others, some at a time, and remembers which have confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -158,7 +166,7 @@ async fn readiness_pending(args: &WaitArgs) -> Result<Option<String>, CliError> 
     for client in Client::anonymous(&args.client)?.each() {
         let Err(error) = client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await else { continue };
         let has_answered = matches!(error, ClientError::Refused { .. });
-        if has_answered && let Some(progress) = first_sync(args, client.url()).await {
+        if has_answered && let Some(progress) = catch_up_progress(args, client.url()).await {
             return Ok(Some(progress));
         }
         return Err(error.into());
@@ -181,7 +189,7 @@ fn cluster_pending(args: &WaitArgs, servers: &[ServerProgress]) -> Result<Option
 }
 
 /// The progress of a server that is not ready yet. It needs a token that the server knows already.
-async fn first_sync(args: &WaitArgs, url: &str) -> Option<String> {
+async fn catch_up_progress(args: &WaitArgs, url: &str) -> Option<String> {
     let client =
         Client::for_starting_server(&args.client).ok()?.each().into_iter().find(|client| client.url() == url)?;
     Some(format!("catching up ({})", view(&client, "").await.ok()?.catch_up.as_ref()?))
@@ -269,8 +277,9 @@ impl Comparison {
         let confirmed = self.confirmed.entry(view.id.clone()).or_default();
         confirmed.extend(view.peers.iter().filter(has_agreed).map(|peer| peer.id.clone()));
 
-        let open = view.peers.iter().filter(|peer| view.connects && !peer.down && !confirmed.contains(&peer.id));
-        self.wanted = open.take(SyncQuery::CONNECT_MAX).map(|peer| peer.id.clone()).collect();
+        // `connects` is false for an earlier release, which cannot connect to a member on request.
+        let unconfirmed = view.peers.iter().filter(|peer| view.connects && !peer.down && !confirmed.contains(&peer.id));
+        self.wanted = unconfirmed.take(SyncQuery::CONNECT_MAX).map(|peer| peer.id.clone()).collect();
         confirmed
     }
 }
@@ -284,8 +293,9 @@ fn compares_only_neighbours(view: &SyncStatus) -> bool {
     !view.connects && live_servers(view) > MESH_SERVERS_MAX && view.peers.iter().any(|peer| peer.connected)
 }
 
+/// Describes the peers that one server still waits for, or returns `None` if there are none.
 fn peers_pending(args: &WaitArgs, view: &SyncStatus, confirmed: &BTreeSet<String>) -> Option<String> {
-    let excuses_unconnected = compares_only_neighbours(view);
+    let ignores_unconnected = compares_only_neighbours(view);
     let mut problems: Vec<String> = Vec::new();
     for peer in &view.peers {
         let problem = if peer.down {
@@ -295,7 +305,7 @@ fn peers_pending(args: &WaitArgs, view: &SyncStatus, confirmed: &BTreeSet<String
         } else if peer.connected {
             Some("has not confirmed the same data")
         } else {
-            (!excuses_unconnected).then_some("is not connected")
+            (!ignores_unconnected).then_some("is not connected")
         };
         if let Some(problem) = problem {
             problems.push(format!("{} {problem}", peer.name));

@@ -1,4 +1,5 @@
-//! Checks that configured addresses are reachable.
+//! Validates the addresses at which clients and peers are to reach this server. It judges only their text, and opens no
+//! connection.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,8 @@
 //! Checks a configuration against this machine and its peers, without writing a file or joining.
 //!
-//! The first diagnosis of the report, called `own` here, holds the findings about this machine.
+//! `knot netcheck --config` runs this while the server is stopped. Its report has a *diagnosis* for each pair of
+//! servers, or *parties*. The first, called `own` here, pairs this server with itself, and holds the problems of this
+//! machine.
 
 use std::io::{self, ErrorKind};
 
@@ -13,7 +15,7 @@ use knot_node::websocket::Dialer;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::record::ServerRecord;
+use super::record::ServerFile;
 use super::{dialer, seed, url_host, wall};
 use crate::config::{ClusterConfig, Config, Endpoint, HostPort, Settings, TlsConfig};
 use crate::origin_check;
@@ -27,7 +29,7 @@ pub(crate) async fn check(
     holds_ports: bool,
 ) -> Result<Report, CheckError> {
     let Settings { mut config, host_defaults, .. } = settings;
-    let node = ServerRecord::recall(&mut config, host_defaults);
+    let node = ServerFile::apply_stored(&mut config, host_defaults);
     let party = Party { name: config.name.clone(), zone: config.zone.clone(), id: None };
     let mut own = Diagnosis::new(&party, &party);
 
@@ -48,6 +50,7 @@ pub(crate) async fn check(
             pairs = preflight.run(selection, depth, &mut own).await?;
         }
     } else if config.origin.is_some() && (*selection != Selection::Peers || depth.thorough) {
+        // A leaf can check only its origin, and has no thorough check.
         return Err(CheckError::Leaf);
     } else if *selection != Selection::Peers {
         return Err(CheckError::NoCluster);

@@ -1,6 +1,8 @@
-//! Persists the server's zone and name.
+//! The file `server.toml` in the data folder, which remembers the server's zone, name and cluster between starts.
 //!
-//! Both default to the host name, which changes when a container is recreated. That would hide the zone's documents.
+//! The zone and the name default to the host name, which changes when a container is recreated. A new zone would hide
+//! the documents of the old one. So a start takes the stored value of each that is not configured, and warns if a
+//! configured one differs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,15 +28,16 @@ const GLOBAL_PREFIX: [u8; 2] = [1, 0];
 
 /// The contents of [`SERVER_FILE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ServerRecord {
+pub(super) struct ServerFile {
     zone: String,
     name: String,
+    /// The server's id.
     node: String,
     /// The zones that this server was in before. Their documents may still be stored.
     #[serde(default)]
     earlier_zones: Vec<String>,
-    /// Hex copy of [`NODE_KEY`]. Keeps a server in its cluster after data loss, even if it takes writes before
-    /// rejoining.
+    /// A hexadecimal copy of the store's row [`NODE_KEY`], which holds the cluster's id and is unrelated to the file
+    /// `node.key`. It keeps a server in its cluster after data loss, even if it takes writes before rejoining.
     #[serde(default)]
     cluster: String,
     /// `name` in `[server.cluster]`. Empty without a cluster key.
@@ -44,7 +47,7 @@ pub(super) struct ServerRecord {
 
 /// A difference between the configuration and the last start.
 #[derive(Debug, thiserror::Error)]
-enum Change {
+enum Difference {
     #[error(
         "the zone has changed: this server no longer serves the documents of zone {before}; to go back, set `zone = \"{before}\"` in [server]"
     )]
@@ -63,7 +66,7 @@ enum Change {
     Cluster { before: String, now: String },
 }
 
-impl Change {
+impl Difference {
     /// The value at the last start, and the value now.
     fn values(&self) -> (&str, &str) {
         let (Self::Zone { before, now }
@@ -99,7 +102,8 @@ pub(crate) fn preview(
     let Some(before) = before else { return Ok(Vec::new()) };
 
     let mut config = config.clone();
-    let mut warnings: Vec<String> = before.compare(&mut config, defaults, node).iter().map(Change::describe).collect();
+    let mut warnings: Vec<String> =
+        before.compare(&mut config, defaults, node).iter().map(Difference::describe).collect();
 
     let stored = storage.map(documents_by_zone).transpose()?.unwrap_or_default();
     for zone in before.earlier_zones.iter().filter(|zone| **zone != config.zone && stored.contains_key(*zone)) {
@@ -108,9 +112,9 @@ pub(crate) fn preview(
     Ok(warnings)
 }
 
-impl ServerRecord {
+impl ServerFile {
     /// Resolves zone and name, logs changes and saves the result.
-    pub(super) fn settle(
+    pub(super) fn reconcile(
         config: &mut Config,
         defaults: HostDefaults,
         node: &str,
@@ -155,7 +159,7 @@ impl ServerRecord {
     }
 
     /// Applies the stored values without writing, and returns the stored id.
-    pub(super) fn recall(config: &mut Config, defaults: HostDefaults) -> Option<knot_engine::NodeId> {
+    pub(super) fn apply_stored(config: &mut Config, defaults: HostDefaults) -> Option<knot_engine::NodeId> {
         let record = read(&config.data_dir.join(SERVER_FILE))?;
         record.apply(config, defaults);
 
@@ -195,20 +199,20 @@ impl ServerRecord {
     }
 
     /// Gives an unset zone and name their stored values, and returns the differences that remain.
-    fn compare(&self, config: &mut Config, defaults: HostDefaults, node: &str) -> Vec<Change> {
+    fn compare(&self, config: &mut Config, defaults: HostDefaults, node: &str) -> Vec<Difference> {
         if defaults.zone && self.zone != config.zone {
             tracing::info!(zone = self.zone, host = config.zone, "no `zone` is set: using the stored zone");
         }
-        // A record that was inferred from the data has no name.
+        // If the file was missing, the zone was inferred from the data, and the name is unknown.
         self.apply(config, HostDefaults { name: defaults.name && !self.name.is_empty(), ..defaults });
 
         let changes = [
-            Change::Zone { before: self.zone.clone(), now: config.zone.clone() },
-            Change::Name { before: self.name.clone(), now: config.name.clone() },
-            Change::Node { before: self.node.clone(), now: node.to_owned() },
-            Change::Cluster { before: self.cluster_name.clone(), now: cluster_name(config) },
+            Difference::Zone { before: self.zone.clone(), now: config.zone.clone() },
+            Difference::Name { before: self.name.clone(), now: config.name.clone() },
+            Difference::Node { before: self.node.clone(), now: node.to_owned() },
+            Difference::Cluster { before: self.cluster_name.clone(), now: cluster_name(config) },
         ];
-        changes.into_iter().filter(Change::has_happened).collect()
+        changes.into_iter().filter(Difference::has_happened).collect()
     }
 
     fn write(&self, path: &Path) {
@@ -267,9 +271,9 @@ fn hidden_documents(zone: &str, own_zone: &str) -> String {
 }
 
 /// Returns `None` if the file is missing or invalid.
-fn read(path: &Path) -> Option<ServerRecord> {
+fn read(path: &Path) -> Option<ServerFile> {
     let text = std::fs::read(path).ok()?;
-    let found = knot_node::text::decode(&text).ok().and_then(|text| toml::from_str::<ServerRecord>(&text).ok());
+    let found = knot_node::text::decode(&text).ok().and_then(|text| toml::from_str::<ServerFile>(&text).ok());
     let found = found.filter(|found| is_label(&found.zone, ZONE_BYTES_MAX));
     if found.is_none() {
         tracing::warn!(file = %path.display(), "invalid file: inferring the zone from the data");
@@ -278,12 +282,12 @@ fn read(path: &Path) -> Option<ServerRecord> {
 }
 
 /// Infers the zone for data of earlier versions: `given` if it has documents, else the largest.
-fn infer_from_data(storage: &dyn Storage, given: &str) -> Result<Option<ServerRecord>, StorageError> {
+fn infer_from_data(storage: &dyn Storage, given: &str) -> Result<Option<ServerFile>, StorageError> {
     let zones = documents_by_zone(storage)?;
     let Some((largest, _)) = zones.iter().max_by_key(|(_, documents)| **documents) else { return Ok(None) };
     let zone = if zones.contains_key(given) { given } else { largest.as_str() };
     let earlier_zones = zones.keys().filter(|other| *other != zone).cloned().collect();
-    Ok(Some(ServerRecord { zone: zone.to_owned(), earlier_zones, ..ServerRecord::default() }))
+    Ok(Some(ServerFile { zone: zone.to_owned(), earlier_zones, ..ServerFile::default() }))
 }
 
 /// Counts the stored documents of each zone, including tombstones.

@@ -54,7 +54,7 @@ impl Access {
             USERS => self.insert_user(key, value),
             PASSWORDS => {
                 let portable = portable_value(id, value.clone()).unwrap_or_default();
-                // A prefix only says that the user has a second factor.
+                // The hash of a user with a second factor begins with `factor:`, which is no part of the password.
                 let hash = portable["hash"].as_str().and_then(|hash| hash.rsplit(':').next());
                 self.hashes.insert(key.to_owned(), hash.into());
             }
@@ -69,6 +69,7 @@ impl Access {
     }
 
     fn insert_user(&mut self, key: &str, value: &Value) {
+        // `subject` links the user to an account at the identity provider.
         if value["subject"].is_string() {
             self.sso_users.insert(key.to_owned());
         }

@@ -1,4 +1,6 @@
 //! Predicts what a restore into a running server would do with each document.
+//!
+//! It compares values in their *portable* form, in which a restore sends them. A deleted or revoked record has none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use super::remote::{Remote, Upload};
 use super::state::check_writable;
 use crate::cli::error::CliError;
 
-/// What the server holds now. Only a backup reveals its passwords.
+/// What the server holds now. It is read from a fresh backup, because no other route returns password hashes.
 pub(super) struct Preview {
     /// The hashes of the current values. Documents that expire have none, because a restore always renews or removes
     /// their deadline.

@@ -303,7 +303,7 @@ impl SizedDocument {
     }
 
     fn expiring(mut self, ttl: Option<Duration>) -> Self {
-        // An edit that keeps a deadline can record less than a server accepts.
+        // An edit that keeps a deadline records the time that was left, which can be below a server's minimum of 1 s.
         self.document.ttl = ttl.map(|ttl| duration_text(ttl.max(Duration::from_secs(1))));
         self.bytes += self.document.ttl.as_ref().map_or(0, |ttl| r#","ttl":"""#.len() + ttl.len());
         self

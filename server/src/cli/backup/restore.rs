@@ -1,4 +1,7 @@
 //! `knot backup restore`: values into a running server, or everything into a new data folder.
+//!
+//! A running server takes the settings of collections, and the *portable* documents: user documents, accounts,
+//! templates and shares.
 
 mod folder;
 

@@ -1,4 +1,7 @@
 //! `knot state`: all current values as one sorted JSON file.
+//!
+//! The file holds the *portable* documents, which can move between clusters: user documents, accounts, templates and
+//! shares. Both commands read the server's state by downloading a backup. `set` then writes only the differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -186,11 +189,11 @@ pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), Strin
     }
 
     let actor = Actor::new(NodeId([0; 16]), &Boot([0; 16]), id, 0);
-    let trial = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));
-    let checked = match trial {
+    let written = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));
+    let checked = match written {
         // The server writes a document in several changes, but not a system record.
         Err(EditRefused::TooLarge) if Section::from_id(id) != Section::System => check_document(value),
-        trial => trial.map(drop),
+        written => written.map(drop),
     };
     checked.map_err(|error| error.to_string())?;
     SizedDocument::new(id, Some(value)).map(drop)
@@ -277,13 +280,13 @@ impl DesiredState {
             if !is_portable(id) || !id.scope().is_held_in(zone) || !self.sections.contains(&Section::from_id(id)) {
                 continue;
             }
-            let held = value_of(&document)?;
-            plan.before.insert(id, &held);
+            let current = value_of(&document)?;
+            plan.before.insert(id, &current);
 
-            let Some(held) = portable_value(id, held) else { continue };
+            let Some(current) = portable_value(id, current) else { continue };
             if !self.values.contains_key(id) {
                 plan.surplus.insert(id.clone());
-            } else if self.values.get(id) == Some(&held) {
+            } else if self.values.get(id) == Some(&current) {
                 self.values.remove(id);
             }
         }

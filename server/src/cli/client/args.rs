@@ -86,7 +86,7 @@ impl ClientArgs {
             || path_variable("KNOT_DATA_DIR").is_some()
     }
 
-    /// Treats empty variables as unset.
+    /// Returns a copy in which empty values, as from `KNOT_SERVER=`, are unset.
     pub(in crate::cli) fn given(&self) -> Self {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         Self {

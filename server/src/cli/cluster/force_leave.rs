@@ -1,4 +1,6 @@
-//! `knot cluster force-leave`.
+//! `knot cluster force-leave`: retires members that cannot leave by themselves.
+//!
+//! Only the servers of a zone hold its documents. Removing the last of them *closes* the zone, and gives them up.
 
 use std::io::{IsTerminal, stdin};
 

@@ -39,7 +39,8 @@ pub(super) async fn remove(servers: &[Server]) {
     }
 }
 
-/// Returns the names of the spaces that still exist. It asks every server, because a space may be resident.
+/// Returns the names of the spaces that still exist. It asks every server, because the record of a space may be stored
+/// only in its own zone.
 async fn delete_all(servers: &[Server]) -> Vec<String> {
     let mut names = Vec::new();
     for client in servers.iter().filter_map(|server| server.client().ok()) {

@@ -36,6 +36,7 @@ pub(super) async fn run(query: &ChangesQuery, once: bool, args: &ClientArgs) -> 
                 }
                 return Ok(());
             }
+            // A reset without an id ends the feed. After any other, a new snapshot follows.
             Some(FeedEvent::Reset(_)) if event.id.is_none() => {
                 return Err(ended("this reader was too far behind, or the server is overloaded".to_owned(), &last));
             }

@@ -4,8 +4,8 @@
 //! - Text has `true`, `false` and `null`, where Jinja would write `True`, `False` and `None`.
 //! - An `attribute` that no element has gets a warning.
 //!
-//! To *spell* a value is to apply the second rule to it. To *charge* is to consume fuel, the budget of steps that
-//! bounds an evaluation.
+//! To *normalize* a value is to apply the second rule to it, so that `[True, None]` prints as `[true, null]`. To
+//! *charge* is to consume fuel, the budget of steps that bounds an evaluation.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -19,15 +19,19 @@ use super::language::{OUTPUT_BYTES_MAX, warn_once};
 /// The deepest nesting of a value, which is twice that of a document.
 pub(super) const DEPTH_MAX: usize = 64;
 const INDENT_MAX: usize = 1_024;
+const BYTES_PER_FUEL: u64 = 64;
+/// The conversions of `format` that print text: `%s`, `%r` and `%a`.
+const TEXT_CONVERSIONS: &str = "sra";
 /// The filters that turn their input into text.
 const PRINTING: &str = "capitalize e escape indent lower pprint safe string title trim upper";
+/// The other filters to wrap.
 const OTHERS: &str = "abs attr batch bool chain count dictsort first float format groupby int items join last length \
     lines list map max min reject rejectattr replace reverse round select selectattr slice sort split sum tojson \
     unique zip";
 
 /// A word that prints without quotes, even inside a list.
 #[derive(Debug)]
-struct Keyword(&'static str);
+struct BareWord(&'static str);
 
 /// A call of a wrapped filter.
 struct FilterCall<'a> {
@@ -38,14 +42,16 @@ struct FilterCall<'a> {
     options: Vec<(String, Value)>,
 }
 
+/// Replaces each built-in filter with one that first applies the rules to its arguments, and then calls the original.
 pub(super) fn wrap(environment: &mut Environment<'static>) {
-    // Only the environment has the versions of its filters that charge for their work.
+    // minijinja's public filter functions do not charge for their work. Its registered filters do, so the wrappers call
+    // those in a copy of the environment, and pass the cost on to the template.
     let original = Arc::new(environment.clone());
     for name in [PRINTING, OTHERS].into_iter().flat_map(str::split_whitespace) {
         let original = original.clone();
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             let arguments = prepare(state, name, arguments.into_values())?;
-            if let Some(filter) = in_template(name, state, &arguments) {
+            if let Some(filter) = stateful_filter(name, state, &arguments) {
                 return filter.call(state, &arguments);
             }
 
@@ -57,27 +63,27 @@ pub(super) fn wrap(environment: &mut Environment<'static>) {
     }
 
     environment.set_formatter(|out, state, value| {
-        // Strict mode has let this pass, so it is an `if` without `else`.
+        // The only undefined value that strict mode lets through is the result of an `if` without `else`.
         if value.is_undefined() {
             return Ok(());
         }
 
-        // Escaping for JSON would put quotes around a spelled word.
+        // Escaping for JSON would put quotes around a normalized word.
         let is_json = *state.auto_escape() == AutoEscape::Json;
-        let spelled = spelled(state, value, 0)?;
-        let shown = if is_json { value } else { spelled.as_ref().unwrap_or(value) };
+        let normalized = normalize(state, value, 0)?;
+        let shown = if is_json { value } else { normalized.as_ref().unwrap_or(value) };
         minijinja::escape_formatter(out, state, shown)
     });
 }
 
 /// The filters that need the template's own state: to call the wrapped filters, or to follow `{% autoescape %}`.
-fn in_template(name: &str, state: &State<'_, '_>, arguments: &[Value]) -> Option<Value> {
+fn stateful_filter(name: &str, state: &State<'_, '_>, arguments: &[Value]) -> Option<Value> {
     Some(match name {
         "map" => Value::from_function(filters::map),
         "e" | "escape" => Value::from_function(filters::escape),
         "join" => Value::from_function(filters::join),
         "format" => Value::from_function(filters::format),
-        // The public function takes no count.
+        // The public function takes the input, the old text and the new text, but no count.
         "replace" if *state.auto_escape() != AutoEscape::None && arguments.len() == 3 => {
             Value::from_function(filters::replace)
         }
@@ -97,11 +103,11 @@ fn prepare(state: &mut State<'_, '_>, name: &str, arguments: Vec<Value>) -> Resu
             indentation(call.argument("width", 1))?;
         }
         "tojson" => ensure_fits(state, &call.arguments[0], indentation(call.argument("indent", 1))?)?,
-        "join" => call.spell_joined_elements(state)?,
+        "join" => call.normalize_joined_elements(state)?,
         _ => call.check_attribute(state),
     }
 
-    call.spell_printed_arguments(state)?;
+    call.normalize_printed_arguments(state)?;
     Ok(call.into_arguments())
 }
 
@@ -145,21 +151,22 @@ impl<'a> FilterCall<'a> {
         }
     }
 
-    /// Replaces the input of `join` with the spelled values that it will print.
-    fn spell_joined_elements(&mut self, state: &mut State<'_, '_>) -> Result<(), Error> {
+    /// Replaces the input of `join` with the normalized values that it will print.
+    fn normalize_joined_elements(&mut self, state: &mut State<'_, '_>) -> Result<(), Error> {
         if let Some(attribute) = self.argument("attribute", 2) {
             self.arguments[0] = attributes(state, &self.arguments[0], attribute)?;
             self.arguments.truncate(2);
             self.options.retain(|(key, _)| key != "attribute");
         }
 
-        let elements = self.arguments[0].try_iter()?.map(|element| Ok(spelled(state, &element, 0)?.unwrap_or(element)));
+        let elements =
+            self.arguments[0].try_iter()?.map(|element| Ok(normalize(state, &element, 0)?.unwrap_or(element)));
         self.arguments[0] = elements.collect::<Result<Value, Error>>()?;
         Ok(())
     }
 
-    /// Spells the arguments that the filter turns into text.
-    fn spell_printed_arguments(&mut self, state: &State<'_, '_>) -> Result<(), Error> {
+    /// Normalizes the arguments that the filter turns into text.
+    fn normalize_printed_arguments(&mut self, state: &State<'_, '_>) -> Result<(), Error> {
         let name = self.name;
         let format = match self.arguments[0].as_str() {
             Some(format) if name == "format" => format.replace("%%", ""),
@@ -178,8 +185,8 @@ impl<'a> FilterCall<'a> {
                 "replace" => position < 3,
                 _ => position == 0 && PRINTING.split(' ').any(|known| known == name),
             };
-            if is_printed && let Some(spelled) = spelled(state, value, depth)? {
-                *value = spelled;
+            if is_printed && let Some(normalized) = normalize(state, value, depth)? {
+                *value = normalized;
             }
         }
         Ok(())
@@ -190,7 +197,9 @@ impl<'a> FilterCall<'a> {
 fn is_numeric_field(format: &str, position: usize, name: &str) -> bool {
     let named = || format.split_once(&format!("%({name})")).map(|(_, rest)| rest);
     let field = format.split('%').nth(position).filter(|field| !field.starts_with('(')).or_else(named);
-    field.and_then(|field| field.chars().find(char::is_ascii_alphabetic)).is_some_and(|kind| !"sra".contains(kind))
+    field
+        .and_then(|field| field.chars().find(char::is_ascii_alphabetic))
+        .is_some_and(|kind| !TEXT_CONVERSIONS.contains(kind))
 }
 
 /// Fails on an undefined value. It accepts the empty result of an `if` without `else`, as strict mode does.
@@ -202,8 +211,8 @@ fn ensure_defined(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
 }
 
 /// Charges for all that the value will print, because a list can hold one large value many times.
-fn visit(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<(), Error> {
-    state.consume_fuel(1 + value.as_str().map_or(0, str::len) as u64 / 64)?;
+fn charge_and_check(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<(), Error> {
+    state.consume_fuel(1 + value.as_str().map_or(0, str::len) as u64 / BYTES_PER_FUEL)?;
     ensure_depth(depth)?;
     ensure_defined(state, value)
 }
@@ -226,8 +235,8 @@ pub(super) fn ensure_shallow(state: &State<'_, '_>, value: &Value, depth: usize)
 }
 
 /// A value that prints its booleans and nulls as JSON does. `None` if it has none.
-pub(super) fn spelled(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Option<Value>, Error> {
-    visit(state, value, depth)?;
+pub(super) fn normalize(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Option<Value>, Error> {
+    charge_and_check(state, value, depth)?;
     let kind = value.kind();
     if matches!(kind, ValueKind::None | ValueKind::Bool) {
         let word = if value.is_none() {
@@ -237,20 +246,20 @@ pub(super) fn spelled(state: &State<'_, '_>, value: &Value, depth: usize) -> Res
         } else {
             "false"
         };
-        return Ok(Some(if depth == 0 { word.into() } else { Value::from_object(Keyword(word)) }));
+        return Ok(Some(if depth == 0 { word.into() } else { Value::from_object(BareWord(word)) }));
     }
 
     let mut has_changed = false;
-    let mut spell_part = |part: Value| -> Result<Value, Error> {
-        let changed = spelled(state, &part, depth + 1)?;
+    let mut normalize_part = |part: Value| -> Result<Value, Error> {
+        let changed = normalize(state, &part, depth + 1)?;
         has_changed |= changed.is_some();
         Ok(changed.unwrap_or(part))
     };
     let rebuilt = if kind == ValueKind::Map {
-        let fields = value.try_iter()?.map(|name| Ok((name.clone(), spell_part(value.get_item(&name)?)?)));
+        let fields = value.try_iter()?.map(|name| Ok((name.clone(), normalize_part(value.get_item(&name)?)?)));
         Value::from_pairs(fields.collect::<Result<Vec<_>, Error>>()?)
     } else if matches!(kind, ValueKind::Seq | ValueKind::Iterable) {
-        let parts: Vec<Value> = value.try_iter()?.map(spell_part).collect::<Result<_, Error>>()?;
+        let parts: Vec<Value> = value.try_iter()?.map(normalize_part).collect::<Result<_, Error>>()?;
         if value.is_tuple() { Tuple::from(parts).into() } else { parts.into() }
     } else {
         return Ok(None);
@@ -268,7 +277,7 @@ fn ensure_fits(state: &State<'_, '_>, value: &Value, indent: usize) -> Result<()
     let mut pending = vec![(value.clone(), 0)];
     let mut bytes = 0;
     while let Some((value, depth)) = pending.pop() {
-        visit(state, &value, depth)?;
+        charge_and_check(state, &value, depth)?;
         bytes += value.as_str().map_or(0, str::len);
 
         if matches!(value.kind(), ValueKind::Map | ValueKind::Seq | ValueKind::Iterable) {
@@ -335,7 +344,7 @@ fn escape_for_yaml(json: &str) -> Value {
     Value::from_safe_string(text)
 }
 
-impl Object for Keyword {
+impl Object for BareWord {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
     }

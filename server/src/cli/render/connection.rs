@@ -17,7 +17,7 @@ const LOGIN_HINT: &str = "pass a valid API token with --token or KNOT_TOKEN; a l
 
 pub(super) struct Connection {
     client: Client,
-    saved: CausalTokens,
+    causal_tokens: CausalTokens,
 }
 
 impl Connection {
@@ -39,9 +39,9 @@ impl Connection {
             }
         }
 
-        let saved = CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str()));
-        client.import_causal_token(&saved.current());
-        Ok(Self { client, saved })
+        let causal_tokens = CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str()));
+        client.import_causal_token(&causal_tokens.current());
+        Ok(Self { client, causal_tokens })
     }
 
     /// Opens a mirror. Each retry gives up a causal token, so the loop ends.
@@ -70,23 +70,23 @@ impl Connection {
         }
 
         self.stop_awaiting_writes();
-        if self.saved.drop_borrowed() {
+        if self.causal_tokens.drop_token_of_other_url() {
             // The latest write went to another URL, which may belong to another cluster.
-            self.client.import_causal_token(&self.saved.current());
+            self.client.import_causal_token(&self.causal_tokens.current());
         } else if error.kind() == ErrorKind::Behind {
             // The writes may never arrive, so only one attempt fails for them.
-            self.saved.forget();
+            self.causal_tokens.forget();
             return Err(error);
         }
         Ok(())
     }
 
-    /// A restore may lose the writes later, and a watch must not wait for them then.
+    /// Drops the client's causal token. A restore may lose its writes later, and a watch would then wait for ever.
     pub(super) fn stop_awaiting_writes(&self) {
         self.client.drop_causal_token();
     }
 
-    /// Frees a mirror that cannot reconnect because of the causal token.
+    /// Drops the causal token if `error` shows that it keeps a mirror from reconnecting.
     pub(super) fn give_up_writes_after(&self, error: &Error) {
         if is_about_causal_token(error) {
             self.stop_awaiting_writes();

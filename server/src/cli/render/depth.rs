@@ -2,6 +2,9 @@
 //!
 //! minijinja limits nested brackets and blocks. But each operator of `1 + 1 + …`, and each `elif`, adds a level too, and
 //! its compiler would overflow the stack.
+//!
+//! The depth is estimated from the lexer's tokens, before any tree exists. Tokens in a row add up, but elements between
+//! commas do not: `a + b + c` counts 5, and `[a + b, c, d]` counts 4, for the bracket and its longest element.
 
 use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;

@@ -122,13 +122,13 @@ impl io::Write for BoundedOutput {
     }
 }
 
-/// A watch evaluates its template many times, and says each thing once.
+/// Prints a warning unless this process has printed it before, because a watch evaluates its template many times.
 pub(super) fn warn_once(warning: String) {
-    static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut said = SAID.lock().unwrap_or_else(PoisonError::into_inner);
-    if said.len() < WARNINGS_MAX && !said.contains(&warning) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if printed.len() < WARNINGS_MAX && !printed.contains(&warning) {
         eprintln!("warning: {}", printable(&warning));
-        said.insert(warning);
+        printed.insert(warning);
     }
 }
 
@@ -234,7 +234,7 @@ fn from_json(json: Json) -> Value {
     }
 }
 
-/// Names the place and shows its line. It leaves out the variables, which may hold secrets.
+/// Formats an error with its file and line, and quotes that line. It leaves out the variables, which may hold secrets.
 fn describe(name: &str, source: &str, error: &Error) -> String {
     let problem = match (error.kind(), error.detail()) {
         (ErrorKind::OutOfFuel, _) => format!("the template exceeds the limit of {FUEL_MAX} steps"),

@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | `a ~ b` | `(a)\|_text ~ (b)\|_text` | booleans and null print as in JSON |
 //! | `set ns.a = b` | `set ns.a = (b)\|_shallow(offset)` | a loop that keeps nesting a value fails before the stack overflows |
+//!
+//! `offset` is the position of the assignment in the source. `_shallow` uses it to count how often each one has run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -13,10 +15,10 @@ use minijinja::machinery::{Token, parse, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{Environment, Error, State, Value};
 
-use super::builtins::{DEPTH_MAX, ensure_shallow, spelled};
+use super::builtins::{DEPTH_MAX, ensure_shallow, normalize};
 
 const OPEN: &str = "(";
-/// A keyword may follow without a space.
+/// This ends with a space, because a keyword may follow at once, as in `"a" ~ "b"if c`.
 const CLOSE_TEXT: &str = ")|_text ";
 
 /// The parts of the source to rewrite, as a walk of the syntax tree finds them. Each map leads from the byte offset of
@@ -76,7 +78,7 @@ pub(super) fn add_filters(environment: &mut Environment<'static>) {
         if value.as_str().is_some() || value.is_undefined() {
             return Ok(value);
         }
-        spelled(state, &value, 0).map(|spelled| spelled.unwrap_or(value))
+        normalize(state, &value, 0).map(|normalized| normalized.unwrap_or(value))
     });
 
     let counts = Mutex::new(BTreeMap::<u32, usize>::new());

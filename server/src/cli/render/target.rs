@@ -1,4 +1,5 @@
-//! The output file.
+//! The output file of `knot render`, which is replaced atomically. From each change of the file, the command of
+//! `--exec` is *pending* until it has succeeded.
 //!
 //! Two hidden files can appear beside it. Their names begin with a dot, so that `include conf.d/*` does not read them.
 //!
@@ -23,7 +24,7 @@ const LINKS_MAX: usize = 40;
 
 pub(super) struct TargetFile {
     path: PathBuf,
-    /// The marker of an owed command.
+    /// The marker file, while the command is pending.
     pending: Option<PathBuf>,
 }
 
@@ -57,14 +58,14 @@ impl TargetFile {
         Candidate::write(&self.path, text.as_bytes()).map_err(|source| self.failed(source))
     }
 
-    /// Renames the candidate onto the output. If `has_command`, the command is owed afterwards.
+    /// Renames the candidate onto the output. If `has_command`, the command is pending afterwards.
     pub(super) fn replace(&mut self, new: &Candidate, has_command: bool) -> Result<(), CliError> {
-        let was_owed = self.owes_command();
-        let owed = if has_command && !was_owed { self.owe_command(&new.real) } else { Ok(()) };
-        if let Err(source) = owed.and_then(|()| fs::rename(&new.path, &new.real)) {
-            // The file has not changed, so this attempt owes no command.
-            if !was_owed {
-                self.settle_command();
+        let was_pending = self.is_command_pending();
+        let marked = if has_command && !was_pending { self.set_pending(&new.real) } else { Ok(()) };
+        if let Err(source) = marked.and_then(|()| fs::rename(&new.path, &new.real)) {
+            // The file has not changed, so this attempt must not leave the command pending.
+            if !was_pending {
+                self.clear_pending();
             }
             return Err(self.failed(source));
         }
@@ -74,13 +75,13 @@ impl TargetFile {
         Ok(())
     }
 
-    pub(super) fn owes_command(&self) -> bool {
+    pub(super) fn is_command_pending(&self) -> bool {
         self.pending.is_some()
     }
 
-    /// Notes that no command is owed. If the marker cannot be removed, the next process only runs the command once
+    /// Records that no command is pending. If the marker cannot be removed, the next process only runs the command once
     /// more.
-    pub(super) fn settle_command(&mut self) {
+    pub(super) fn clear_pending(&mut self) {
         if let Some(marker) = self.pending.take() {
             let _ = fs::remove_file(marker);
         }
@@ -92,7 +93,7 @@ impl TargetFile {
         CliError::Io { what: format!("cannot replace {self}{advice}"), source }
     }
 
-    fn owe_command(&mut self, real: &Path) -> io::Result<()> {
+    fn set_pending(&mut self, real: &Path) -> io::Result<()> {
         let marker = marker_of(real);
         match File::create_new(&marker) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),

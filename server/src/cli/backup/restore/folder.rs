@@ -37,7 +37,7 @@ pub(super) fn fill(mut args: RestoreArgs) -> Result<(), CliError> {
         backup,
         cluster,
         first,
-        replacement_mark: replaces_member.then(ArchiveEntry::replacement),
+        replacement_entry: replaces_member.then(ArchiveEntry::replacement),
         foreign_scope: is_in_other_zone.then(|| Scope::Zone(manifest.zone.as_str().into())),
         documents: 0,
     };
@@ -65,7 +65,7 @@ struct Converter<'a> {
     /// The backup's first entry, which was read ahead for its cluster identity.
     first: Option<ArchiveEntry>,
     /// This entry follows the first, and tells the server that it replaces a member.
-    replacement_mark: Option<ArchiveEntry>,
+    replacement_entry: Option<ArchiveEntry>,
     /// The backup's zone, if the server is configured for another. A document in it fails the restore.
     foreign_scope: Option<Scope>,
     /// The number of live documents so far.
@@ -92,7 +92,7 @@ impl Converter<'_> {
     }
 
     fn next_entry(&mut self) -> Result<Option<ArchiveEntry>, BackupError> {
-        match self.first.take().or_else(|| self.replacement_mark.take()) {
+        match self.first.take().or_else(|| self.replacement_entry.take()) {
             Some(entry) => Ok(Some(entry)),
             None => self.backup.next_entry(),
         }

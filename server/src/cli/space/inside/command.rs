@@ -57,7 +57,7 @@ pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Resul
     };
 
     if is_raw && outcome.is_err() {
-        // The cursor is behind a prompt.
+        // The cursor may follow the remote shell's prompt, so the error needs a new line.
         eprint!("\r\n");
     }
     match outcome? {

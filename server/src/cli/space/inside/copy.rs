@@ -1,4 +1,7 @@
 //! `knot space cp`. If the destination is a folder, the copy goes into it; otherwise the destination names the copy.
+//!
+//! The files travel as a tar archive over a stream into the space. A thread packs or unpacks it. A download is *staged*
+//! under a temporary name, and replaces existing files only once it is complete.
 
 use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};

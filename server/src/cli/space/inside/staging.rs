@@ -13,7 +13,8 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// The name is inside an existing folder and else beside the target, so that both are on one file system.
+    /// Chooses a name inside `target` if that is a folder, and else beside it, so that a rename stays on one file
+    /// system.
     pub(super) fn new(target: &Path) -> io::Result<Self> {
         let name = format!(".knot-cp-{}", std::process::id());
         let path = if is_real_folder(target)? { target.join(name) } else { target.with_file_name(name) };

@@ -44,6 +44,7 @@ pub struct ErrorBody {
 }
 
 /// Why a server answered 401.
+// serde needs `Unknown` last. The explicit numbers keep those of the released variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

@@ -1,4 +1,6 @@
 //! Spaces: containers that users create from templates.
+//!
+//! A space is *resident* if only the servers of its zone store its record.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -10,11 +10,14 @@
 //!   server B  confirmed   |<- to check ->|     8 to a ping, and then the request
 //! ```
 //!
+//! A server *confirms* a token by answering a request that carries it. Here the client fails over from A to B, which
+//! has confirmed the writes up to 4. It sends B the tokens 5 to 40 in pings, eight at a time.
+//!
 //! While the client stays with one server, nothing is left to check. A URL may hide several servers behind a load
 //! balancer, so every request also carries the latest tokens, and that of the last write to its own path.
 //!
-//! A server that restarts may have been restored from an earlier copy. So its responses name its *run*, and a run that
-//! the client has not seen must confirm everything again.
+//! A server that restarts may have been restored from an earlier copy. So its responses name its *run*, an id that
+//! changes with each start. A run that the client has not seen must confirm everything again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -115,31 +118,31 @@ pub(crate) struct Incarnation {
 struct RememberedWrite {
     number: u64,
     token: Arc<str>,
-    /// An imported token has no origin.
-    origin: Option<Origin>,
+    /// An imported token has no destination.
+    destination: Option<Destination>,
 }
 
 /// Where one of the client's own writes went.
-struct Origin {
+struct Destination {
     issuer: Incarnation,
     path: String,
 }
 
 impl RememberedWrite {
     fn is_imported(&self) -> bool {
-        self.origin.is_none()
+        self.destination.is_none()
     }
 
     fn is_own(&self) -> bool {
-        self.origin.is_some()
+        self.destination.is_some()
     }
 
     fn has_path(&self, path: &str) -> bool {
-        self.origin.as_ref().is_some_and(|origin| origin.path == path)
+        self.destination.as_ref().is_some_and(|destination| destination.path == path)
     }
 
     fn was_issued_by(&self, incarnation: Incarnation) -> bool {
-        self.origin.as_ref().is_some_and(|origin| origin.issuer == incarnation)
+        self.destination.as_ref().is_some_and(|destination| destination.issuer == incarnation)
     }
 }
 
@@ -149,7 +152,8 @@ pub(crate) struct Dependency {
     up_to: u64,
     /// The tokens that the server awaits, and also covers in the token of its response.
     carried: Vec<Arc<str>>,
-    /// An earlier write to the request's path. Carrying it on would push later writes out of the response's token.
+    /// The token of an earlier write to the request's path, which the server only awaits. Covering it too would push
+    /// later writes out of the response's token.
     awaited: Option<Arc<str>>,
 }
 
@@ -220,7 +224,7 @@ impl Ledger {
     }
 
     /// Notes that `server` has named `run` in a response. Each new run after the first begins a new [`Incarnation`].
-    pub(crate) fn note_run(&mut self, server: usize, run: &HeaderValue) {
+    pub(crate) fn observe_run(&mut self, server: usize, run: &HeaderValue) {
         let progress = &mut self.servers[server];
         if progress.runs.contains(run) {
             return;
@@ -248,12 +252,12 @@ impl Ledger {
 
         // A server holds the writes that it has taken itself.
         let unconfirmed = self.after(progress.confirmed).take_while(|write| write.number <= request.up_to);
-        let foreign = unconfirmed.filter(|write| !write.was_issued_by(incarnation));
-        if foreign.clone().all(|write| request.names(&write.token)) {
+        let issued_elsewhere = unconfirmed.filter(|write| !write.was_issued_by(incarnation));
+        if issued_elsewhere.clone().all(|write| request.names(&write.token)) {
             return None;
         }
 
-        let batch = foreign.take(TOKENS_PER_REQUEST);
+        let batch = issued_elsewhere.take(TOKENS_PER_REQUEST);
         let up_to = batch.clone().last()?.number;
         Some(Dependency { up_to, carried: batch.map(|write| write.token.clone()).collect(), awaited: None })
     }
@@ -273,7 +277,7 @@ impl Ledger {
         }
 
         self.superseded = self.superseded.max(request.up_to);
-        self.push(token.into(), Some(Origin { issuer: incarnation, path: resource.to_owned() }));
+        self.push(token.into(), Some(Destination { issuer: incarnation, path: resource.to_owned() }));
 
         let own_writes = self.writes.iter().filter(|write| write.is_own()).count();
         if own_writes > WRITES_REMEMBERED
@@ -298,9 +302,9 @@ impl Ledger {
         });
     }
 
-    fn push(&mut self, token: Arc<str>, origin: Option<Origin>) {
+    fn push(&mut self, token: Arc<str>, destination: Option<Destination>) {
         self.last += 1;
-        self.writes.push_back(RememberedWrite { number: self.last, token, origin });
+        self.writes.push_back(RememberedWrite { number: self.last, token, destination });
     }
 
     /// Up to `count` of the newest writes that are not superseded, oldest first.
@@ -344,14 +348,14 @@ mod tests {
     #[test]
     fn a_new_run_confirms_even_its_own_writes() {
         let (mut ledger, [first, second]) = (Ledger::new(1), ["a", "b"].map(HeaderValue::from_static));
-        ledger.note_run(0, &first);
+        ledger.observe_run(0, &first);
         (1..=3).for_each(|number| write(&mut ledger, number));
         let (earlier, in_flight) = (ledger.incarnation(0), ledger.dependency("/"));
-        ledger.note_run(0, &second);
+        ledger.observe_run(0, &second);
         ledger.confirm(earlier, &in_flight);
         assert_eq!(read(&mut ledger, 0, "/"), ["t1,t2,t3", "t3"]);
         // A load balancer returns to a run that is known.
-        ledger.note_run(0, &first);
+        ledger.observe_run(0, &first);
         assert_eq!(read(&mut ledger, 0, "/"), ["t3"]);
     }
 

@@ -38,7 +38,9 @@ pub struct Client {
     shared: Arc<Transport>,
     /// The `Authorization` header for each server.
     credentials: Arc<[Option<HeaderValue>]>,
+    /// Which server gets the next request.
     choice: Arc<ServerChoice>,
+    /// The causal tokens of this client's writes, and which servers are known to hold those writes.
     ledger: Arc<Mutex<Ledger>>,
 }
 

@@ -9,7 +9,11 @@
 //! | any other error | the error | the error |
 //!
 //! A *call* makes at most one *attempt* at each server. A *probe* is a read that precedes the request: it asks whether
-//! a server is ready, or whether it holds the client's writes. The module `causal` explains runs and confirmations.
+//! a server is ready, or whether it holds the client's writes. The *ledger* has the causal tokens of those writes, and
+//! knows which of them each server has *confirmed* that it holds.
+//!
+//! Each response names the server's *run*, an id that changes with each start. A restarted server may have been
+//! restored from a backup, so it is a new *incarnation*, which must confirm all writes again.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,7 +36,8 @@ use crate::url::ServerUrl;
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often one call starts over because a new run has answered. Only a large load balancer shows more.
 const ROUNDS_MAX: usize = 8;
-/// With these statuses, the token of a refused edit covers the state that caused the refusal.
+/// These statuses refuse an edit because of the document's state. Their causal token covers that state, so the client
+/// remembers it, and a later read shows the cause on any server.
 const REFUSED_BY_STATE: [StatusCode; 4] =
     [StatusCode::NOT_FOUND, StatusCode::CONFLICT, StatusCode::GONE, StatusCode::PRECONDITION_FAILED];
 
@@ -154,7 +159,7 @@ impl Call<'_> {
         }
     }
 
-    /// Chooses where the call begins: the current server or, if that is in doubt, the first ready one.
+    /// Chooses where the call begins: the current server or, if that is untried or has failed, the first ready one.
     ///
     /// This keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
     async fn first_server(&self) -> usize {
@@ -260,7 +265,7 @@ impl Call<'_> {
     ) -> Result<Response<StreamedBody>, Failure> {
         let response = self.send(server, request, dependency, limit).await?;
         if let Some(run) = response.headers().get(causal::RUN_HEADER) {
-            self.ledger().note_run(server, run);
+            self.ledger().observe_run(server, run);
         }
         Ok(response)
     }

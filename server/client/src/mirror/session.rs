@@ -41,7 +41,7 @@ pub(super) struct Selection {
     pub(super) bytes_max: usize,
 }
 
-/// The first documents of an order.
+/// Limits a mirror to the first `count` documents in an order. Such a feed cannot resume from a position.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) count: usize,
@@ -65,7 +65,8 @@ pub(super) enum Progress<T> {
 }
 
 impl Session {
-    /// Brings a copy of `view` up to date, from `position` if the server knows it. `collection` must be pinned.
+    /// Brings a copy of `view` up to date, from `position` if the server knows it. `collection` must be pinned to one
+    /// server, so that the checks and the feed concern the same data.
     pub(super) async fn open<T: DeserializeOwned>(
         collection: &Collection,
         selection: &Selection,
@@ -89,7 +90,8 @@ impl Session {
             if !matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Forbidden) {
                 return Err(error);
             }
-            // Only the feed tells a final refusal from a token or a right that the server has not fetched yet.
+            // The server may not have fetched the user's credential or grant yet. Only the feed tells that from a final
+            // refusal, so its error counts. If it opens, the check gets a second attempt.
             Self::connect(collection, selection, None).await?;
             ensure_undamaged(collection, selection).await?;
         }
@@ -213,7 +215,7 @@ impl Selection {
 /// Fails if damage may hide a selected document. It also fails on a server outside the collection's zone, whose feed
 /// would be empty.
 async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Result<(), Error> {
-    // A server that knows windows reports both problems in its feed.
+    // Every release that accepts a window also reports both problems in its feed.
     if selection.window.is_some() {
         return Ok(());
     }
@@ -241,7 +243,7 @@ async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Res
 /// Fails if the server is still joining its cluster, so that an empty snapshot proves nothing.
 async fn ensure_has_met_cluster(client: &Client) -> Result<(), Error> {
     let status = match client.call::<ServerStatus>(ApiRequest::get("/api/cluster/status")).await {
-        // The token belongs to a user, and a server that knows it has had the cluster's data.
+        // 403 means that the server knows the user, so it has already received data from its cluster.
         Err(error) if error.kind() == ErrorKind::Forbidden => return Ok(()),
         other => other?,
     };

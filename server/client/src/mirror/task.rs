@@ -1,4 +1,7 @@
 //! The task of a mirror: chooses a server, reconnects, and publishes the result.
+//!
+//! A *session* is one open change feed on one server. Its *position* is the id of its latest event, from which only
+//! that server can resume. A reader's *refresh* forces a new session, which waits for the client's writes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;

@@ -11,7 +11,7 @@ pub const BODY_BYTES_MAX: usize = 1 << 20;
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Documents per request of a restore.
 pub const RESTORES_MAX: usize = 1_000;
-/// Maximum JSON text of one document in a restore or an import. An escape takes six bytes for one.
+/// Maximum JSON text of one document in a restore or an import. An escape such as `\u0001` takes six bytes for one.
 pub const DOCUMENT_TEXT_BYTES_MAX: usize = 6 * DOCUMENT_BYTES_MAX + (4 << 20);
 /// What a change spends on a field or element besides its content, at most.
 const NODE_BYTES: usize = 64;
@@ -35,7 +35,8 @@ pub fn check_document(value: &Value) -> Result<(), EditRefused> {
     }
 }
 
-/// Whether a JSON text clearly has more values than a document may. Parsing takes 32 bytes for each `0,`.
+/// Whether a JSON text clearly has more values than a document may. Call it before parsing, which turns the two bytes
+/// of each `0,` into 32 bytes of memory.
 pub fn has_too_many_values(text: &[u8]) -> bool {
     /// The allowance for the fields that name the document.
     const ENVELOPE_VALUES: usize = 64;
@@ -74,7 +75,8 @@ pub struct Size {
     bytes: usize,
     nodes: usize,
     depth: usize,
-    /// The largest scalar, with the name of its field.
+    /// The largest scalar, with the name of its field. A large document is written in several changes, but this part
+    /// must fit into one.
     indivisible_bytes: usize,
 }
 

@@ -3,6 +3,13 @@
 //!
 //! *Mine* and *theirs* are two edited versions of one *base*. A parameter `sides` holds base, mine and theirs, in that
 //! order.
+//!
+//! ```text
+//!  base     {"a": 1, "b": 1, "c": 1}
+//!  mine     {"a": 2, "b": 1, "c": 2}
+//!  theirs   {"a": 1, "b": 3, "c": 3}
+//!  merged   {"a": 2, "b": 3, "c": 2}    with a dispute at /c
+//! ```
 
 use std::collections::BTreeMap;
 

@@ -105,11 +105,11 @@ impl Column {
                 shape,
                 "does not have the type of the other cells, so the column stays text; correct or empty such cells, or confirm with --text",
             ),
-            Err(Objection::Doubtful(shape)) => (
+            Err(Objection::MaybeText(shape)) => (
                 shape,
                 "may not be a number, so the column stays text; pass --decimal for numbers, or confirm with --text",
             ),
-            Err(Objection::Unread(shape)) => (
+            Err(Objection::UnsupportedNotation(shape)) => (
                 shape,
                 "is not a plain number that a document can hold, so the column stays text; save it without its format, or confirm with --text",
             ),

@@ -1,6 +1,7 @@
 //! Turns CSV rows into documents. The start of the input decides the separator and the header.
 //!
-//! The column types come from a survey of all rows if the input can be read twice, and otherwise from its start.
+//! The column types come from a *survey*, a first pass over all rows, if the input can be read twice, and otherwise
+//! from its start.
 
 mod header;
 
@@ -67,7 +68,7 @@ impl Csv {
             warnings: Vec::new(),
         };
         for row in &rows {
-            csv.note_charset(row)?;
+            csv.track_charset(row)?;
         }
 
         csv.skip_titles(input, &rows[..index]);
@@ -172,7 +173,7 @@ impl Csv {
             let Some(row) = row else { return Ok(None) };
 
             let spans_lines = input.take(row.bytes).trim_ascii_end().iter().any(is_line_end);
-            self.note_charset(&row).map_err(|problem| problem.at(line))?;
+            self.track_charset(&row).map_err(|problem| problem.at(line))?;
             // An unclosed quote may have pulled the following rows into this one.
             if row.has_bad_quotes && spans_lines {
                 return Err(bad_quotes().at(line));
@@ -206,7 +207,7 @@ impl Csv {
     }
 
     /// Fails unless `row` and all earlier rows have the same known encoding.
-    fn note_charset(&mut self, row: &Row) -> Result<(), Problem> {
+    fn track_charset(&mut self, row: &Row) -> Result<(), Problem> {
         let charset = self.charset.combine(row.charset);
         if charset == Charset::Unknown {
             return Err(Problem::new(

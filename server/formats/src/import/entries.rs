@@ -1,4 +1,6 @@
-//! Turns records into entries. The first record that can answer a question about the file answers it for all.
+//! Turns each *record*, a row or JSON value of the input, into an *entry*: a key, and the document to write there.
+//!
+//! The first record that shows the input's form, or its key field, decides that for all later records.
 //!
 //! A record takes one of three forms:
 //!
@@ -11,9 +13,9 @@
 use knot_engine::documents::Scope;
 use serde_json::{Map, Value};
 
-use super::foreign::{BINARY_FIELD, Origin, Resemblance};
+use super::foreign::{BINARY_FIELD, Database, Resemblance};
 use super::input::Problem;
-use super::keys::{KeyField, Repeats};
+use super::keys::{DuplicateKeys, KeyField};
 use super::losses::Losses;
 use super::{Entry, Options};
 
@@ -27,8 +29,8 @@ pub(super) enum Container<'a> {
     Table(Option<&'a str>),
     /// JSON Lines, an array, or objects one after another.
     Sequence,
-    /// The wrapper of another database's export.
-    Export(Origin),
+    /// The *wrapper* of another database's export: an object such as `{"rows": [...]}`.
+    Export(Database),
 }
 
 /// Converts the records of one import, and remembers what the earlier ones have decided.
@@ -43,7 +45,8 @@ pub(super) struct Entries {
     /// Whether a record of `key` and `value` wraps its document, or is one.
     has_envelopes: Option<bool>,
     has_binary_values: bool,
-    repeats: Repeats,
+    duplicate_keys: DuplicateKeys,
+    /// Collects warnings about data of another database that the import cannot carry over.
     losses: Losses,
     /// The warnings that the parser has not taken yet. There are at most 18.
     pub(super) warnings: Vec<String>,
@@ -58,7 +61,7 @@ impl Entries {
             resemblance: None,
             has_envelopes: None,
             has_binary_values: false,
-            repeats: Repeats::default(),
+            duplicate_keys: DuplicateKeys::default(),
             losses: Losses::default(),
             warnings: Vec::new(),
         }
@@ -70,51 +73,53 @@ impl Entries {
         };
 
         let entry = match within {
-            Container::Export(origin) => self.on_foreign(line, origin, fields),
+            Container::Export(database) => self.on_foreign(line, database, fields),
             Container::Table(Some(name)) => KeyField::Named(name.to_owned()).entry(line, fields),
             Container::Table(None) => self.key_field.entry(line, fields),
             Container::Sequence if self.key_field.is_chosen() => self.key_field.entry(line, fields),
-            Container::Sequence => match self.origin_of(&fields)? {
-                Some(origin) => self.on_foreign(line, origin, fields),
+            Container::Sequence => match self.database_of(&fields)? {
+                Some(database) => self.on_foreign(line, database, fields),
                 None if self.is_envelope(&fields)? => self.on_envelope(line, fields),
                 None => self.on_plain(line, fields),
             },
         }?;
 
-        // An export of knot holds all that knot had.
+        // Only knot's own exports name a source, and importing those loses nothing.
         if let Entry { source: None, value: Some(Value::Object(fields)), .. } = &entry {
             self.losses.handle_document(line, fields);
         }
-        self.warnings.extend(self.repeats.handle_entry(line, &entry));
+        self.warnings.extend(self.duplicate_keys.handle_entry(line, &entry));
         Ok(entry)
     }
 
     pub(super) fn handle_end(&mut self) {
-        self.warnings.extend(self.repeats.handle_end());
+        self.warnings.extend(self.duplicate_keys.handle_end());
         self.warnings.extend(self.losses.take_warnings());
     }
 
     /// The database that has exported this record, or `None` for ordinary data. The record must agree with the first.
-    /// If the first record is a near miss, the format is in doubt, and all records fail.
-    fn origin_of(&mut self, fields: &Map<String, Value>) -> Result<Option<Origin>, Problem> {
+    /// If the first record almost has the form of an export, the format is in doubt, and all records fail.
+    fn database_of(&mut self, fields: &Map<String, Value>) -> Result<Option<Database>, Problem> {
         let resemblance = Resemblance::from_record(fields);
         let is_first = self.resemblance.is_none();
         let first_record: &Resemblance = self.resemblance.get_or_insert_with(|| resemblance.clone());
 
         let error = match (first_record, &resemblance) {
             (Resemblance::Plain, Resemblance::Plain | Resemblance::Near(..)) => return Ok(None),
-            (Resemblance::Exact(first), Resemblance::Exact(origin)) if first == origin => return Ok(Some(*origin)),
-            (Resemblance::Near(origin, flaw), _) if !is_first => {
-                format!("the first record resembles {}, but {flaw}", origin.name())
+            (Resemblance::Exact(first), Resemblance::Exact(database)) if first == database => {
+                return Ok(Some(*database));
             }
-            (Resemblance::Near(origin, flaw), _) | (Resemblance::Exact(_), Resemblance::Near(origin, flaw)) => {
-                format!("the record resembles {}, but {flaw}", origin.name())
+            (Resemblance::Near(database, flaw), _) if !is_first => {
+                format!("the first record resembles {}, but {flaw}", database.name())
             }
-            (Resemblance::Plain, Resemblance::Exact(origin)) => {
-                format!("the record is from {}, but the first is not", origin.name())
+            (Resemblance::Near(database, flaw), _) | (Resemblance::Exact(_), Resemblance::Near(database, flaw)) => {
+                format!("the record resembles {}, but {flaw}", database.name())
             }
-            (Resemblance::Exact(origin), _) => {
-                format!("the first record is from {}, but this one is not", origin.name())
+            (Resemblance::Plain, Resemblance::Exact(database)) => {
+                format!("the record is from {}, but the first is not", database.name())
+            }
+            (Resemblance::Exact(database), _) => {
+                format!("the first record is from {}, but this one is not", database.name())
             }
         };
         Err(Problem::new(
@@ -131,11 +136,11 @@ impl Entries {
         Ok(entry)
     }
 
-    fn on_foreign(&mut self, line: u64, origin: Origin, record: Map<String, Value>) -> Result<Entry, Problem> {
-        self.losses.handle_foreign(line, origin, &record);
-        let (key, fields) = origin.unpack(record)?;
+    fn on_foreign(&mut self, line: u64, database: Database, record: Map<String, Value>) -> Result<Entry, Problem> {
+        self.losses.handle_foreign(line, database, &record);
+        let (key, fields) = database.unpack(record)?;
 
-        let is_binary = origin != Origin::CouchDb && fields.contains_key(BINARY_FIELD);
+        let is_binary = database != Database::CouchDb && fields.contains_key(BINARY_FIELD);
         if is_binary && !self.has_binary_values {
             self.has_binary_values = true;
             self.warnings

@@ -1,5 +1,8 @@
 //! The exports of other databases: CouchDB's `_all_docs`, `etcdctl get -w json` and `consul kv export`.
 //!
+//! CouchDB and etcd put their records into a *wrapper*, such as `{"total_rows": 2, "rows": [...]}`. Its *head* is the
+//! text before the first record. etcd and Consul encode their values in Base64.
+//!
 //! A tool such as jq can take the records out of their wrapper, or alter them. A record is therefore also recognised by
 //! its own fields, and one that almost fits is refused: stored as it is, its value would stay encoded.
 
@@ -20,7 +23,7 @@ pub(super) const BINARY_FIELD: &str = "value_base64";
 
 /// The database that has written an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum Database {
     CouchDb,
     Etcd,
     Consul,
@@ -32,15 +35,15 @@ pub(super) enum Resemblance {
     /// The record is ordinary data.
     Plain,
     /// The record is exactly as this database exports it.
-    Exact(Origin),
+    Exact(Database),
     /// The record almost fits. The text names a *flaw*: a way in which it differs from the export.
-    Near(Origin, String),
+    Near(Database, String),
 }
 
 /// The start of an object that wraps a list of records.
 #[derive(Debug)]
 pub(super) struct Head {
-    pub(super) origin: Origin,
+    pub(super) database: Database,
     /// The length of the head, including the `[` of the list.
     pub(super) bytes: usize,
     /// Whether a list follows. etcd omits an empty one.
@@ -61,13 +64,18 @@ impl Head {
             if !HEAD_FIELDS.contains(&name.as_str()) {
                 rest = after(rest, b'[')?;
                 let bytes = sample.len() - rest.len();
-                let origin = Origin::from_list(&name, &fields, next_value(&mut rest))?;
-                return Some(Self { origin, bytes, has_list: true, fields });
+                let database = Database::from_list(&name, &fields, next_value(&mut rest))?;
+                return Some(Self { database, bytes, has_list: true, fields });
             }
 
             fields.insert(name, next_value(&mut rest)?);
             if after(rest, b'}').is_some() && has_etcd_header(&fields) {
-                return Some(Self { origin: Origin::Etcd, bytes: sample.len() - rest.len(), has_list: false, fields });
+                return Some(Self {
+                    database: Database::Etcd,
+                    bytes: sample.len() - rest.len(),
+                    has_list: false,
+                    fields,
+                });
             }
             rest = after(rest, b',')?;
         }
@@ -79,15 +87,15 @@ impl Resemblance {
         as_consul(record).or_else(|| as_etcd(record)).or_else(|| as_couch(record)).unwrap_or(Self::Plain)
     }
 
-    fn new(origin: Origin, flaw: Option<String>) -> Self {
+    fn new(database: Database, flaw: Option<String>) -> Self {
         match flaw {
-            None => Self::Exact(origin),
-            Some(flaw) => Self::Near(origin, flaw),
+            None => Self::Exact(database),
+            Some(flaw) => Self::Near(database, flaw),
         }
     }
 }
 
-impl Origin {
+impl Database {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::CouchDb => "CouchDB's `_all_docs`",
@@ -154,7 +162,7 @@ fn as_consul(record: &Map<String, Value>) -> Option<Resemblance> {
     if flaws.len() > 1 {
         return None;
     }
-    Some(Resemblance::new(Origin::Consul, flaws.pop()))
+    Some(Resemblance::new(Database::Consul, flaws.pop()))
 }
 
 fn as_etcd(record: &Map<String, Value>) -> Option<Resemblance> {
@@ -166,7 +174,7 @@ fn as_etcd(record: &Map<String, Value>) -> Option<Resemblance> {
     let flaw = not_base64("key", Some(key))
         .or_else(|| not_base64("value", record.get("value")))
         .or_else(|| other_field(record, &ETCD_FIELDS));
-    Some(Resemblance::new(Origin::Etcd, flaw))
+    Some(Resemblance::new(Database::Etcd, flaw))
 }
 
 fn as_couch(record: &Map<String, Value>) -> Option<Resemblance> {
@@ -179,7 +187,7 @@ fn as_couch(record: &Map<String, Value>) -> Option<Resemblance> {
     if !has_revision && !has_document {
         return None;
     }
-    Some(Resemblance::new(Origin::CouchDb, other_field(record, &COUCH_FIELDS)))
+    Some(Resemblance::new(Database::CouchDb, other_field(record, &COUCH_FIELDS)))
 }
 
 /// Whether `text` begins with a number and a dash, as `3-917fa23` does.
@@ -230,9 +238,9 @@ fn has_etcd_header(fields: &Map<String, Value>) -> bool {
     fields.get("header").is_some_and(|header| header.get("cluster_id").is_some() && header.get("revision").is_some())
 }
 
-/// The text after `mark`, if only whitespace precedes that.
-fn after(text: &[u8], mark: u8) -> Option<&[u8]> {
-    text.trim_ascii_start().strip_prefix(&[mark])
+/// The text after `delimiter`, if only whitespace precedes that.
+fn after(text: &[u8], delimiter: u8) -> Option<&[u8]> {
+    text.trim_ascii_start().strip_prefix(&[delimiter])
 }
 
 /// Parses the JSON value at the start of `text`, and advances `text` past it.

@@ -32,7 +32,7 @@ impl KeyField {
         if options.generate_keys { Self::Generated } else { options.key.clone().map_or(Self::Undecided, Self::Named) }
     }
 
-    /// Whether the user chose the key. That turns the unwrapping of records off.
+    /// Whether the user chose the key. A record such as `{"key": .., "value": ..}` is then stored whole.
     pub(super) fn is_chosen(&self) -> bool {
         matches!(self, Self::Generated | Self::Named(_))
     }
@@ -72,14 +72,14 @@ impl KeyField {
 
 /// Warns of records that write the same document.
 #[derive(Debug, Default)]
-pub(super) struct Repeats {
+pub(super) struct DuplicateKeys {
     /// The first line of each key, by its hash. A collision costs only a wrong warning.
     lines: HashMap<[u8; 8], u64>,
     count: u64,
     is_full: bool,
 }
 
-impl Repeats {
+impl DuplicateKeys {
     /// Remembers the key of an entry, and returns a warning if one is due.
     pub(super) fn handle_entry(&mut self, line: u64, Entry { source, key, .. }: &Entry) -> Option<String> {
         let mut hasher = blake3::Hasher::new();

@@ -1,10 +1,13 @@
 //! Notices what the export of another database lacks, and what an import leaves behind or keeps in a foreign form.
+//!
+//! A *loss* is one kind of such data, such as an attachment of CouchDB or a lease of etcd. Each kind gets one warning,
+//! however many records have it.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::foreign::Origin;
+use super::foreign::Database;
 use super::mongo;
 
 /// The losses found so far, by the text that describes their kind.
@@ -41,25 +44,25 @@ impl Losses {
         {
             let loss =
                 "has no content in the export, so only its description is imported; export with `attachments=true`";
-            self.note(line, loss, || format!("the attachment `{name:.100}`"));
+            self.count(line, loss, || format!("the attachment `{name:.100}`"));
         }
 
         if fields.contains_key("_rev") && fields.contains_key("_conflicts") {
             let loss = "has conflicts in CouchDB, and only its winning revision is imported; resolve them there first";
-            self.note(line, loss, || "the document".to_owned());
+            self.count(line, loss, || "the document".to_owned());
         }
 
         let mut values = fields.iter().filter(|(name, _)| *name != "_id");
         if let Some((name, number)) = values.find_map(|(name, value)| Some((name, mongo::typed_number(value)?))) {
             let loss = "stays an object, which queries do not compare as a number; export with `--jsonFormat=relaxed`, and convert decimals first";
-            self.note(line, loss, || format!("{:.60} in `{name:.100}`", number.to_string()));
+            self.count(line, loss, || format!("{:.60} in `{name:.100}`", number.to_string()));
         }
     }
 
     /// Takes a record before it is unwrapped.
-    pub(super) fn handle_foreign(&mut self, line: u64, origin: Origin, record: &Map<String, Value>) {
-        if origin == Origin::Etcd && record.get("lease").is_some_and(|lease| *lease != 0) {
-            self.note(line, "is dropped, so the document does not expire with it", || "etcd's lease".to_owned());
+    pub(super) fn handle_foreign(&mut self, line: u64, database: Database, record: &Map<String, Value>) {
+        if database == Database::Etcd && record.get("lease").is_some_and(|lease| *lease != 0) {
+            self.count(line, "is dropped, so the document does not expire with it", || "etcd's lease".to_owned());
         }
     }
 
@@ -67,7 +70,7 @@ impl Losses {
     pub(super) fn handle_guessed_key(&mut self, line: u64, key: &str, document: &Value) {
         if mongo::identifier(&document["_id"]).is_some_and(|id| id.is_string() && id != key) {
             let loss = "is from the field `key` or `id`, not from MongoDB's `_id`; choose one with --key";
-            self.note(line, loss, || format!("the key \"{key:.100}\""));
+            self.count(line, loss, || format!("the key \"{key:.100}\""));
         }
     }
 
@@ -78,7 +81,7 @@ impl Losses {
         })
     }
 
-    fn note(&mut self, line: u64, loss: &'static str, example: impl FnOnce() -> String) {
+    fn count(&mut self, line: u64, loss: &'static str, example: impl FnOnce() -> String) {
         let occurrences = self.0.entry(loss).or_insert_with(|| Occurrences { line, example: example(), records: 0 });
         occurrences.records += 1;
     }

@@ -23,6 +23,7 @@ pub(super) fn identifier(value: &Value) -> Option<Value> {
 
     let mut hex = HEXLOWER.encode(&bytes);
     if bytes.len() == UUID_BYTES && u8::from_str_radix(subtype.as_str()?, 16) == Ok(UUID_SUBTYPE) {
+        // The groups have 8, 4, 4, 4 and 12 digits. Inserting from the right keeps the other positions valid.
         for at in [20, 16, 12, 8] {
             hex.insert(at, '-');
         }

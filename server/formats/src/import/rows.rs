@@ -5,7 +5,7 @@ use std::mem;
 use encoding_rs::WINDOWS_1252;
 
 pub(super) const COLUMNS_MAX: usize = 16_384;
-/// The most non-ASCII bytes in a row that text in Windows-1252 has. More indicate another script.
+/// The most consecutive non-ASCII bytes that text in Windows-1252 has. More indicate another script.
 const WESTERN_RUN_MAX: usize = 3;
 
 #[derive(Debug, Default)]

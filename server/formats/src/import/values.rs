@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::Format;
 use super::entries::Container;
-use super::foreign::{Head, Origin};
+use super::foreign::{Database, Head};
 use super::input::{Input, Problem, RECORD_BYTES_MAX, RawRecord, is_line_end};
 use super::losses::Coverage;
 use crate::json;
@@ -26,6 +26,7 @@ pub(super) struct Values {
     bytes_max: usize,
     is_in_array: bool,
     scan: Scan,
+    /// Tracks whether the pages of another database's export hold all of its records.
     coverage: Coverage,
 }
 
@@ -40,7 +41,7 @@ enum Layout {
     /// Values of any number of lines, in arrays or not.
     Stream,
     /// Objects that each wrap a list of records.
-    Export(Origin, Part),
+    Export(Database, Part),
 }
 
 /// The part of an export that comes next: the fields before its list of records, the list, or the fields after it.
@@ -76,16 +77,16 @@ impl Values {
                 Layout::NeedsSample => input.sample(SAMPLE_BYTES).map(detect_layout),
                 Layout::Lines => return Ok(self.poll_line(input)),
                 Layout::Stream => return self.poll_stream(input),
-                Layout::Export(origin, Part::Head) => self.on_head(input, origin)?,
-                Layout::Export(origin, Part::List) => {
+                Layout::Export(database, Part::Head) => self.on_head(input, database)?,
+                Layout::Export(database, Part::List) => {
                     input.skip_while(is_between_values);
                     if !input.rest().starts_with(b"]") {
                         return self.poll_exported(input);
                     }
                     input.take(1);
-                    Some(Layout::Export(origin, Part::Tail))
+                    Some(Layout::Export(database, Part::Tail))
                 }
-                Layout::Export(origin, Part::Tail) => self.on_tail(input, origin)?,
+                Layout::Export(database, Part::Tail) => self.on_tail(input, database)?,
             };
 
             let Some(next) = next else { return Ok(None) };
@@ -97,7 +98,7 @@ impl Values {
     /// The container of the latest record.
     pub(super) fn container(&self) -> Container<'static> {
         match self.layout {
-            Layout::Export(origin, _) => Container::Export(origin),
+            Layout::Export(database, _) => Container::Export(database),
             Layout::Unknown | Layout::NeedsSample | Layout::Lines | Layout::Stream => Container::Sequence,
         }
     }
@@ -124,21 +125,21 @@ impl Values {
     }
 
     /// Reads the fields before a list. Several exports may follow each other, as the pages of one do.
-    fn on_head(&mut self, input: &mut Input, origin: Origin) -> Result<Option<Layout>, Problem> {
+    fn on_head(&mut self, input: &mut Input, database: Database) -> Result<Option<Layout>, Problem> {
         input.skip_while(|byte| byte.is_ascii_whitespace());
         let Some(sample) = input.sample(SAMPLE_BYTES).filter(|sample| !sample.is_empty()) else { return Ok(None) };
-        let Some(head) = Head::find(sample).filter(|head| head.origin == origin) else {
+        let Some(head) = Head::find(sample).filter(|head| head.database == database) else {
             return Err(Problem::new("other text follows the export", "remove it").at(input.line()));
         };
 
         input.take(head.bytes);
         self.is_in_array = true;
         self.coverage.handle_head(&head.fields.into());
-        Ok(Some(Layout::Export(origin, if head.has_list { Part::List } else { Part::Tail })))
+        Ok(Some(Layout::Export(database, if head.has_list { Part::List } else { Part::Tail })))
     }
 
     /// Reads the fields after a list, once they are complete.
-    fn on_tail(&mut self, input: &mut Input, origin: Origin) -> Result<Option<Layout>, Problem> {
+    fn on_tail(&mut self, input: &mut Input, database: Database) -> Result<Option<Layout>, Problem> {
         let line = input.line();
         // The scan begins inside the export's object.
         self.scan.depth = self.scan.depth.max(1);
@@ -156,7 +157,7 @@ impl Values {
             return Err(Problem::new(error, "export it again").at(line));
         }
         self.coverage.handle_tail(&fields);
-        Ok(Some(Layout::Export(origin, Part::Head)))
+        Ok(Some(Layout::Export(database, Part::Head)))
     }
 
     fn poll_exported(&mut self, input: &mut Input) -> Result<Option<RawRecord>, Problem> {
@@ -287,7 +288,7 @@ fn is_well_formed(text: &[u8]) -> bool {
 }
 
 fn export_layout(sample: &[u8]) -> Option<Layout> {
-    Head::find(sample).map(|head| Layout::Export(head.origin, Part::Head))
+    Head::find(sample).map(|head| Layout::Export(head.database, Part::Head))
 }
 
 fn is_between_values(byte: u8) -> bool {

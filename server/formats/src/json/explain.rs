@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use knot_engine::documents::JSON_DEPTH_MAX;
 use knot_node::text::NotText;
 
-use super::number::token;
+use super::number::literal_at;
 use super::{JsonError, Loss};
 use crate::pointer::escape;
 
@@ -64,7 +64,7 @@ pub(super) fn syntax(text: &str, error: &serde_json::Error) -> JsonError {
     }
     if message == "number out of range" {
         let (start, _) = word(text, offset);
-        let number = token(text, start);
+        let number = literal_at(text, start);
         return error_at(text, offset, format!("the number {} cannot be stored exactly", excerpt(number)), NUMBER_HINT);
     }
 

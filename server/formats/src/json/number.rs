@@ -1,4 +1,7 @@
 //! Checks whether a double represents a JSON number without loss.
+//!
+//! A number is *lossless* if its nearest double can print as the same digits. `0.1` is, and so is
+//! `0.10000000000000001`, which is that double with 17 digits. `0.10000000000000000001` is not.
 
 use serde_json::Number;
 
@@ -32,7 +35,7 @@ impl<'a> Iterator for Floats<'a> {
             match byte {
                 b'"' => self.at = after_string(bytes, self.at + 1),
                 b'-' | b'0'..=b'9' => {
-                    let number = token(self.text, self.at);
+                    let number = literal_at(self.text, self.at);
                     self.at += number.len();
                     if is_float(number) {
                         return Some(number);
@@ -46,7 +49,7 @@ impl<'a> Iterator for Floats<'a> {
 }
 
 /// The number literal that begins at the offset `at`.
-pub(super) fn token(text: &str, at: usize) -> &str {
+pub(super) fn literal_at(text: &str, at: usize) -> &str {
     let rest = text.get(at..).unwrap_or_default();
     let end = rest.find(|c: char| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E'));
     rest.split_at(end.unwrap_or(rest.len())).0

@@ -1,6 +1,19 @@
 //! The rules that turn the shapes of a column's cells into the column's type.
 //!
 //! The rules apply in order. The first one that objects decides which cell the user's message quotes.
+//!
+//! A *shape* is what one cell looks like by itself. A *loose* number is one that JSON would refuse, such as `.73` or
+//! `+49`. These examples have commas between their cells, and no `--decimal`:
+//!
+//! | Cells | Shapes | Result |
+//! |---|---|---|
+//! | `12`, `12.25` | `Plain`, `Fraction(Point)` | numbers |
+//! | `1,250`, `7.5` | `Either(Comma)`, `Short` | numbers: the point is decimal, so the first is 1250 |
+//! | `1,250`, `7` | `Either(Comma)`, `Plain` | ambiguous: 1250 or 1.25 |
+//! | `1.9`, `1.10` | `Short`, `Padded` | text: they may be versions |
+//! | `75001`, `01234` | `Plain`, `Code` | text: a number would lose the zero |
+//! | `80,443,993` | `Grouped(Point)` | text: it may be a list |
+//! | `12%` | `Decorated` | text: the import does not read this notation |
 
 use std::collections::BTreeMap;
 
@@ -31,11 +44,11 @@ pub(super) enum Objection {
     /// A cell does not have the type of the others.
     Mixed(Shape),
     /// A cell may not be a number. With `--decimal`, it would count as one.
-    Doubtful(Shape),
+    MaybeText(Shape),
     /// The cells are probably numbers, but a guess could be wrong by a factor of 1,000.
     Ambiguous(Shape),
     /// A cell is a number in a notation that the import does not read.
-    Unread(Shape),
+    UnsupportedNotation(Shape),
 }
 
 impl Evidence<'_> {
@@ -43,7 +56,7 @@ impl Evidence<'_> {
     pub(super) fn decide(&self) -> Result<ColumnType, Objection> {
         self.refuse_identifiers()?;
         self.refuse(&[Shape::Text], Objection::Mixed)?;
-        self.refuse(&[Shape::Decorated], Objection::Unread)?;
+        self.refuse(&[Shape::Decorated], Objection::UnsupportedNotation)?;
         self.check_loose_numbers()?;
 
         // Only booleans and numbers are left.
@@ -81,11 +94,11 @@ impl Evidence<'_> {
         // Without a fraction beside it, `+49` may be a dialling code, whatever the separator of other columns is.
         let has_loose_fraction = self.has_any(&[Shape::Loose(Some(Point)), Shape::Loose(Some(Comma))]);
         if !self.has_fraction() && !has_loose_fraction {
-            self.refuse(&[Shape::Loose(None)], Objection::Unread)?;
+            self.refuse(&[Shape::Loose(None)], Objection::UnsupportedNotation)?;
         }
 
         match self.locale.given {
-            None => self.refuse(&LOOSE, Objection::Doubtful),
+            None => self.refuse(&LOOSE, Objection::MaybeText),
             Some(Point) => self.refuse(&[Shape::Loose(Some(Comma))], Objection::Mixed),
             Some(Comma) => self.refuse(&[Shape::Loose(Some(Point))], Objection::Mixed),
         }
@@ -95,7 +108,7 @@ impl Evidence<'_> {
     fn infer_decimal(&self) -> Result<Decimal, Objection> {
         // `1.9` beside `1.10` suggests versions.
         if self.has(Shape::Short) && self.has(Shape::Padded) {
-            return Err(Objection::Doubtful(Shape::Padded));
+            return Err(Objection::MaybeText(Shape::Padded));
         }
 
         if self.has_any(&POINTS) {
@@ -104,13 +117,13 @@ impl Evidence<'_> {
         if self.has(Shape::Fraction(Comma)) {
             // Where commas separate cells, `"22,80"` is as likely a list.
             if self.locale.separator == b',' {
-                return Err(Objection::Doubtful(Shape::Fraction(Comma)));
+                return Err(Objection::MaybeText(Shape::Fraction(Comma)));
             }
             return Ok(Comma);
         }
 
         // No cell shows its separator. A point is the default, unless something speaks against it.
-        self.refuse(&[Shape::Grouped(Point), Shape::Grouped(Comma)], Objection::Doubtful)?;
+        self.refuse(&[Shape::Grouped(Point), Shape::Grouped(Comma)], Objection::MaybeText)?;
         self.refuse(&[Shape::Either(Comma)], Objection::Ambiguous)?;
         // Spreadsheets separate with semicolons where the decimal separator is a comma.
         if self.locale.separator == b';' || self.locale.has_decimal_commas {

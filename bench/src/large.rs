@@ -65,7 +65,7 @@ struct LargeStore {
 }
 
 /// What all steps share.
-struct Session<'a> {
+struct Benchmark<'a> {
     options: &'a Options,
     table: Table,
     /// The large collection as JSON Lines.
@@ -75,11 +75,11 @@ struct Session<'a> {
 pub(crate) async fn run(options: &Options) -> io::Result<Table> {
     let table = Table::new(format!("{} documents", number(float(options.documents))), options.verbose);
     let input = write_input_file(options)?;
-    let mut session = Session { options, table, input };
+    let mut benchmark = Benchmark { options, table, input };
     for round in 0..options.large_repetitions {
-        session.run_round(round).await?;
+        benchmark.run_round(round).await?;
     }
-    Ok(session.table)
+    Ok(benchmark.table)
 }
 
 fn write_input_file(options: &Options) -> io::Result<NamedTempFile> {
@@ -95,7 +95,7 @@ fn write_input_file(options: &Options) -> io::Result<NamedTempFile> {
     Ok(input)
 }
 
-impl Session<'_> {
+impl Benchmark<'_> {
     async fn run_round(&mut self, round: u64) -> io::Result<()> {
         let mut stores = Vec::new();
         for program in self.options.programs.iter().filter(|program| program.system != System::Redis) {

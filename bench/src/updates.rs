@@ -1,6 +1,9 @@
 //! The section `updates`: changes to existing documents on three servers.
 //!
 //! `cases` lists the workloads. `workers` sends their requests, and `tracked` knows what each document must hold.
+//!
+//! A *load* is one timed run of a case's requests. A *rival* is etcd or Redis. *Hot* documents are few enough to stay
+//! in knot's cache.
 
 mod cases;
 mod tracked;
@@ -107,7 +110,7 @@ impl Testbed {
         if case.access != Access::Cached {
             self.workers = Workers::new(case.shape, 0, options.update_connections, options.uncached_bytes);
             self.workers.run(&self.cluster, self.cluster.writer().await?, Job::Create).await?;
-            self.settle().await?;
+            self.wait_until_quiet().await?;
         }
         Ok(())
     }
@@ -117,7 +120,7 @@ impl Testbed {
         let writer = self.prepare(options, case).await?;
         let before = self.cluster.usage()?;
         let (requests, took) = self.workers.run(&self.cluster, writer, Job::Load(case, load_time(options))).await?;
-        self.settle().await?;
+        self.wait_until_quiet().await?;
 
         for used in self.cluster.usage_since(&before)? {
             figures.cpu_ms += used.cpu_ms;
@@ -153,7 +156,7 @@ impl Testbed {
         tokio::try_join!(load, small_writes)?;
 
         self.cluster.written += latencies.len() as u64;
-        self.settle().await?;
+        self.wait_until_quiet().await?;
         self.check(writer).await
     }
 
@@ -167,13 +170,13 @@ impl Testbed {
             for job in [Job::Create, Job::Warm(case.edit)] {
                 self.workers.run(&self.cluster, writer, job).await?;
             }
-            self.settle().await?;
+            self.wait_until_quiet().await?;
         }
         Ok(writer)
     }
 
     /// Waits until the servers hold the same data and are idle.
-    async fn settle(&mut self) -> io::Result<()> {
+    async fn wait_until_quiet(&mut self) -> io::Result<()> {
         self.cluster.agree().await?;
         self.cluster.wait_until_idle().await
     }

@@ -1,4 +1,6 @@
 //! The sections `writes` and `zones`: durable writes of new documents to a cluster.
+//!
+//! `w` is the number of other servers that must hold a write before knot responds. A *load* is one timed run of writes.
 
 use std::io;
 use std::time::{Duration, Instant};

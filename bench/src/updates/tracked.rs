@@ -22,7 +22,8 @@ static REAL: LazyLock<Vec<RealDocument>> = LazyLock::new(|| REAL_LINES.lines().m
 
 /// Numbers start here, so that they keep their width.
 const FIRST_NUMBER: u64 = 1_000_000_000;
-/// The two numbers at the start of a generated document.
+/// The byte ranges of the two numbers in `{"count":1000000000,"version":1000000000,`, with which a generated document
+/// begins.
 const COUNT: Range<usize> = 9..19;
 const VERSION: Range<usize> = 30..40;
 const NAME_BYTES: usize = 24;

@@ -15,13 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cap::Cap;
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditOptions, EditRequest, NodeKey, Query, Table, Wall, Write};
-use knot_server::config::{Settings, Trust};
+use knot_engine::{EditOptions, EditRequest, Query, Table, Write};
+use knot_server::config::Settings;
 use knot_server::handle::{CausalContext, GROUP_EDITS, Handle, Submission};
-use knot_server::net::OsNetwork;
 use knot_server::storage::{Scan, Storage, StorageError};
-use knot_server::websocket::Dialer;
-use knot_server::{Platform, Running, run_server};
+use knot_server::{Running, run_server};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -152,18 +150,7 @@ impl Server {
         );
         let settings = Settings::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "n1").unwrap();
         let store = Arc::<MemoryStore>::default();
-        let platform = Platform {
-            network: OsNetwork,
-            storage: store.clone(),
-            node_key: NodeKey::from_bytes([7; 32]),
-            token: "admin".into(),
-            tls: None,
-            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
-            seed: [3; 32],
-            wall: Arc::new(|| Wall(1_800_000_000_000)),
-            reload: None,
-            simulated: None,
-        };
+        let platform = steps::in_process::platform(store.clone());
         let ((ready, is_ready), (stop, stopped)) = (oneshot::channel(), watch::channel(false));
         runtime.spawn(run_server(settings, platform, ready, stopped));
         let running = runtime.block_on(is_ready).unwrap();

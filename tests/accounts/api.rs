@@ -5,14 +5,9 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
-use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, create_role, create_user, log_in, standalone};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
-
-/// Uses cheap password hashing for speed.
-fn standalone() -> Setup {
-    Setup::new("n0", "au")
-}
 
 fn events(client: &Client) -> BTreeSet<String> {
     let log = client.get("/api/audit-logs?max-items=1000").expect(200).json();
@@ -21,7 +16,7 @@ fn events(client: &Client) -> BTreeSet<String> {
 
 #[test]
 fn setup_link_creates_the_first_admin() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let nobody = server.client().with_token(None);
     let code = server.setup_code();
     let ask = |code: &str| {
@@ -66,7 +61,7 @@ fn setup_link_works_on_every_member_and_nowhere_else() {
 
 #[test]
 fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
-    for setups in [vec![standalone()], Setup::cluster(&["au", "gb"])] {
+    for setups in [vec![Setup::new("n0", "au")], Setup::cluster(&["au", "gb"])] {
         let mut servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
         let codes: Vec<String> = servers.iter().map(Server::setup_code).collect();
         let open = |server: &Server, code: &str| server.client().get(&format!("/setup?code={code}")).status;
@@ -104,7 +99,7 @@ fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
 
 #[test]
 fn logout_and_password_change_end_sessions() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let id = create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
@@ -130,7 +125,7 @@ fn logout_and_password_change_end_sessions() {
 
 #[test]
 fn cross_site_writes_are_rejected() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
@@ -151,7 +146,7 @@ fn cross_site_writes_are_rejected() {
 
 #[test]
 fn roles_are_enforced() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let nobody = machine.with_token(None);
     create_user(&machine, "root", &[ADMINISTRATOR]);
@@ -187,7 +182,7 @@ fn roles_are_enforced() {
 
 #[test]
 fn the_change_feed_shows_only_what_its_reader_may_see() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let reader = create_role(&machine, "Reader", &[1001]);
     create_user(&machine, "eve", &[&reader]);
@@ -203,7 +198,7 @@ fn the_change_feed_shows_only_what_its_reader_may_see() {
 
 #[test]
 fn last_admin_is_protected_and_names_are_unique() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let ann = create_user(&machine, "ann", &[ADMINISTRATOR]);
     let path = format!("/api/users/{ann}");
@@ -224,7 +219,7 @@ fn last_admin_is_protected_and_names_are_unique() {
 #[test]
 fn passwords_are_unicode_normalized() {
     const FORMS: [&str; 2] = ["cr\u{e8}me br\u{fb}l\u{e9}e", "cre\u{300}me bru\u{302}le\u{301}e"];
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let nobody = machine.with_token(None);
     for (name, set) in ["ann", "bob"].into_iter().zip(FORMS) {
@@ -241,7 +236,7 @@ fn passwords_are_unicode_normalized() {
 
 #[test]
 fn confusable_and_reserved_names_are_rejected() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let body = json!({"username": " Ann ", "email": "Zo\u{eb}@Example.org ", "password": PASSWORD});
     machine.post("/api/users", &body).expect(201);
@@ -273,7 +268,7 @@ fn confusable_and_reserved_names_are_rejected() {
 
 #[test]
 fn new_time_zones_are_validated() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let id = create_user(&machine, "ann", &[]);
     let path = format!("/api/users/{id}");
@@ -290,7 +285,7 @@ fn new_time_zones_are_validated() {
 
 #[test]
 fn deleting_a_user_ends_sessions_and_frees_the_name() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let nobody = machine.with_token(None);
     let id = create_user(&machine, "ann", &[]);
@@ -307,7 +302,7 @@ fn deleting_a_user_ends_sessions_and_frees_the_name() {
 
 #[test]
 fn tokens_are_shown_once_scoped_and_revocable() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     create_user(&machine, "ann", &[ADMINISTRATOR]);
     let ann = log_in(&machine.with_token(None), "ann");
@@ -346,7 +341,7 @@ fn tokens_are_shown_once_scoped_and_revocable() {
 
 #[test]
 fn revealing_a_token_requires_the_owners_password() {
-    let mut setup = standalone();
+    let mut setup = Setup::new("n0", "au");
     setup.extra += "\n[server.accounts]\nreveal_tokens = true\n";
     let server = Server::start(setup);
     let machine = server.client();
@@ -398,7 +393,7 @@ fn revealing_a_token_requires_the_owners_password() {
 
 #[test]
 fn token_reveal_is_off_by_default() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     create_user(&machine, "ann", &[ADMINISTRATOR]);
     let ann = log_in(&machine.with_token(None), "ann");
@@ -411,7 +406,7 @@ fn token_reveal_is_off_by_default() {
 
 #[test]
 fn failed_logins_are_throttled_without_locking_out_sessions() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
@@ -457,7 +452,7 @@ fn accounts_replicate() {
 
 #[test]
 fn templates_are_validated_unique_and_access_controlled() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let job = "image: alpine\nenvironment:\n  - REGISTRY=${{ .var.registry }}\n";
     let body = json!({"name": "php", "job": job, "zones": ["!gb"]});
@@ -491,7 +486,7 @@ fn templates_are_validated_unique_and_access_controlled() {
 
 #[test]
 fn documented_operations_are_routed_and_authenticated() {
-    let server = Server::start(standalone());
+    let server = standalone();
     let machine = server.client();
     let nobody = machine.with_token(None);
     let openapi = nobody.get("/api/openapi.json").expect(200).json();

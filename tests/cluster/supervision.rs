@@ -7,16 +7,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditOptions, EditRequest, Faults, NodeKey, Wall};
-use knot_server::config::{Settings, Trust};
-use knot_server::net::OsNetwork;
+use knot_engine::{EditOptions, EditRequest, Faults};
+use knot_server::config::Settings;
 use knot_server::simulated::Simulated;
 use knot_server::spaces::agent::Here;
 use knot_server::spaces::runtime::{Progress, Start};
 use knot_server::spaces::spec::ContainerSpec;
 use knot_server::spaces::{Containers, Doing};
 use knot_server::storage::{JournaledStorage, Query, Scan, Storage, StorageError, Table, Write};
-use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, Running, Stop, run_server, templates};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
@@ -35,18 +33,7 @@ struct Server {
 impl Server {
     async fn start(storage: Arc<dyn Storage>, simulated: Option<Simulated>) -> Self {
         let settings = Settings::parse(Some((Path::new("knot.toml"), CONFIG)), &BTreeMap::new(), "n1").unwrap();
-        let platform = Platform {
-            network: OsNetwork,
-            storage,
-            node_key: NodeKey::from_bytes([7; 32]),
-            token: "admin".into(),
-            tls: None,
-            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
-            seed: [3; 32],
-            wall: Arc::new(|| Wall(1_800_000_000_000)),
-            reload: None,
-            simulated,
-        };
+        let platform = Platform { simulated, ..steps::in_process::platform(storage) };
         let ((ready, is_ready), (stop, stopped)) = (oneshot::channel(), watch::channel(false));
         let task = tokio::spawn(run_server(settings, platform, ready, stopped));
         Self { running: is_ready.await.unwrap(), task, stop }

@@ -1,14 +1,14 @@
 //! Spaces on a leaf.
 
 use serde_json::json;
-use steps::laptop::{TIMEOUT, create, leaf_of, login, standalone, synced, user, wait_until};
+use steps::laptop::{TIMEOUT, create, leaf_of, login, synced, user, wait_until};
 use support::output::assert_has;
 use support::podman::{BUSYBOX, IMAGE, Podman};
-use support::{Server, wait_for};
+use support::{Server, Setup, wait_for};
 
 #[test]
 fn spaces_from_cluster_templates_run_on_the_leaf() {
-    let mut origin = Server::start(standalone("origin"));
+    let mut origin = Server::start(Setup::new("origin", "au"));
     let admin = origin.client();
     admin.post("/api/templatevars", &json!({"name": "word", "value": "hello"})).expect(201);
     let script = format!("trap 'exit 0' TERM; while true; do {BUSYBOX} sleep 0.1; done");

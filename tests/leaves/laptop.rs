@@ -10,7 +10,7 @@ use std::process::Stdio;
 
 use knot_server::config::Settings;
 use serde_json::{Value, json};
-use steps::laptop::{TIMEOUT, create, leaf_of, login, standalone, synced, try_login, user, wait_until};
+use steps::laptop::{TIMEOUT, create, leaf_of, login, synced, try_login, user, wait_until};
 use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::between::Between;
@@ -55,7 +55,7 @@ fn the_origin_section_is_validated() {
 
 #[test]
 fn login_follows_the_cluster_password_and_works_offline() {
-    let mut origin = Server::start(standalone("origin"));
+    let mut origin = Server::start(Setup::new("origin", "au"));
     let ((ann, token), _) = (user(&origin, "ann"), user(&origin, "bob"));
     let mut leaf = Server::start(leaf_of(&origin.setup.url(), &token, ""));
     let session = login(&leaf, "ann");
@@ -84,7 +84,7 @@ fn login_follows_the_cluster_password_and_works_offline() {
 
 #[test]
 fn offline_login_expires() {
-    let mut origin = Server::start(standalone("origin"));
+    let mut origin = Server::start(Setup::new("origin", "au"));
     let leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "offline_login = '1s'")));
     login(&leaf, "ann");
     origin.kill();
@@ -104,9 +104,9 @@ fn captive_portal() -> String {
 
 #[test]
 fn each_failure_has_its_own_sentence_in_log_status_and_pages() {
-    let origin = Server::start(standalone("origin"));
+    let origin = Server::start(Setup::new("origin", "au"));
     let extra = "[server.cluster]\nallow_leaf_nodes = false\n".to_owned();
-    let closed = Server::start(Setup { extra, ..standalone("closed") });
+    let closed = Server::start(Setup { extra, ..Setup::new("closed", "au") });
     let (url, (_, token)) = (origin.setup.url(), user(&origin, "ann"));
     let reader = create(&login(&origin, "ann"), "/api/tokens", &json!({"name": "r", "scopes": ["read"]}), "token");
     let folder = tempfile::tempdir().unwrap();
@@ -145,7 +145,7 @@ fn commands_connect_through_a_proxy_list_and_disconnect() {
     let authority = Authority::new(folder.path(), "ca");
     let front = Between::ending_tls(&authority.sign("front", "127.0.0.1", |_| {}), "/knot", servers[0].address());
     let proxy = Between::connecting();
-    let mut setup = standalone("laptop");
+    let mut setup = Setup::new("laptop", "au");
     setup.extra += "# my comment\n";
     setup.variables.extend([("HTTPS_PROXY", format!("http://{}", proxy.address)), ("NO_PROXY", "none".to_owned())]);
     let mut leaf = Server::prepare(setup);
@@ -188,7 +188,7 @@ fn commands_connect_through_a_proxy_list_and_disconnect() {
 #[test]
 fn refused_changes_are_exported_after_a_disconnect() {
     const CHANGES: usize = 55;
-    let origin = Server::start(standalone("origin"));
+    let origin = Server::start(Setup::new("origin", "au"));
     let leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "collections = ['notes']")));
     for number in 0..CHANGES {
         leaf.client().put(&format!("/api/documents/notes/{number}"), &json!({"text": "mine"})).expect(201);
@@ -207,7 +207,7 @@ fn refused_changes_are_exported_after_a_disconnect() {
 
 #[test]
 fn a_data_folder_keeps_its_role() {
-    let mut origin = Server::start(standalone("origin"));
+    let mut origin = Server::start(Setup::new("origin", "au"));
     let mut leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "")));
     std::mem::swap(&mut origin.setup.extra, &mut leaf.setup.extra);
     for (mut server, words) in [(leaf, "belongs to a leaf"), (origin, "has its own users")] {

@@ -32,12 +32,8 @@ pub fn user(server: &Server, name: &str) -> (String, String) {
     (id, create(&login(server, name), "/api/tokens", &json!({"name": "Leaf Test"}), "token"))
 }
 
-pub fn standalone(name: &str) -> Setup {
-    Setup::new(name, "au")
-}
-
 pub fn leaf_of(url: &str, token: &str, more: &str) -> Setup {
-    let mut setup = standalone("laptop");
+    let mut setup = Setup::new("laptop", "au");
     setup.extra += &format!("[server.origin]\nserver = {url:?}\ntoken = {token:?}\n{more}\n");
     setup.variables.push(("NO_PROXY", "127.0.0.1".to_owned()));
     setup

@@ -14,6 +14,7 @@ pub mod disk;
 pub mod expiry;
 pub mod grants;
 pub mod history;
+pub mod in_process;
 pub mod keys;
 pub mod laptop;
 pub mod leaves;

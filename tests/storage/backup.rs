@@ -10,17 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
 use steps::backup::{JsonCli, TIMEOUT};
-use support::accounts::{ADMINISTRATOR, PASSWORD, log_in, try_log_in};
+use support::accounts::{ADMINISTRATOR, PASSWORD, log_in, standalone_with_client, try_log_in};
 use support::cluster::{self, documents, status, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::{Client, Server, Setup, wait_for};
 
 const ANN: &str = "/api/documents/users/ann";
-
-fn standalone() -> (Server, Client) {
-    let server = Server::start(Setup::new("one", "au"));
-    let client = server.client();
-    (server, client)
-}
 
 fn create_user(client: &Client, name: &str, role: &str) -> Client {
     client.post("/api/users", &json!({"username": name, "password": PASSWORD, "roles": [role]})).expect(201);
@@ -39,7 +33,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn a_backup_under_load_shows_one_instant() {
     const KEYS: u64 = 50;
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
+    let (cli, (server, client)) = (JsonCli::new(), standalone_with_client("one"));
     let ballast = json!({"text": "compressible ".repeat(8_000)});
     (0..40).for_each(|key| drop(client.put(&format!("/api/documents/ballast/{key}"), &ballast).expect(201)));
     let (acknowledged, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -70,7 +64,7 @@ fn a_backup_under_load_shows_one_instant() {
 
 #[test]
 fn bad_files_and_passphrases_restore_nothing() {
-    let (cli, (mut server, client)) = (JsonCli::new(), standalone());
+    let (cli, (mut server, client)) = (JsonCli::new(), standalone_with_client("one"));
     client.put(ANN, &json!({"name": "Ann"})).expect(201);
     for (name, text) in [("unix", "open sesame\n"), ("windows", "\u{feff}open sesame\r\n"), ("wrong", "open barley")] {
         fs::write(cli.path(name), text).unwrap();
@@ -112,7 +106,7 @@ fn bad_files_and_passphrases_restore_nothing() {
 
 #[test]
 fn a_damaged_document_is_named_and_the_rest_is_saved() {
-    let (cli, (mut server, client)) = (JsonCli::new(), standalone());
+    let (cli, (mut server, client)) = (JsonCli::new(), standalone_with_client("one"));
     client.put(ANN, &json!({"name": "doomed"})).expect(201);
     client.put("/api/documents/users/bob", &json!({"name": "Bob"})).expect(201);
     server.stop();
@@ -133,7 +127,7 @@ fn a_damaged_document_is_named_and_the_rest_is_saved() {
 
 #[test]
 fn a_document_or_collection_returns_and_nothing_else_changes() {
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
+    let (cli, (server, client)) = (JsonCli::new(), standalone_with_client("one"));
     let paths = [ANN, "/api/documents/users/b/c", "/api/zones/au/documents/users/ann", "/api/documents/other/ann"];
     let write = |n: u64| paths.iter().for_each(|path| assert!(client.put(path, &json!({"n": n})).status < 300));
     let read = || paths.map(|path| client.get(path).json()["n"].as_u64().unwrap_or(0));
@@ -159,7 +153,7 @@ fn a_document_or_collection_returns_and_nothing_else_changes() {
 
 #[test]
 fn a_restore_of_all_brings_back_the_settings_of_collections() {
-    let (cli, (server, client), path) = (JsonCli::new(), standalone(), "/api/collections/leases");
+    let (cli, (server, client), path) = (JsonCli::new(), standalone_with_client("one"), "/api/collections/leases");
     client.put(path, &json!({"ttl": "5h", "indexes": ["owner"]})).expect(200);
     cli.ok(&server, "backup create b");
     client.put(path, &json!({})).expect(200);
@@ -173,7 +167,7 @@ fn a_restore_of_all_brings_back_the_settings_of_collections() {
 
 #[test]
 fn a_dry_run_and_a_restore_count_the_repair_of_a_lost_document() {
-    let (cli, (mut server, client)) = (JsonCli::new(), standalone());
+    let (cli, (mut server, client)) = (JsonCli::new(), standalone_with_client("one"));
     client.put(ANN, &json!({"name": "Ann"})).expect(201);
     cli.ok(&server, "backup create b");
     client.put(ANN, &json!({"name": "doomed"})).expect(200);
@@ -191,7 +185,7 @@ fn a_dry_run_and_a_restore_count_the_repair_of_a_lost_document() {
 
 #[test]
 fn lost_settings_refuse_writes_without_a_ttl_until_they_are_restored() {
-    let (cli, (mut server, client), path) = (JsonCli::new(), standalone(), "/api/collections/leases");
+    let (cli, (mut server, client), path) = (JsonCli::new(), standalone_with_client("one"), "/api/collections/leases");
     client.put(path, &json!({"ttl": "5h", "indexes": ["owner"]})).expect(200);
     cli.ok(&server, "backup create b");
     client.put(path, &json!({"ttl": "5h", "indexes": ["doomed"]})).expect(200);
@@ -398,7 +392,7 @@ fn a_restored_cluster_opens_its_sealed_certificate() {
 
 #[test]
 fn a_leaf_refuses_backups() {
-    let (origin, client) = standalone();
+    let (origin, client) = standalone_with_client("one");
     let token = create_admin(&client, "ann").post("/api/tokens", &json!({"name": "laptop"})).expect(201).json();
     let extra = format!("[server.origin]\nserver = {:?}\ntoken = {}\n", origin.setup.url(), token["token"]);
     let leaf = Server::start(Setup { extra, ..Setup::new("laptop", "home") });
@@ -409,7 +403,8 @@ fn a_leaf_refuses_backups() {
 
 #[test]
 fn a_state_file_replaces_the_state() {
-    let (cli, (from, source), (to, target)) = (JsonCli::new(), standalone(), standalone());
+    let (cli, (from, source), (to, target)) =
+        (JsonCli::new(), standalone_with_client("one"), standalone_with_client("one"));
     let ann = create_admin(&source, "ann");
     let token = ann.post("/api/tokens", &json!({"name": "ci"})).expect(201).json();
     source.put(ANN, &json!({"name": "Zoë", "big": u64::MAX, "list": [0.1, null], "deleted_at": 1})).expect(201);
@@ -452,7 +447,7 @@ fn a_state_file_replaces_the_state() {
 
 #[test]
 fn a_state_removes_the_last_administrator_only_when_confirmed() {
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
+    let (cli, (server, client)) = (JsonCli::new(), standalone_with_client("one"));
     create_admin(&client, "ann");
     let good = cli.ok(&server, "state get");
     let id = good["system"]["knot.users"].as_object().unwrap().keys().next().unwrap();
@@ -479,7 +474,7 @@ fn a_state_removes_the_last_administrator_only_when_confirmed() {
 
 #[test]
 fn a_restore_removes_the_last_administrator_only_when_confirmed() {
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
+    let (cli, (server, client)) = (JsonCli::new(), standalone_with_client("one"));
     let created = client.post("/api/users", &json!({"username": "ann", "password": PASSWORD})).expect(201).json();
     cli.ok(&server, "backup create b");
     let ann = format!("/api/users/{}", created["user_id"].as_str().unwrap());
@@ -495,7 +490,7 @@ fn a_restore_removes_the_last_administrator_only_when_confirmed() {
 
 #[test]
 fn lock_outs_and_tokens_that_stay_revoked_are_named() {
-    let (cli, (server, client)) = (JsonCli::new(), standalone());
+    let (cli, (server, client)) = (JsonCli::new(), standalone_with_client("one"));
     let ann = create_admin(&client, "ann");
     cli.ok(&server, "state get --out early");
     create_admin(&client, "bob");
@@ -514,7 +509,7 @@ fn lock_outs_and_tokens_that_stay_revoked_are_named() {
 
 #[test]
 fn only_administrators_back_up_and_restore() {
-    let (_server, client) = standalone();
+    let (_server, client) = standalone_with_client("one");
     let role = client.post("/api/roles", &json!({"name": "Ops", "permissions": [1000, 1001, 1002]})).expect(201);
     let (ann, operator) =
         (create_admin(&client, "ann"), create_user(&client, "bob", role.json()["role_id"].as_str().unwrap()));

@@ -16,6 +16,13 @@ pub fn standalone() -> Server {
     Server::start(Setup::new("n0", "au"))
 }
 
+/// Like [`standalone`], with a chosen name. Also returns a client that has the admin token.
+pub fn standalone_with_client(name: &str) -> (Server, Client) {
+    let server = Server::start(Setup::new(name, "au"));
+    let client = server.client();
+    (server, client)
+}
+
 /// Returns the user's id. The e-mail address is `{name}@example.org`.
 pub fn create_user(client: &Client, name: &str, roles: &[&str]) -> String {
     let body = json!({"username": name, "email": format!("{name}@example.org"), "password": PASSWORD, "roles": roles});

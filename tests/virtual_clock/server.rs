@@ -7,10 +7,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use knot_engine::{Faults, NodeKey, Wall};
-use knot_node::net::OsNetwork;
 use knot_node::storage::JournaledStorage;
-use knot_node::websocket::Dialer;
-use knot_server::config::{Settings, Trust};
+use knot_server::config::Settings;
 use knot_server::simulated::Simulated;
 use knot_server::{Platform, Running, run_server};
 use support::{Client, KEY, TOKEN};
@@ -66,17 +64,14 @@ impl Server {
         // A restarted server keeps its key, and draws other random numbers.
         let key = *blake3::hash(settings.config.name.as_bytes()).as_bytes();
         let seed = *blake3::keyed_hash(&key, &wall().0.to_be_bytes()).as_bytes();
+        let storage = Arc::new(JournaledStorage::open(folder.path()).unwrap());
         let platform = Platform {
-            network: OsNetwork,
-            storage: Arc::new(JournaledStorage::open(folder.path()).unwrap()),
             node_key: NodeKey::from_bytes(key),
             token: TOKEN.into(),
-            tls: None,
-            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
             seed,
             wall: Arc::new(wall),
-            reload: None,
             simulated: Some(simulated),
+            ..steps::in_process::platform(storage)
         };
 
         let (ready, is_ready) = oneshot::channel();

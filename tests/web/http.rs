@@ -4,8 +4,8 @@ use std::io::{BufReader, Read, Write};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use support::accounts::standalone_with_client;
 use support::client::read_reply;
-use support::{Client, Server, Setup};
 
 const MERGE: &str = "application/merge-patch+json";
 const PATCH: &str = "application/json-patch+json";
@@ -15,15 +15,9 @@ fn keys(page: &Value) -> Vec<&str> {
     page["data"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap()).collect()
 }
 
-fn start() -> (Server, Client) {
-    let server = Server::start(Setup::new("n1", "au"));
-    let client = server.client();
-    (server, client)
-}
-
 #[test]
 fn a_document_is_created_read_changed_and_deleted() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     client.get(path).expect_error(404, "no such document");
     client.delete(path).expect_error(404, "no such document");
@@ -54,7 +48,7 @@ fn a_document_is_created_read_changed_and_deleted() {
 
 #[test]
 fn preconditions_are_enforced() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     let put = |name: &str, value: &str, body: &[u8]| client.request("PUT", path, &[(name, value)], Some(body));
     put("if-match", "*", b"{}").expect_error(412, "If-Match");
@@ -80,7 +74,7 @@ fn preconditions_are_enforced() {
 
 #[test]
 fn patches_of_three_kinds_apply() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/pages/home";
     client.put(path, &json!({"title": "Home", "draft": true, "visits": 4})).expect(201);
     client.patch(path, MERGE, &json!({"draft": null, "title": "Start"})).expect(200);
@@ -104,7 +98,7 @@ fn patches_of_three_kinds_apply() {
 
 #[test]
 fn keys_with_slashes_are_distinct_from_history() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     client.put("/api/documents/files/a/b.txt", &json!({"n": 1})).expect(201);
     assert_eq!(client.get("/api/documents/files/a%2Fb.txt").expect(200).json(), json!({"n": 1}));
     client.put("/api/documents/files/%C3%A9t%C3%A9%20%3F", &json!({"n": 2})).expect(201);
@@ -140,7 +134,7 @@ fn keys_with_slashes_are_distinct_from_history() {
 
 #[test]
 fn non_utf8_path_gets_a_json_error() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     for path in ["/api/users/%FF", "/api/templates/%FF/export", "/api/tokens/%", "/api-docs/%FF", "/%zz"] {
         let refused = client.get(path).expect_error(400, "percent-encode");
         assert_eq!(refused.header("content-type"), Some("application/json"), "{path}");
@@ -149,7 +143,7 @@ fn non_utf8_path_gets_a_json_error() {
 
 #[test]
 fn responses_match_the_openapi_document() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let openapi = client.get("/api/openapi.json").expect(200).json();
     let at = |pointer: &str| openapi.pointer(pointer).unwrap_or_else(|| panic!("no {pointer}"));
     let document = "/paths/~1api~1documents~1{collection}~1{key}";
@@ -175,7 +169,7 @@ fn responses_match_the_openapi_document() {
 
 #[test]
 fn reads_earlier_versions() {
-    let (server, client) = start();
+    let (server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     client.put(path, &json!({"name": "Ann"})).expect(201);
     client.put(path, &json!({"name": "Anne", "visits": 1})).expect(200);
@@ -214,7 +208,7 @@ fn reads_earlier_versions() {
 
 #[test]
 fn a_collection_is_listed_in_pages() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     for index in 0..45 {
         client.put(&format!("/api/documents/items/k{index:02}"), &json!({"n": index})).expect(201);
     }
@@ -253,7 +247,7 @@ fn a_collection_is_listed_in_pages() {
 
 #[test]
 fn large_documents_make_a_page_end_early_and_none_is_missed() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let text = "x".repeat(900_000);
     for index in 0..8 {
         client.put(&format!("/api/documents/big/{index}"), &json!({"text": text})).expect(201);
@@ -267,7 +261,7 @@ fn large_documents_make_a_page_end_early_and_none_is_missed() {
 
 #[test]
 fn only_api_paths_require_a_token() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let stranger = client.with_token(None);
     for path in ["/health", "/livez", "/readyz", "/metrics", "/api/ping"] {
         stranger.get(path).expect(200);
@@ -284,7 +278,7 @@ fn only_api_paths_require_a_token() {
 
 #[test]
 fn unknown_paths_get_404_and_methods_405() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     for path in ["/nothing", "/api", "/api/documents", "/api/documents/users/", "/api/zones/au", "/API/ping"] {
         client.get(path).expect_error(404, "no such path");
     }
@@ -298,7 +292,7 @@ fn unknown_paths_get_404_and_methods_405() {
 
 #[test]
 fn invalid_bodies_are_rejected_with_their_limit() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     let put = |body: &[u8]| client.request("PUT", path, &[], Some(body));
     for body in ["", "{", "{\"a\":}", "nothing", "{} {}", "\u{0}"] {
@@ -328,7 +322,7 @@ fn invalid_bodies_are_rejected_with_their_limit() {
 
 #[test]
 fn an_overlong_body_is_refused_before_it_is_sent_and_while_it_is_chunked() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     let mut stream = client.connect().unwrap();
     let head = client.head("PUT", path, &[("expect", "100-continue"), ("content-length", "2097152")]);
@@ -353,7 +347,7 @@ fn an_overlong_body_is_refused_before_it_is_sent_and_while_it_is_chunked() {
 
 #[test]
 fn invalid_heads_are_rejected_with_their_limit() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let long = format!("/api/documents/users?after={}", "k".repeat(9_000));
     client.get(&long).expect_error(414, "8192 bytes");
     let names: Vec<String> = (0..80).map(|index| format!("x-{index}")).collect();
@@ -379,7 +373,7 @@ fn invalid_heads_are_rejected_with_their_limit() {
 
 #[test]
 fn supports_keep_alive_and_pipelining() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let mut stream = client.connect().unwrap();
     let requests: String = (0..3).map(|_| client.head("GET", "/api/ping", &[]) + "\r\n").collect();
     stream.write_all(requests.as_bytes()).unwrap();
@@ -393,7 +387,7 @@ fn supports_keep_alive_and_pipelining() {
 
 #[test]
 fn documents_of_a_zone_are_served_inside_it_only() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     client.put("/api/zones/au/documents/users/ann", &json!({"zone": "au"})).expect(201);
     client.put("/api/documents/users/ann", &json!({"zone": "none"})).expect(201);
     assert_eq!(client.get("/api/zones/au/documents/users/ann").expect(200).json(), json!({"zone": "au"}));
@@ -413,7 +407,7 @@ fn documents_of_a_zone_are_served_inside_it_only() {
 
 #[test]
 fn under_replicated_edit_gets_202() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     let reply = client.put(&format!("{path}?w=1&timeout=100"), &json!({"a": 1})).expect(202);
     assert_eq!((&reply.json()["held_by"], &reply.json()["created"]), (&json!(0), &json!(true)));
@@ -427,7 +421,7 @@ fn under_replicated_edit_gets_202() {
 
 #[test]
 fn conflicts_are_shown_when_asked_for() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let path = "/api/documents/users/ann";
     client.put(path, &json!({"a": 1})).expect(201);
     let shown = client.get(&format!("{path}?conflicts=true")).expect(200);
@@ -437,7 +431,7 @@ fn conflicts_are_shown_when_asked_for() {
 
 #[test]
 fn feed_sends_a_snapshot_then_live_changes() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     for key in ["a", "b", "c"] {
         client.put(&format!("/api/documents/users/{key}"), &json!({"key": key})).expect(201);
     }
@@ -465,7 +459,7 @@ fn feed_sends_a_snapshot_then_live_changes() {
 
 #[test]
 fn the_feed_resumes_after_any_event_without_gap_or_repeat() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let put = |index: usize| {
         client.put(&format!("/api/documents/items/{index:03}"), &json!({"n": index})).expect(201);
     };
@@ -496,7 +490,7 @@ fn the_feed_resumes_after_any_event_without_gap_or_repeat() {
 
 #[test]
 fn the_feed_is_filtered_and_carries_values_when_asked() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let mut feed = client.changes("?collection=users&prefix=a&values=true", &[]);
     assert_eq!(feed.snapshot().0, []);
     client.put("/api/documents/pages/a1", &json!({})).expect(201);
@@ -513,7 +507,7 @@ fn the_feed_is_filtered_and_carries_values_when_asked() {
 
 #[test]
 fn the_feed_starts_over_for_ids_that_are_not_its_own() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     client.put("/api/documents/users/a", &json!({})).expect(201);
     let mut feed = client.changes(&format!("?since={}-5", "0".repeat(32)), &[]);
     let reset = feed.expect("reset");
@@ -534,7 +528,7 @@ fn the_feed_starts_over_for_ids_that_are_not_its_own() {
 
 #[test]
 fn the_cluster_is_shown() {
-    let (server, client) = start();
+    let (server, client) = standalone_with_client("n1");
     let list = client.get("/api/cluster").expect(200).json();
     assert_eq!((&list["total"], list["data"].as_array().unwrap().len()), (&json!(1), 1));
     let me = &list["data"][0];
@@ -565,7 +559,7 @@ fn the_cluster_is_shown() {
 
 #[test]
 fn force_leave_errors_give_a_reason() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     let force = |body: Value| client.request("DELETE", "/api/cluster", &[], Some(body.to_string().as_bytes()));
     let id = client.get("/api/cluster/status").json()["id"].clone();
     force(json!({"name": "nobody"})).expect_error(404, "no such member");
@@ -583,7 +577,7 @@ fn force_leave_errors_give_a_reason() {
 
 #[test]
 fn health_and_metrics_are_open() {
-    let (_server, client) = start();
+    let (_server, client) = standalone_with_client("n1");
     client.put("/api/documents/users/ann", &json!({"n": 1})).expect(201);
     let open = client.with_token(None);
     let ping = open.get("/api/ping").expect(200).json();
@@ -619,7 +613,7 @@ fn health_and_metrics_are_open() {
 
 #[test]
 fn a_stop_ends_feeds_and_idle_connections_and_keeps_what_was_written() {
-    let (mut server, client) = start();
+    let (mut server, client) = standalone_with_client("n1");
     client.put("/api/documents/users/ann", &json!({"n": 1})).expect(201);
     let mut feed = client.changes("", &[]);
     let (changes, end) = feed.snapshot();
@@ -642,7 +636,7 @@ fn a_stop_ends_feeds_and_idle_connections_and_keeps_what_was_written() {
 
 #[test]
 fn acknowledged_writes_survive_a_kill() {
-    let (mut server, client) = start();
+    let (mut server, client) = standalone_with_client("n1");
     for index in 0..50 {
         client.put(&format!("/api/documents/users/{index}"), &json!({"n": index})).expect(201);
     }
@@ -656,7 +650,7 @@ fn acknowledged_writes_survive_a_kill() {
 
 #[test]
 fn leaving_is_accepted_and_stops_the_server() {
-    let (mut server, client) = start();
+    let (mut server, client) = standalone_with_client("n1");
     client.request("POST", "/api/cluster/leave", &[], None).expect(202);
     let status = server.wait_for_exit();
     assert!(status.success(), "{status}\n{}", server.log());

@@ -18,6 +18,11 @@ use crate::draw::Draw;
 /// Edits shrink a document with more nodes than this.
 const NODES_MANY: usize = 120;
 
+/// The share of edits with a precondition that fails.
+const STALE_PER_MILLE: u64 = 30;
+/// The share of preconditions that list a wrong etag beside the right one.
+const EXTRA_ETAG_PER_MILLE: u64 = 150;
+
 /// The state that a client read before editing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Base {
@@ -105,7 +110,7 @@ pub fn draw(draw: &mut Draw, base: &Base, document: Backend, large: bool) -> Dra
         None => edit_absent(draw, matches!(base, Base::Deleted(_)), document),
     };
 
-    if draw.chance(30) {
+    if draw.chance(STALE_PER_MILLE) {
         let precondition =
             Precondition { if_match: Some(EtagMatch::OneOf(vec![wrong_etag(etag)])), if_none_match: None };
         return Drawn { edit, precondition, expected: Expected::Stale };
@@ -113,7 +118,7 @@ pub fn draw(draw: &mut Draw, base: &Base, document: Backend, large: bool) -> Dra
 
     let precondition = match etag {
         Some(etag) => {
-            let besides = draw.chance(150).then(|| wrong_etag(Some(etag)));
+            let besides = draw.chance(EXTRA_ETAG_PER_MILLE).then(|| wrong_etag(Some(etag)));
             let if_match = Some(EtagMatch::OneOf(besides.into_iter().chain([etag]).collect()));
             Precondition { if_match, if_none_match: None }
         }

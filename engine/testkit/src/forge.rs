@@ -37,7 +37,7 @@ pub enum Content {
     Writes(Vec<(String, u64)>),
     /// Deletes the document.
     Delete,
-    /// Passes the gate but does not apply: it targets a missing object, or writes invalid JSON in a model document.
+    /// Has valid metadata but does not apply: it targets a missing object, or writes invalid JSON in a model document.
     Into(u64, Actor),
 }
 

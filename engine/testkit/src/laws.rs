@@ -88,6 +88,7 @@ pub struct Model {
     attempts: Vec<Attempt>,
 }
 
+/// What a replica with the writes `seen` has read, and the request that it then handled, if any.
 #[derive(Debug)]
 struct Step {
     seen: Writes,
@@ -102,6 +103,7 @@ struct Request {
     write: Option<usize>,
 }
 
+/// One branch of the search: an explanation of the first steps.
 #[derive(Clone, Debug, Default)]
 struct Attempt {
     /// The number of steps that `operations` explains.
@@ -207,17 +209,19 @@ impl Model {
 }
 
 impl Step {
+    /// Checks the reading and records the request. A request for which the server recorded nothing is tried on a copy,
+    /// as write `next_write`, and must leave the reading as it is.
     fn run(&self, operations: &mut Operations, choices: &mut Choices, next_write: usize) -> Result<(), String> {
         let root = matching::read(operations, choices, self.seen, &self.reading)?;
         let Some(Request { edit, write }) = &self.request else { return Ok(()) };
         let before = self.reading.value.as_ref();
         if let Some(write) = *write {
             let count = operations.len();
-            requests::record(operations, choices, (write, self.seen), (&root, before), edit)?;
+            requests::record(operations, choices, write, self.seen, &root, before, edit)?;
             return if operations.len() > count { Ok(()) } else { Err("the request should record nothing".to_owned()) };
         }
         let mut scratch = operations.clone();
-        requests::record(&mut scratch, choices, (next_write, self.seen), (&root, before), edit)?;
+        requests::record(&mut scratch, choices, next_write, self.seen, &root, before, edit)?;
         let after = matching::read(&mut scratch, choices, self.seen | 1 << next_write, &self.reading);
         after.map(drop).map_err(|why| format!("the request should change the document: {why}"))
     }

@@ -1,4 +1,6 @@
 //! One engine on an in-memory disk. The test plays its peers, its clients and its clock.
+//!
+//! To *settle* is to perform all I/O that the engine has requested, without advancing the clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! One document behind the gate, without an engine.
+//! One document with the engine's validation of changes, but without an engine.
 
 use bytes::Bytes;
 use knot_engine::documents::{
@@ -22,7 +22,7 @@ pub struct Replica<D> {
     pub actor: Actor,
     /// The state after all changes that are not quarantined.
     pub doc: D,
-    /// The graph of changes, with the gate's verdicts.
+    /// The graph of changes, with the reason for each quarantine.
     pub log: Log,
     /// The encoded changes, at their indices in `log`.
     pub changes: Vec<Bytes>,
@@ -41,7 +41,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Panics if the resulting change fails the gate.
+    /// Applies an edit and returns its change, if any. Panics if that change is invalid.
     pub fn try_edit(&mut self, edit: &Edit) -> Result<Option<Bytes>, EditRefused> {
         let deleted = self.log.is_deleted();
         let Some(Authored { chunk, header }) = self.doc.edit(&self.actor, edit, deleted, Wall(1_000))? else {
@@ -69,7 +69,8 @@ impl<D: Document> Replica<D> {
         self.edit(&Edit::Increment { pointer: pointer.to_owned(), by })
     }
 
-    /// Runs a remote change through the gate and a trial.
+    /// Validates a remote change's metadata, and then tries to apply it. If either step fails, the change is
+    /// quarantined.
     pub fn receive(&mut self, bytes: &Bytes) -> Judgement
     where
         D: Clone,
@@ -79,6 +80,7 @@ impl<D: Document> Replica<D> {
         };
         let reason = match judge(&self.log, &header) {
             verdict @ (Judgement::Known | Judgement::Orphan { .. }) => return verdict,
+            // The change wins against another with its actor and sequence number, which must leave the state first.
             Judgement::Admit if self.log.displaces(&header) => {
                 self.log.push(&header, None);
                 self.rebuild();

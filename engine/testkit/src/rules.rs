@@ -1,4 +1,4 @@
-//! A reference implementation of the gate.
+//! A reference implementation of the rules by which the engine validates a change's metadata, in its module `gate`.
 //!
 //! The engine decides incrementally as changes arrive. This module applies the same rules to the final set of changes,
 //! so any dependence on arrival order shows up as a difference.
@@ -22,7 +22,7 @@ pub enum Why {
     Others,
 }
 
-/// All quarantined changes. `fails` selects changes that pass the gate but do not apply.
+/// All quarantined changes. `fails` selects changes that have valid metadata but do not apply.
 pub fn condemned(changes: &Changes, fails: impl Fn(&ChangeHash) -> bool) -> BTreeMap<ChangeHash, Why> {
     let mut condemned = BTreeMap::new();
     let mut winners: BTreeMap<(&[u8], u64), ChangeHash> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Change decoding, edits and the gate, without an engine.
+//! Change decoding, edits and validation, without an engine.
 
 mod changes;
 mod logs;

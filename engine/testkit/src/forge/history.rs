@@ -1,4 +1,7 @@
 //! Random branching histories that include invalid changes.
+//!
+//! The *genesis* is the implicit root of every history, and a *chunk* is an encoded change. An actor is *bound* to the
+//! node whose id it begins with.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +18,7 @@ use crate::{Backend, rules};
 /// Few, so that one author often writes on two branches.
 const AUTHORS: u8 = 3;
 const CHANGES_MAX: usize = 40;
-const FORBIDDEN_PER_MILLE: u64 = 300;
+const INVALID_PER_MILLE: u64 = 300;
 const KEYS: u64 = 4;
 
 /// The changes that a hostile node has written to one document, on which it drafts more.
@@ -68,7 +71,7 @@ impl ForgedHistory {
 
     /// The next change, with random parents and author.
     pub fn draft(&self, draw: &mut Draw, me: NodeId) -> Draft {
-        let mut deps: Vec<ChangeHash> = (0..1 + draw.index(2)).map(|_| self.any(draw)).collect();
+        let mut deps: Vec<ChangeHash> = (0..1 + draw.index(2)).map(|_| self.recent_change(draw)).collect();
         let actor = draw.pick(&self.authors).clone();
 
         // A valid change depends directly on its author's previous change.
@@ -85,7 +88,7 @@ impl ForgedHistory {
         let start_op = last_op.saturating_add(1);
         let content = self.content(draw);
         let draft = Draft { deps, actor, seq, start_op, content };
-        if !draw.chance(FORBIDDEN_PER_MILLE) {
+        if !draw.chance(INVALID_PER_MILLE) {
             return draft;
         }
 
@@ -110,7 +113,7 @@ impl ForgedHistory {
     }
 
     /// Picks one of the six latest changes, or the genesis if the history is too short.
-    fn any(&self, draw: &mut Draw) -> ChangeHash {
+    fn recent_change(&self, draw: &mut Draw) -> ChangeHash {
         let back = 1 + draw.index(6);
         let index = self.headers.len().checked_sub(back);
         index.and_then(|index| self.headers.get(index)).map_or(self.genesis, |header| header.hash)
@@ -125,7 +128,7 @@ impl ForgedHistory {
     }
 }
 
-/// Alters one field of `draft` in order to break a rule of the gate.
+/// Alters one field of `draft` in order to break a validation rule.
 fn forbidden(draw: &mut Draw, me: NodeId, draft: Draft) -> Draft {
     let seq = draft.seq;
     let start_op = draft.start_op;

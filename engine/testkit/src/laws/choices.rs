@@ -1,4 +1,7 @@
 //! Enumerates the outcomes of a computation that makes choices, by running it once for each.
+//!
+//! Suppose that a computation chooses among two options, and after option 0 among three more. Its runs then get `[0,
+//! 0]`, `[0, 1]`, `[0, 2]` and `[1]`. It must be deterministic apart from these choices.
 
 /// An odometer whose wheels appear as the computation asks for them.
 #[derive(Clone, Debug, Default)]

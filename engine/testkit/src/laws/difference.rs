@@ -1,4 +1,13 @@
-//! The operations of a PUT or a merge patch: "Differences" in the specification.
+//! The operations of a PUT or a merge patch: "Differences" in `docs/merging.md`.
+//!
+//! Such a request gives only the new value, so the model must infer the edits. Objects are compared by field. Arrays
+//! take three passes: a longest common subsequence stays, other common elements move, and what remains in each gap may
+//! be a replacement. From `[a, b, c, d]` to `[b, c, x, a]`, `b` and `c` stay, `a` moves, and the scalar `x` replaces
+//! the scalar `d`.
+//!
+//! A `Register` is the document, a field or an element, with all its concurrent values. Each value is a `Node`. Reads
+//! show the first value, the *winner*, and list the *losers* as conflicts. To *dismiss* losers is to resolve their
+//! conflict.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +18,7 @@ use super::operations::{Key, Source};
 use super::requests::{Writer, field};
 use super::state::{Content, Register};
 
+/// The fields by which an object in an array is recognized after an edit.
 const IDENTIFIERS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
 /// Where a new element comes from, by index in the old array.
@@ -32,31 +42,31 @@ enum Kind {
 
 impl Writer<'_> {
     /// Records the operations that turn `old` into `new`.
-    /// `patch` is the part of a merge patch that names this place.
-    pub(super) fn differ(&mut self, place: &Register, old: &Value, new: &Value, patch: Option<&Value>) {
+    /// `patch` is the part of a merge patch that names this register.
+    pub(super) fn differ(&mut self, register: &Register, old: &Value, new: &Value, patch: Option<&Value>) {
         match (old, new) {
-            _ if old == new && patch == Some(old) && place.key != Key::Whole => self.keep(place, new),
+            _ if old == new && patch == Some(old) && register.key != Key::Whole => self.keep(register, new),
             (Value::Object(old), Value::Object(new)) => {
                 let named = patch.and_then(Value::as_object).into_iter().flat_map(|patch| patch.keys());
                 for name in old.keys().chain(new.keys()).chain(named).collect::<BTreeSet<_>>() {
-                    let place = field(&place.values[0], name);
+                    let register = field(&register.values[0], name);
                     match (old.get(name), new.get(name)) {
-                        (Some(old), Some(new)) => self.differ(&place, old, new, patch.and_then(|all| all.get(name))),
-                        (None, Some(new)) => self.set(&place, new),
-                        (_, None) => self.remove(&place),
+                        (Some(old), Some(new)) => self.differ(&register, old, new, patch.and_then(|all| all.get(name))),
+                        (None, Some(new)) => self.set(&register, new),
+                        (_, None) => self.remove(&register),
                     }
                 }
             }
             _ if old == new => {}
-            (Value::Array(old), Value::Array(new)) => self.differ_arrays(place, old, new),
-            _ => self.set(place, new),
+            (Value::Array(old), Value::Array(new)) => self.differ_arrays(register, old, new),
+            _ => self.set(register, new),
         }
     }
 
-    fn differ_arrays(&mut self, place: &Register, old: &[Value], new: &[Value]) {
-        let array = &place.values[0];
+    fn differ_arrays(&mut self, register: &Register, old: &[Value], new: &[Value]) {
+        let array = &register.values[0];
         let origins = self.origins(old, new);
-        self.resolve_arrays(place, &origins, new);
+        self.resolve_arrays(register, &origins, new);
 
         for (at, element) in array.shown().enumerate() {
             if is_unmatched(&origins, at) {
@@ -70,7 +80,7 @@ impl Writer<'_> {
             let (key, position) = match origin.index() {
                 None => self.insert(array, value, Some(Source::Difference(value.clone(), left))),
                 Some(at) => {
-                    let element = &array.places[at];
+                    let element = &array.registers[at];
                     if origin == Origin::Replaces(at) {
                         self.set(element, value);
                     } else {
@@ -86,19 +96,20 @@ impl Writer<'_> {
         self.operations.fix_order(&order);
     }
 
-    /// A difference resolves the array's conflicts if it keeps no element, and a conflict with an array that it contains.
-    fn resolve_arrays(&mut self, place: &Register, origins: &[Origin], new: &[Value]) {
-        let array = &place.values[0];
+    /// A difference resolves the array's conflicts if it keeps no element, and a conflict with an array that it
+    /// contains.
+    fn resolve_arrays(&mut self, register: &Register, origins: &[Origin], new: &[Value]) {
+        let array = &register.values[0];
         let keeps = origins.iter().any(|origin| matches!(origin, Origin::Unmoved(_) | Origin::Moved(_)));
         if !keeps && array.shown().next().is_some() {
-            self.dismiss(place);
-            for removed in array.places.iter().filter(|element| !element.is_shown()) {
+            self.dismiss(register);
+            for removed in array.registers.iter().filter(|element| !element.is_shown()) {
                 self.dismiss(removed);
             }
             return;
         }
 
-        self.dismiss_losers(place, |operations, loser| {
+        self.dismiss_losers(register, |operations, loser| {
             loser.content == Content::Array && is_contained(operations, loser, new)
         });
     }

@@ -9,6 +9,10 @@
 //!
 //! Snapshots take most of the time. Up to the fourth edit, the search takes each one at every time and in both orders,
 //! and edits from each. With the fifth edit, it takes only those at cuts that no earlier snapshot covers.
+//!
+//! A *letter* is one edit of an alphabet. A *cut* is a prefix of the changes that a snapshot can replace. A pattern is
+//! a list of *turns*: in `[(0, 0b00), (1, 0b00), (0, 0b11)]`, replicas 0 and 1 edit concurrently, and then replica 0
+//! edits after seeing both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +129,8 @@ impl Patterns {
     }
 }
 
-/// A replica sees its own edits, and with each edit all that this edit has seen.
+/// All patterns that extend `pattern` by one turn, of a replica that has edited or of the next new one. A replica sees
+/// its own edits, and with each edit all that this edit has seen.
 fn continuations(pattern: &[Turn]) -> Vec<Vec<Turn>> {
     let replicas = pattern.iter().map(|(replica, _)| replica + 2).max().unwrap_or(1).min(REPLICAS);
     let turns = (0..replicas).flat_map(|replica| (0..1 << pattern.len()).map(move |seen| (replica, seen)));
@@ -136,7 +141,8 @@ fn continuations(pattern: &[Turn]) -> Vec<Vec<Turn>> {
     turns.filter(is_possible).map(|turn| [pattern, &[turn]].concat()).collect()
 }
 
-/// The least happens-before matrix over all causal orders of the edits.
+/// The canonical form that equivalent patterns share: the least happens-before matrix over all causal orders of the
+/// edits.
 fn shape(pattern: &[Turn]) -> Vec<bool> {
     fn least(pattern: &[Turn], order: &[usize]) -> Vec<bool> {
         let placed = order.iter().fold(0, |placed, edit| placed | 1 << edit);

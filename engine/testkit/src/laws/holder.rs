@@ -1,4 +1,7 @@
 //! One of the engine's documents with its log, as a server holds it.
+//!
+//! This is the implementation that the reference model judges. The *log* is the graph of the document's changes. A
+//! *cut* is a prefix of the changes that a snapshot can replace.
 
 use bytes::Bytes;
 use knot_engine::documents::{Actor, Authored, AutomergeDocument, Cut, Document, Edit, Judgement, Log, judge};

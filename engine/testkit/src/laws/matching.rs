@@ -1,4 +1,10 @@
 //! Checks that a read shows the model's tree, and takes winners and the order of elements from the read.
+//!
+//! A `Register` is the document, a field or an element, with all its concurrent values. Each value is a `Node`. Reads
+//! show the first value, the *winner*, and list the *losers* as conflicts.
+//!
+//! The model does not predict winners. If it has `{"a": 1|2}` and the read is `{"a": 2}`, it *adopts* 2 as the winner,
+//! and then demands a conflict at `/a` that lists 1. The order of elements is adopted too, and binds all later reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +27,13 @@ pub(super) fn read(
 
     let mut losers = Vec::new();
     collect_losers(&root, String::new(), &mut losers);
-    check_listed_are_losers(operations, reading, value, &losers)?;
-    check_losers_are_listed(operations, reading, value, &losers)?;
+    check_conflicts_hold_only_losers(operations, reading, value, &losers)?;
+    check_conflicts_hold_all_losers(operations, reading, value, &losers)?;
     Ok(root)
 }
 
 /// Checks that each conflict lists the current value, and then only losers of the model.
-fn check_listed_are_losers(
+fn check_conflicts_hold_only_losers(
     operations: &Operations,
     reading: &Reading,
     value: &Value,
@@ -53,7 +59,7 @@ fn check_listed_are_losers(
 }
 
 /// Checks that the conflicts show every loser that was not overwritten.
-fn check_losers_are_listed(
+fn check_conflicts_hold_all_losers(
     operations: &Operations,
     reading: &Reading,
     value: &Value,
@@ -106,19 +112,19 @@ pub(super) fn view(
         Some(value) => adopt(operations, choices, &mut root, value).is_some(),
         None => !root.is_shown(),
     };
-    if is_shown { Ok(root) } else { Err(format!("the model has {} (arrays unordered)", sketch_place(&root))) }
+    if is_shown { Ok(root) } else { Err(format!("the model has {} (arrays unordered)", sketch_register(&root))) }
 }
 
-/// Reorders the winners and elements in `place` so that it reads as `value`. Returns `None` if it cannot.
-fn adopt(operations: &mut Operations, choices: &mut Choices, place: &mut Register, value: &Value) -> Option<()> {
-    // A sole object needs no trial with `fits`, because `adopt_fields` compares it anyway.
-    let is_sole_object = matches!(&place.values[..], [node] if node.content == Content::Object);
-    let may_win = |at: &usize| is_sole_object || fits(operations, &place.values[*at], value);
-    let candidates: Vec<usize> = (0..place.values.len()).filter(may_win).collect();
+/// Reorders the winners and elements in `register` so that it reads as `value`. Returns `None` if it cannot.
+fn adopt(operations: &mut Operations, choices: &mut Choices, register: &mut Register, value: &Value) -> Option<()> {
+    // A sole object needs no test with `fits`, because `adopt_fields` compares it anyway.
+    let is_sole_object = matches!(&register.values[..], [node] if node.content == Content::Object);
+    let may_win = |at: &usize| is_sole_object || fits(operations, &register.values[*at], value);
+    let candidates: Vec<usize> = (0..register.values.len()).filter(may_win).collect();
     let winner = choices.pick(&candidates)?;
-    place.values.swap(0, winner);
+    register.values.swap(0, winner);
 
-    let node = &mut place.values[0];
+    let node = &mut register.values[0];
     match node.content {
         Content::Array => adopt_elements(operations, choices, node, value),
         Content::Object => adopt_fields(operations, choices, node, value),
@@ -132,11 +138,11 @@ fn adopt_elements(operations: &mut Operations, choices: &mut Choices, array: &mu
     let order = Arrangement::new(operations, array, values)?.choose(choices)?;
 
     let shown: Vec<&Register> = array.shown().collect();
-    let removed = array.places.iter().filter(|element| !element.is_shown());
-    array.places = order.into_iter().map(|at| shown[at]).chain(removed).cloned().collect();
+    let removed = array.registers.iter().filter(|element| !element.is_shown());
+    array.registers = order.into_iter().map(|at| shown[at]).chain(removed).cloned().collect();
     operations.fix_order(&array.shown().map(|element| element.position).collect::<Vec<_>>());
 
-    for (element, value) in array.places.iter_mut().zip(values) {
+    for (element, value) in array.registers.iter_mut().zip(values) {
         adopt(operations, choices, element, value)?;
     }
     Some(())
@@ -149,7 +155,7 @@ fn adopt_fields(operations: &mut Operations, choices: &mut Choices, object: &mut
         return None;
     }
 
-    for field in object.places.iter_mut().filter(|field| field.is_shown()) {
+    for field in object.registers.iter_mut().filter(|field| field.is_shown()) {
         let Key::Field(name) = &field.key else { return None };
         let value = fields.get(name)?;
         adopt(operations, choices, field, value)?;
@@ -162,7 +168,8 @@ pub(super) fn fits(operations: &Operations, node: &Node, value: &Value) -> bool 
     match (&node.content, value) {
         (Content::Scalar(scalar), _) => scalar == value,
         (Content::Object, Value::Object(fields)) => {
-            let holds = |name: &str, value| node.field(name).is_some_and(|place| may_show(operations, place, value));
+            let holds =
+                |name: &str, value| node.field(name).is_some_and(|register| may_show(operations, register, value));
             node.shown().count() == fields.len() && fields.iter().all(|(name, value)| holds(name, value))
         }
         (Content::Array, Value::Array(values)) => {
@@ -177,18 +184,19 @@ pub(super) fn is_contained(operations: &Operations, array: &Node, values: &[Valu
     let options = |element| (0..values.len()).filter(|at| may_show(operations, element, &values[*at])).collect();
     let options: Vec<Vec<usize>> = array.shown().map(options).collect();
     let mut owners = BTreeMap::new();
-    (0..options.len()).all(|element| claim(element, &options, &mut owners, &mut BTreeSet::new()))
+    (0..options.len()).all(|element| augment(element, &options, &mut owners, &mut BTreeSet::new()))
 }
 
 /// Gives an element one of its `options`, and moves the owner to another if necessary: Kuhn's bipartite matching.
-fn claim(
+fn augment(
     element: usize,
     options: &[Vec<usize>],
     owners: &mut BTreeMap<usize, usize>,
     tried: &mut BTreeSet<usize>,
 ) -> bool {
     for value in &options[element] {
-        if tried.insert(*value) && owners.get(value).copied().is_none_or(|owner| claim(owner, options, owners, tried)) {
+        if tried.insert(*value) && owners.get(value).copied().is_none_or(|owner| augment(owner, options, owners, tried))
+        {
             owners.insert(*value, element);
             return true;
         }
@@ -196,8 +204,8 @@ fn claim(
     false
 }
 
-fn may_show(operations: &Operations, place: &Register, value: &Value) -> bool {
-    place.values.iter().any(|node| fits(operations, node, value))
+fn may_show(operations: &Operations, register: &Register, value: &Value) -> bool {
+    register.values.iter().any(|node| fits(operations, node, value))
 }
 
 /// Assigns the elements of an array to the values that a read shows, from left to right.
@@ -205,6 +213,7 @@ struct Arrangement<'a> {
     operations: &'a Operations,
     elements: Vec<&'a Register>,
     values: &'a [Value],
+    /// For each position, those that earlier reads and writes have put after it.
     following: BTreeMap<Position, BTreeSet<Position>>,
     /// Sets of leading elements that cannot be completed.
     dead_ends: BTreeSet<BTreeSet<usize>>,
@@ -263,13 +272,13 @@ impl<'a> Arrangement<'a> {
     fn may_follow(&self, order: &[usize], at: usize) -> bool {
         let element = self.elements[at];
         let others = || self.elements.iter().enumerate().filter(|(other, _)| *other != at);
-        if others().any(|(other, place)| self.contradicts(order, element.position, other, place.position)) {
+        if others().any(|(other, register)| self.contradicts(order, element.position, other, register.position)) {
             return false;
         }
 
         let has_free_position = element.positions.iter().any(|own| {
-            others().all(|(other, place)| {
-                place.positions.iter().any(|theirs| !self.contradicts(order, *own, other, *theirs))
+            others().all(|(other, register)| {
+                register.positions.iter().any(|theirs| !self.contradicts(order, *own, other, *theirs))
             })
         });
         has_free_position && may_show(self.operations, element, &self.values[order.len()])
@@ -287,11 +296,11 @@ impl<'a> Arrangement<'a> {
 
 /// Collects the losers inside `loser`, and then `loser` itself if it `is_required`.
 fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Loser<'a>>) {
-    for place in &loser.node.places {
-        for (at, node) in place.values.iter().chain(&place.lost).enumerate() {
+    for register in &loser.node.registers {
+        for (at, node) in register.values.iter().chain(&register.lost).enumerate() {
             let pointer = loser.pointer.clone();
-            let path = [&loser.path[..], &[&place.key]].concat();
-            collect_nested(Loser { pointer, path, node }, place.values.len() != 1 || at > 0, losers);
+            let path = [&loser.path[..], &[&register.key]].concat();
+            collect_nested(Loser { pointer, path, node }, register.values.len() != 1 || at > 0, losers);
         }
     }
     if is_required {
@@ -299,11 +308,11 @@ fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Lose
     }
 }
 
-fn collect_losers<'a>(place: &'a Register, pointer: String, losers: &mut Vec<Loser<'a>>) {
-    for node in place.values.iter().skip(1).chain(&place.lost) {
+fn collect_losers<'a>(register: &'a Register, pointer: String, losers: &mut Vec<Loser<'a>>) {
+    for node in register.values.iter().skip(1).chain(&register.lost) {
         collect_nested(Loser { pointer: pointer.clone(), path: Vec::new(), node }, true, losers);
     }
-    for (index, child) in place.values.iter().take(1).flat_map(|winner| &winner.places).enumerate() {
+    for (index, child) in register.values.iter().take(1).flat_map(|winner| &winner.registers).enumerate() {
         let token = match &child.key {
             Key::Field(name) => name.replace('~', "~0").replace('/', "~1"),
             Key::Whole | Key::Initial(_) | Key::Inserted(_) if child.is_shown() => index.to_string(),
@@ -315,9 +324,9 @@ fn collect_losers<'a>(place: &'a Register, pointer: String, losers: &mut Vec<Los
 
 /// Like JSON, with `|` between values of which any may win.
 fn sketch(node: &Node) -> String {
-    let entry = |place: &Register| match &place.key {
-        Key::Field(name) => format!("{name:?}:{}", sketch_place(place)),
-        Key::Whole | Key::Initial(_) | Key::Inserted(_) => sketch_place(place),
+    let entry = |register: &Register| match &register.key {
+        Key::Field(name) => format!("{name:?}:{}", sketch_register(register)),
+        Key::Whole | Key::Initial(_) | Key::Inserted(_) => sketch_register(register),
     };
     let entries = node.shown().map(entry).collect::<Vec<_>>().join(",");
     match &node.content {
@@ -327,6 +336,10 @@ fn sketch(node: &Node) -> String {
     }
 }
 
-fn sketch_place(place: &Register) -> String {
-    if place.is_shown() { place.values.iter().map(sketch).collect::<Vec<_>>().join("|") } else { "nothing".to_owned() }
+fn sketch_register(register: &Register) -> String {
+    if register.is_shown() {
+        register.values.iter().map(sketch).collect::<Vec<_>>().join("|")
+    } else {
+        "nothing".to_owned()
+    }
 }

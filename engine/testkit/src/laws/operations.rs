@@ -1,4 +1,10 @@
-//! Everything that the model remembers.
+//! The log of operations from which the reference model of merging evaluates every read.
+//!
+//! A *write* is one request, and consists of operations. They form a tree: each acts on one `key` *within* a value that
+//! an earlier operation set. Setting `a` to `{"x": 1}` is one operation for `a`, and one for `x` within it.
+//!
+//! The log also keeps what the specification leaves open but must stay fixed once it is decided, such as the order of
+//! concurrently inserted elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,15 +21,19 @@ pub(super) struct Operations {
     all: Vec<Arc<Operation>>,
     /// Pairs of positions that some replica has shown or written in this order.
     pub(super) order: BTreeSet<(Position, Position)>,
-    /// An edit of merged values belongs to one of them. The model chooses that value once their fates differ.
+    /// An edit inside merged values belongs to just one of them, its *home*. The model chooses it only when that
+    /// matters, as when one of the values is overwritten.
     pub(super) homes: BTreeMap<Id, Id>,
-    /// What a patch did inside a value that it had set itself, or then removed or replaced. That is not written.
+    /// The operations to ignore: a JSON Patch made them inside a value that it had set itself, or then removed or
+    /// replaced.
     pub(super) void: BTreeSet<Id>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
+    /// The number of the write that it belongs to.
     pub(super) write: usize,
+    /// The earlier writes that its author held.
     pub(super) seen: Writes,
     /// The operations that set the edited object, array or number. Several if the author saw them merged.
     pub(super) within: Vec<Id>,
@@ -77,7 +87,7 @@ pub(super) enum Position {
 pub(super) enum Source {
     /// A difference inserted this value after this element, or at the start.
     Difference(Value, Option<Key>),
-    /// A JSON Patch moved the value here from the place with this path.
+    /// A JSON Patch moved the value here from the register with this path.
     Moved(Vec<Key>),
 }
 

@@ -1,4 +1,7 @@
 //! Longer random histories, in which replicas edit, exchange changes and take snapshots.
+//!
+//! The reference model judges every new state. Most histories edit a *board*, a small document on which edits often
+//! collide. A *cut* is a prefix of the changes that a snapshot can replace.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,11 @@
-//! Turns a request into operations: "What a request writes" in the specification.
+//! Turns a request into operations: "What a request writes" in `docs/merging.md`.
+//!
+//! A `Register` is the document, a field or an element, with all its concurrent values. Each value is a `Node`. Reads
+//! show the first value, the *winner*, and list the *losers* as conflicts. The field `sets` holds the ids of the
+//! operations that set a register or value.
+//!
+//! For example, adding `{"x": 1}` at `/a` records a `Set` of `a`, a `Set` of `x` within it, and a `Touch` of the
+//! document. To *dismiss* a loser is to overwrite only that value, which resolves its conflict.
 
 use knot_engine::documents::Edit;
 use serde_json::{Map, Value, json};
@@ -20,8 +27,10 @@ pub(super) struct Writer<'a> {
 pub(super) fn record(
     operations: &mut Operations,
     choices: &mut Choices,
-    (write, seen): (usize, Writes),
-    (root, before): (&Register, Option<&Value>),
+    write: usize,
+    seen: Writes,
+    root: &Register,
+    before: Option<&Value>,
     edit: &Edit,
 ) -> Result<(), String> {
     let mut writer = Writer { operations, choices, write, seen };
@@ -62,30 +71,30 @@ impl Writer<'_> {
     }
 
     fn increment(&mut self, root: &Register, pointer: &str, by: i64) -> Option<()> {
-        let place = find(root, pointer)?;
-        let number = match place.values.first() {
+        let register = find(root, pointer)?;
+        let number = match register.values.first() {
             Some(winner) => winner.sets.clone(),
-            None => vec![self.push(&place, Action::Begin, Vec::new())],
+            None => vec![self.push(&register, Action::Begin, Vec::new())],
         };
         self.push(&Register::empty(&number, Key::Whole), Action::Increment(by), Vec::new());
         Some(())
     }
 
     /// An edit inside a value drops the losers that read exactly like it. `first` is the edit's first operation.
-    /// Returns whether the edit wrote inside `place`.
-    fn drop_equal_losers(&mut self, place: &Register, value: &Value, first: Id) -> bool {
-        let Some(winner) = place.values.first().filter(|node| !matches!(node.content, Content::Scalar(_))) else {
+    /// Returns whether the edit wrote inside `register`.
+    fn drop_equal_losers(&mut self, register: &Register, value: &Value, first: Id) -> bool {
+        let Some(winner) = register.values.first().filter(|node| !matches!(node.content, Content::Scalar(_))) else {
             return false;
         };
         let mut is_edited = (first..self.operations.len()).any(|id| self.operations[id].within == winner.sets);
-        for (index, child) in winner.places.iter().enumerate() {
+        for (index, child) in winner.registers.iter().enumerate() {
             let Some(value) = child_value(child, index, value) else { continue };
             let counts = |id: Id| child.values.first().is_some_and(|number| self.operations[id].within == number.sets);
             is_edited |= (first..self.operations.len()).any(counts);
             is_edited |= self.drop_equal_losers(child, value, first);
         }
         if is_edited {
-            self.dismiss_losers(place, |operations, loser| fits(operations, loser, value));
+            self.dismiss_losers(register, |operations, loser| fits(operations, loser, value));
         }
         is_edited
     }
@@ -144,7 +153,7 @@ impl Writer<'_> {
         if node.content == Content::Array {
             self.operations.fix_order(&positions(node));
         }
-        for (index, child) in node.places.iter().enumerate() {
+        for (index, child) in node.registers.iter().enumerate() {
             if let (Some(winner), Some(value)) = (child.values.first(), child_value(child, index, value)) {
                 self.fold(winner, value, first);
             }
@@ -161,8 +170,8 @@ impl Writer<'_> {
         let done = match step["op"].as_str().unwrap_or_default() {
             "add" => self.add(root, value, path, &step["value"], None),
             "copy" => self.add(root, value, path, &source, None),
-            "replace" => find(root, path).map(|place| self.assign(&place, value.pointer(path), &step["value"])),
-            "remove" => find(root, path).map(|place| self.remove(&place)),
+            "replace" => find(root, path).map(|register| self.assign(&register, value.pointer(path), &step["value"])),
+            "remove" => find(root, path).map(|register| self.remove(&register)),
             // Only `move` remains.
             _ if from == path => Some(()),
             _ => match (array_of(root, from), array_of(root, path)) {
@@ -191,7 +200,7 @@ impl Writer<'_> {
         source: Option<Source>,
     ) -> Option<()> {
         let Some((array, at)) = array_of(root, path) else {
-            return find(root, path).map(|place| self.assign(&place, document.pointer(path), new));
+            return find(root, path).map(|register| self.assign(&register, document.pointer(path), new));
         };
         let mut order = positions(array);
         order.insert(at.min(order.len()), self.insert(array, new, source).1);
@@ -207,7 +216,7 @@ impl Writer<'_> {
         self.create(Operation { position: Some(Position::Of(id)), source, twins, ..insertion }, value);
 
         // Inserting a removed element again resolves its conflict.
-        let removed = array.places.iter().filter(|element| !element.is_shown());
+        let removed = array.registers.iter().filter(|element| !element.is_shown());
         for (element, node) in removed.flat_map(|element| element.lost.iter().map(move |node| (element, node))) {
             if fits(self.operations, node, value) {
                 self.push(element, Action::Dismiss, node.sets.clone());
@@ -228,28 +237,28 @@ impl Writer<'_> {
         Some(())
     }
 
-    /// Sets a place as a JSON Patch does.
-    fn assign(&mut self, place: &Register, old: Option<&Value>, new: &Value) {
-        if place.key != Key::Whole {
-            return if old == Some(new) { self.keep(place, new) } else { self.set(place, new) };
+    /// Sets a register as a JSON Patch does.
+    fn assign(&mut self, register: &Register, old: Option<&Value>, new: &Value) {
+        if register.key != Key::Whole {
+            return if old == Some(new) { self.keep(register, new) } else { self.set(register, new) };
         }
 
-        let root = &place.values[0];
+        let root = &register.values[0];
         let none = Map::new();
         let fields = new.as_object().unwrap_or(&none);
         for (name, new) in fields {
             self.assign(&field(root, name), old.and_then(|old| old.get(name)), new);
         }
 
-        let is_named = |place: &&Register| matches!(&place.key, Key::Field(name) if fields.contains_key(name));
-        for omitted in root.places.iter().filter(|place| !is_named(place)) {
+        let is_named = |register: &&Register| matches!(&register.key, Key::Field(name) if fields.contains_key(name));
+        for omitted in root.registers.iter().filter(|register| !is_named(register)) {
             self.remove(omitted);
         }
     }
 
-    pub(super) fn set(&mut self, place: &Register, value: &Value) {
-        let operation = self.operation(place, Action::Set(value.clone()));
-        self.create(Operation { overwrites: place.sets.clone(), ..operation }, value);
+    pub(super) fn set(&mut self, register: &Register, value: &Value) {
+        let operation = self.operation(register, Action::Set(value.clone()));
+        self.create(Operation { overwrites: register.sets.clone(), ..operation }, value);
     }
 
     /// Records an operation that sets `value`, and one for everything inside it.
@@ -274,11 +283,11 @@ impl Writer<'_> {
     }
 
     /// Removing a missing field only resolves its conflict.
-    pub(super) fn remove(&mut self, place: &Register) {
-        if place.is_shown() {
-            self.push(place, Action::Remove, [&place.sets[..], &place.moves].concat());
+    pub(super) fn remove(&mut self, register: &Register) {
+        if register.is_shown() {
+            self.push(register, Action::Remove, [&register.sets[..], &register.moves].concat());
         } else {
-            self.dismiss(place);
+            self.dismiss(register);
         }
     }
 
@@ -289,17 +298,17 @@ impl Writer<'_> {
         position
     }
 
-    /// Sets a place to its present value, which resolves all conflicts in it. Whether that also replaces the winner is
-    /// not specified.
-    pub(super) fn keep(&mut self, place: &Register, value: &Value) {
-        if !has_conflict(place) {
+    /// Sets a register to its present value, which resolves all conflicts in it. Whether that also replaces the winner
+    /// is not specified.
+    pub(super) fn keep(&mut self, register: &Register, value: &Value) {
+        if !has_conflict(register) {
             return;
         }
         if !self.choices.either() {
-            return self.set(place, value);
+            return self.set(register, value);
         }
-        self.dismiss(place);
-        for (index, child) in place.values[0].places.iter().enumerate() {
+        self.dismiss(register);
+        for (index, child) in register.values[0].registers.iter().enumerate() {
             match child_value(child, index, value) {
                 Some(value) => self.keep(child, value),
                 None => self.dismiss(child),
@@ -307,33 +316,33 @@ impl Writer<'_> {
         }
     }
 
-    /// Resolves the conflict of this place in favour of what it shows.
-    pub(super) fn dismiss(&mut self, place: &Register) {
-        if place.values.len() > 1 || !place.lost.is_empty() {
-            let is_loser = |set: &Id| place.values.first().is_none_or(|winner| !winner.sets.contains(set));
-            self.push(place, Action::Dismiss, place.sets.iter().copied().filter(is_loser).collect());
+    /// Resolves the conflict of this register in favour of what it shows.
+    pub(super) fn dismiss(&mut self, register: &Register) {
+        if register.values.len() > 1 || !register.lost.is_empty() {
+            let is_loser = |set: &Id| register.values.first().is_none_or(|winner| !winner.sets.contains(set));
+            self.push(register, Action::Dismiss, register.sets.iter().copied().filter(is_loser).collect());
         }
     }
 
     /// Drops some losers. The specification does not say whether removed and replaced values count.
-    pub(super) fn dismiss_losers(&mut self, place: &Register, applies: impl Fn(&Operations, &Node) -> bool) {
-        for (at, loser) in place.values.iter().chain(&place.lost).enumerate().skip(1) {
-            if applies(self.operations, loser) && (at < place.values.len() || self.choices.either()) {
-                self.push(place, Action::Dismiss, loser.sets.clone());
+    pub(super) fn dismiss_losers(&mut self, register: &Register, applies: impl Fn(&Operations, &Node) -> bool) {
+        for (at, loser) in register.values.iter().chain(&register.lost).enumerate().skip(1) {
+            if applies(self.operations, loser) && (at < register.values.len() || self.choices.either()) {
+                self.push(register, Action::Dismiss, loser.sets.clone());
             }
         }
     }
 
-    pub(super) fn push(&mut self, place: &Register, action: Action, overwrites: Vec<Id>) -> Id {
-        self.operations.push(Operation { overwrites, ..self.operation(place, action) })
+    pub(super) fn push(&mut self, register: &Register, action: Action, overwrites: Vec<Id>) -> Id {
+        self.operations.push(Operation { overwrites, ..self.operation(register, action) })
     }
 
-    pub(super) fn operation(&self, place: &Register, action: Action) -> Operation {
+    pub(super) fn operation(&self, register: &Register, action: Action) -> Operation {
         Operation {
             write: self.write,
             seen: self.seen,
-            within: place.within.clone(),
-            key: place.key.clone(),
+            within: register.within.clone(),
+            key: register.key.clone(),
             action,
             overwrites: Vec::new(),
             position: None,
@@ -343,12 +352,12 @@ impl Writer<'_> {
     }
 }
 
-/// The place of a field, which is empty if `object` never had the field.
+/// The register of a field, which is empty if `object` never had the field.
 pub(super) fn field(object: &Node, name: &str) -> Register {
     object.field(name).cloned().unwrap_or_else(|| Register::empty(&object.sets, Key::Field(name.to_owned())))
 }
 
-/// What the `index`th place of a value reads as.
+/// What the `index`th register of a value reads as.
 fn child_value<'a>(child: &Register, index: usize, value: &'a Value) -> Option<&'a Value> {
     if let Key::Field(name) = &child.key { value.get(name) } else { value.get(index) }
 }
@@ -358,17 +367,17 @@ fn apply(value: &mut Value, step: &Value) -> Result<(), String> {
     json_patch::patch_unsafe(value, &[step]).map_err(|why| why.to_string())
 }
 
-fn has_conflict(place: &Register) -> bool {
-    place.values.len() > 1
-        || !place.lost.is_empty()
-        || place.values.iter().flat_map(|node| &node.places).any(has_conflict)
+fn has_conflict(register: &Register) -> bool {
+    register.values.len() > 1
+        || !register.lost.is_empty()
+        || register.values.iter().flat_map(|node| &node.registers).any(has_conflict)
 }
 
 fn positions(array: &Node) -> Vec<Position> {
     array.shown().map(|element| element.position).collect()
 }
 
-/// The place at an RFC 6901 pointer, which may be a missing field.
+/// The register at an RFC 6901 pointer, which may be a missing field.
 fn find(root: &Register, pointer: &str) -> Option<Register> {
     let Some((parent, token)) = pointer.rsplit_once('/') else { return Some(root.clone()) };
     let parent = winner_at(root, parent)?;

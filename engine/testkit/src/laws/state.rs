@@ -1,7 +1,15 @@
 //! Evaluates a set of writes to a tree that holds every concurrent value.
 //!
-//! A value is *dead* once a write that saw it has set or removed its place. Those writes are its *killers*. An edit
-//! inside a dead value is *lost* if no killer saw it, and the value then appears in a conflict.
+//! A value is *dead* once a write that saw it has set or removed its register. Those writes are its *overwriters*. An
+//! edit inside a dead value is *lost* if no overwriter saw it, and the value then appears in a conflict.
+//!
+//! For example, write 0 sets `a` to `{}`. Write 1 removes `a`, while write 2 concurrently sets `a.x`. The object is
+//! dead, and its overwriter, write 1, did not see write 2. The register `a` therefore has no `values`, and the object
+//! in `lost`.
+//!
+//! Here a `set` is the id of an operation that sets a value, and *twins* are concurrent insertions that count as one
+//! element. Where `docs/merging.md` allows several outcomes, [`Choices`] picks one; the model tries the others if a
+//! read disagrees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +18,10 @@ use serde_json::Value;
 use super::choices::Choices;
 use super::operations::{Action, Id, Key, Operations, Position, Writes};
 
-/// The multi-value register at one *place*: the document, a field or an element.
+/// A multi-value register: the document, a field or an element, with all its concurrent values.
 #[derive(Clone, Debug)]
 pub(super) struct Register {
+    /// The operations that set the enclosing value.
     pub(super) within: Vec<Id>,
     pub(super) key: Key,
     /// All operations that ever set it.
@@ -34,8 +43,8 @@ pub(super) struct Node {
     pub(super) sets: Vec<Id>,
     pub(super) content: Content,
     /// Its fields or elements, including removed ones.
-    pub(super) places: Vec<Register>,
-    /// Whether the killers of an enclosing value saw all of it.
+    pub(super) registers: Vec<Register>,
+    /// Whether the overwriters of an enclosing value saw all of it.
     pub(super) is_overwritten: bool,
 }
 
@@ -67,11 +76,11 @@ impl Register {
 
 impl Node {
     pub(super) fn field(&self, name: &str) -> Option<&Register> {
-        self.places.iter().find(|place| matches!(&place.key, Key::Field(key) if key == name))
+        self.registers.iter().find(|register| matches!(&register.key, Key::Field(key) if key == name))
     }
 
     pub(super) fn shown(&self) -> impl Iterator<Item = &Register> {
-        self.places.iter().filter(|place| place.is_shown())
+        self.registers.iter().filter(|register| register.is_shown())
     }
 }
 
@@ -80,21 +89,21 @@ pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen:
     let count = operations.len();
     let mut roots = Vec::new();
     let mut inside = vec![Vec::new(); count];
-    let mut killers = vec![Vec::new(); count];
+    let mut overwriters = vec![Vec::new(); count];
     for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1 && !operations.void.contains(id)) {
         let operation = &operations[id];
         for parent in &operation.within {
             inside[*parent].push(id);
         }
         for earlier in &operation.overwrites {
-            killers[*earlier].push(id);
+            overwriters[*earlier].push(id);
         }
         if operation.within.is_empty() && operations.value(id).is_some() {
             roots.push(id);
         }
     }
 
-    Evaluator { operations, choices, inside, killers }.document(roots)
+    Evaluator { operations, choices, inside, overwriters }.document(roots)
 }
 
 /// Builds the tree from the operations of one set of writes.
@@ -104,18 +113,18 @@ struct Evaluator<'a> {
     /// For each operation, the operations directly within its value.
     inside: Vec<Vec<Id>>,
     /// For each operation, the operations that overwrite it.
-    killers: Vec<Vec<Id>>,
+    overwriters: Vec<Vec<Id>>,
 }
 
 impl Evaluator<'_> {
     /// A deleted document with lost edits is revived, unless a document that is shown was created after its delete.
     fn document(&mut self, sets: Vec<Id>) -> Register {
-        let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
+        let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.overwriters[**set].is_empty());
         let candidates = [live, self.with_lost_edits(&dead, &[], |_| true)].concat();
-        let is_newest = |set: &&Id| !candidates.iter().any(|other| self.killers[**set].contains(other));
+        let is_newest = |set: &&Id| !candidates.iter().any(|other| self.overwriters[**set].contains(other));
         let (mut shown, edited): (Vec<Id>, Vec<Id>) = candidates.iter().partition(is_newest);
         if shown.iter().any(|set| dead.contains(set)) {
-            self.complete(&mut shown, &dead);
+            self.revive_concurrent_creations(&mut shown, &dead);
         }
         let mut document = Register { sets, ..Register::empty(&[], Key::Whole) };
         if shown.is_empty() {
@@ -125,12 +134,12 @@ impl Evaluator<'_> {
         let mut root = self.node(shown.clone(), &[]);
         for set in dead.into_iter().filter(|set| !shown.contains(set)) {
             for old in self.edited_fields(set, &shown, edited.contains(&set)) {
-                let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
-                    root.places.push(Register::empty(&root.sets, old.key));
-                    root.places.len() - 1
+                let at = root.registers.iter().position(|register| register.key == old.key).unwrap_or_else(|| {
+                    root.registers.push(Register::empty(&root.sets, old.key));
+                    root.registers.len() - 1
                 });
-                root.places[at].sets.extend(old.sets);
-                root.places[at].lost.extend(old.lost);
+                root.registers[at].sets.extend(old.sets);
+                root.registers[at].lost.extend(old.lost);
             }
         }
         document.values.push(root);
@@ -140,30 +149,31 @@ impl Evaluator<'_> {
     /// The fields of a replaced document, with the values that hold lost edits.
     fn edited_fields(&mut self, document: Id, shown: &[Id], is_edited: bool) -> Vec<Register> {
         // Whether an edit that only a delete or a deleted document saw is still a conflict is not specified.
-        let mut options = [(); 3].map(|()| self.killers[document].clone()).to_vec();
-        options[0].retain(|killer| shown.contains(killer));
-        options[1].retain(|killer| self.operations.value(*killer).is_some());
-        options.retain(|killers| !killers.is_empty());
-        let count_lost = |killers: &mut Vec<Id>| {
-            self.inside[document].iter().map(|id| self.unseen(*id, killers, adds_data).len()).sum::<usize>()
+        // So three sets of overwriters are allowed: the shown documents, all documents, or those and the deletes.
+        let mut options = [(); 3].map(|()| self.overwriters[document].clone()).to_vec();
+        options[0].retain(|overwriter| shown.contains(overwriter));
+        options[1].retain(|overwriter| self.operations.value(*overwriter).is_some());
+        options.retain(|overwriters| !overwriters.is_empty());
+        let count_lost = |overwriters: &mut Vec<Id>| {
+            self.inside[document].iter().map(|id| self.unseen(*id, overwriters, adds_data).len()).sum::<usize>()
         };
         options.dedup_by_key(count_lost);
         if options.len() == 1 && !is_edited {
             return Vec::new();
         }
 
-        let killers = options.swap_remove(self.choices.index(options.len()));
-        let mut fields = self.node(vec![document], &killers).places;
+        let overwriters = options.swap_remove(self.choices.index(options.len()));
+        let mut fields = self.node(vec![document], &overwriters).registers;
         for field in &mut fields {
             let live: BTreeSet<Id> = std::mem::take(&mut field.values).into_iter().flat_map(|node| node.sets).collect();
-            let copies = live.into_iter().map(|set| self.node(vec![set], &killers));
+            let copies = live.into_iter().map(|set| self.node(vec![set], &overwriters));
             field.lost.extend(copies.filter(|node| !node.is_overwritten));
         }
         fields
     }
 
     /// Builds the value that `sets` set together.
-    /// `outer` holds the killers of the enclosing values, so it is empty outside of dead values.
+    /// `outer` holds the overwriters of the enclosing values, so it is empty outside of dead values.
     fn node(&mut self, sets: Vec<Id>, outer: &[Id]) -> Node {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
         let mut by_key = BTreeMap::<Key, Vec<Id>>::new();
@@ -188,10 +198,10 @@ impl Evaluator<'_> {
             _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
         };
 
-        let places =
-            by_key.into_iter().map(|(key, ids)| self.place(Register::empty(&sets, key), &ids, outer)).collect();
+        let registers =
+            by_key.into_iter().map(|(key, ids)| self.register(Register::empty(&sets, key), &ids, outer)).collect();
         let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
-        Node { sets, content, places, is_overwritten }
+        Node { sets, content, registers, is_overwritten }
     }
 
     /// Twins are one element where both insertions have arrived. Of twins that follow each other, the latest counts.
@@ -210,62 +220,62 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Fills an empty `place` from the operations `ids` on it.
-    fn place(&mut self, mut place: Register, ids: &[Id], outer: &[Id]) -> Register {
+    /// Fills an empty `register` from the operations `ids` on it.
+    fn register(&mut self, mut register: Register, ids: &[Id], outer: &[Id]) -> Register {
         for id in ids {
             match self.operations[*id].action {
-                Action::Set(_) | Action::Begin => place.sets.push(*id),
-                Action::Move => place.moves.push(*id),
+                Action::Set(_) | Action::Begin => register.sets.push(*id),
+                Action::Move => register.moves.push(*id),
                 Action::Increment(_) | Action::Remove | Action::Dismiss | Action::Touch => {}
             }
         }
 
-        let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
-        let groups = self.add_begun(self.merge(&live));
-        place.values = groups.into_iter().map(|group| self.node(group, outer)).collect();
+        let (live, dead): (Vec<Id>, Vec<Id>) = register.sets.iter().partition(|set| self.overwriters[**set].is_empty());
+        let groups = self.join_implicit_counter(self.merge(&live));
+        register.values = groups.into_iter().map(|group| self.node(group, outer)).collect();
 
         // A plain integer loses to a counter that began in a missing field.
-        if place.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
+        if register.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
             let is_plain = |node: &Node| {
                 matches!(&node.content, Content::Scalar(set) if set.is_i64()) && !self.is_counter(&node.sets)
             };
-            (place.lost, place.values) = place.values.into_iter().partition(is_plain);
+            (register.lost, register.values) = register.values.into_iter().partition(is_plain);
         }
 
         for set in dead {
             if !self.with_lost_edits(&[set], outer, adds_data).is_empty() {
-                let killers = self.killers_of(&[set], outer);
-                place.lost.push(self.node(vec![set], &killers));
+                let overwriters = self.overwriters_of(&[set], outer);
+                register.lost.push(self.node(vec![set], &overwriters));
             }
         }
-        self.locate(&mut place, ids);
-        place
+        self.locate(&mut register, ids);
+        register
     }
 
     /// An element is at one of its latest moves, or else where it was inserted. A removal may cancel the moves it saw.
-    fn locate(&self, place: &mut Register, ids: &[Id]) {
+    fn locate(&self, register: &mut Register, ids: &[Id]) {
         let is_superseded = |id: Id| {
-            let mut moves = place.moves.iter().filter(|later| self.killers[**later].is_empty());
-            moves.any(|later| !place.moves.contains(&id) || self.operations.saw(*later, id))
+            let mut moves = register.moves.iter().filter(|later| self.overwriters[**later].is_empty());
+            moves.any(|later| !register.moves.contains(&id) || self.operations.saw(*later, id))
         };
         let latest = ids.iter().filter(|id| !is_superseded(**id));
         let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
-        place.positions = positions.into_iter().collect();
+        register.positions = positions.into_iter().collect();
 
         let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
         let winner = Position::Winner(ids[ids.len() - 1], writes);
         // No order is promised for an element that survives only because it was inserted twice.
-        let insertions = || place.sets.iter().filter(|set| self.operations[**set].position.is_some());
-        if insertions().count() > 1 && insertions().any(|set| !self.killers[*set].is_empty()) {
-            place.positions = vec![winner];
+        let insertions = || register.sets.iter().filter(|set| self.operations[**set].position.is_some());
+        if insertions().count() > 1 && insertions().any(|set| !self.overwriters[*set].is_empty()) {
+            register.positions = vec![winner];
         }
-        place.position = match place.positions[..] {
+        register.position = match register.positions[..] {
             [only] => only,
             _ => winner,
         };
     }
 
-    /// Groups the values of one place that read as one.
+    /// Groups the values of one register that read as one.
     fn merge(&self, sets: &[Id]) -> Vec<Vec<Id>> {
         let mut groups: Vec<Vec<Id>> = Vec::new();
         for set in sets {
@@ -278,7 +288,7 @@ impl Evaluator<'_> {
     }
 
     /// A counter that began in a missing field adds to one other counter, or to 0.
-    fn add_begun(&mut self, mut groups: Vec<Vec<Id>>) -> Vec<Vec<Id>> {
+    fn join_implicit_counter(&mut self, mut groups: Vec<Vec<Id>>) -> Vec<Vec<Id>> {
         let Some(begun) = groups.iter().position(|group| self.operations[group[0]].action == Action::Begin) else {
             return groups;
         };
@@ -302,7 +312,7 @@ impl Evaluator<'_> {
     }
 
     fn are_concurrent(&self, one: Id, other: Id) -> bool {
-        !self.killers[one].contains(&other) && !self.killers[other].contains(&one)
+        !self.overwriters[one].contains(&other) && !self.overwriters[other].contains(&one)
     }
 
     fn is_counter(&self, sets: &[Id]) -> bool {
@@ -311,7 +321,7 @@ impl Evaluator<'_> {
     }
 
     /// The whole of a deleted document may include concurrently created ones, although the editor had not seen them.
-    fn complete(&mut self, group: &mut Vec<Id>, dead: &[Id]) {
+    fn revive_concurrent_creations(&mut self, group: &mut Vec<Id>, dead: &[Id]) {
         for set in dead {
             let is_peer = !group.contains(set) && self.merge(&[&group[..], &[*set]].concat()).len() == 1;
             if is_peer && !group.is_empty() && self.choices.either() {
@@ -327,18 +337,19 @@ impl Evaluator<'_> {
         edited
     }
 
-    /// The operations at or below `id` that no killer of theirs or of an enclosing value saw.
+    /// The operations at or below `id` that no overwriter of theirs or of an enclosing value saw.
     fn unseen(&self, id: Id, outer: &[Id], counts: fn(&Action) -> bool) -> Vec<Id> {
-        let killers = self.killers_of(&[id], outer);
-        let is_seen = killers.iter().any(|killer| self.operations.saw(*killer, id));
+        let overwriters = self.overwriters_of(&[id], outer);
+        let is_seen = overwriters.iter().any(|overwriter| self.operations.saw(*overwriter, id));
         let own = (!is_seen && counts(&self.operations[id].action)).then_some(id);
         let is_at_home = |child: &&Id| self.operations.homes.get(child).is_none_or(|home| *home == id);
-        let below = self.inside[id].iter().filter(is_at_home).flat_map(|child| self.unseen(*child, &killers, counts));
+        let below =
+            self.inside[id].iter().filter(is_at_home).flat_map(|child| self.unseen(*child, &overwriters, counts));
         own.into_iter().chain(below).collect()
     }
 
-    fn killers_of(&self, sets: &[Id], outer: &[Id]) -> Vec<Id> {
-        outer.iter().chain(sets.iter().flat_map(|set| &self.killers[*set])).copied().collect()
+    fn overwriters_of(&self, sets: &[Id], outer: &[Id]) -> Vec<Id> {
+        outer.iter().chain(sets.iter().flat_map(|set| &self.overwriters[*set])).copied().collect()
     }
 
     /// Whether an operation lies in one of these values.

@@ -1,6 +1,10 @@
 //! Finds the concurrent insertions that are one element with a new insertion.
 //!
 //! Such insertions are *twins*. For example, two replicas each PUT an array with the same value appended.
+//!
+//! An insertion's [`Source`] is its value and left neighbour, or the path from which it was moved. Two sources are
+//! *alike* if they are equal, except that they may name different insertions whose own sources are alike. So if both
+//! replicas append `x` and then `y`, the two `y` are alike although each follows its own `x`.
 
 use super::operations::{Id, Key, Operations, Source};
 use super::requests::Writer;

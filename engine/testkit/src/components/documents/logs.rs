@@ -1,4 +1,4 @@
-//! The gate's incremental verdicts on honest and forged changes match [`crate::rules`].
+//! The engine's incremental verdicts on honest and forged changes match [`crate::rules`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

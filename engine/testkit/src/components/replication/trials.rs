@@ -1,4 +1,4 @@
-//! Changes that pass the gate but do not apply are quarantined while further changes arrive.
+//! Changes that have valid metadata but do not apply are quarantined while further changes arrive.
 
 use std::collections::BTreeSet;
 

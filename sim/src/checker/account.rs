@@ -3,6 +3,8 @@
 //! A write is lost if the final read lacks it, and stale if only an earlier read does. Staleness is expected without a
 //! leader, so it is only measured. Client reads count for grow-only documents, where the value shows every write. The
 //! final reads include the history of every replica.
+//!
+//! In a *grow-only* document, each write adds a field of its own or increments a counter, and nothing is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +20,7 @@ use crate::observation::spread::Spread;
 use crate::primitives::histogram::Histogram;
 use crate::scenario::{Action, Target};
 
-/// The fate of acknowledged writes. Excludes no-ops and, at levels 2 and 3, writes that may be overwritten.
+/// The fate of acknowledged writes. Excludes no-ops and, in runs of whole servers, writes that may be overwritten.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Account {
     /// The sum of the next four fields.
@@ -113,7 +115,7 @@ impl Accounting {
     }
 
     /// Records whether the final state has each write.
-    pub(super) fn note_kept(&mut self, kept: Vec<(u32, bool)>) {
+    pub(super) fn record_kept(&mut self, kept: Vec<(u32, bool)>) {
         self.in_latest_read.extend(kept);
     }
 

@@ -1,7 +1,11 @@
 //! An acknowledged write is never lost.
 //!
-//! Level 1 finds each write in the history of every replica. Levels 2 and 3 look at the values of *grow-only*
-//! documents, to which each write adds a field of its own or an increment of the counter.
+//! With bare engines (level 1), the audit finds each write in the history of every replica. With whole servers (levels
+//! 2 and 3), it looks at the values of *grow-only* documents, to which each write adds a field of its own or an
+//! increment of the counter.
+//!
+//! The *audit* is the final read of every document on every replica. It is compared with the *ledger*, the simulator's
+//! list of all client writes and their answers.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

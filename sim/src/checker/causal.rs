@@ -1,4 +1,7 @@
 //! Causal consistency: a read of a grow-only document includes the ancestors of every write in it.
+//!
+//! In a *grow-only* document, each write adds a field named after its id, and nothing is removed. A value thus shows
+//! which writes it contains. Their ancestors come from the *tap*, the simulator's record of all stored changes.
 
 use std::collections::BTreeSet;
 

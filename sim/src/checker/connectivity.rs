@@ -1,4 +1,7 @@
 //! Servers probe their peers, measure round trips and keep the stream graph connected.
+//!
+//! A *stream* is a peer session. Small clusters keep a *full mesh*, with a stream between every two servers. The module
+//! `engines::connectivity` takes the measurements and decides when these checks apply.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

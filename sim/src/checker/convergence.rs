@@ -1,4 +1,7 @@
 //! After faults stop, replicas and membership views converge in bounded time.
+//!
+//! The cluster has *settled* once they have. A *view* is the member table of one server. The runner polls [`view_gap`]
+//! and [`root_gap`] until they find no difference or the deadline passes, and then compares each document.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +29,10 @@ pub(crate) const STALL_MAX: Duration = REPAIR;
 /// The time allowed to settle: a retry on each side, a freeze, a suspicion, two probe rounds and a repair.
 #[must_use]
 pub fn settle_bound(nodes: usize) -> Duration {
-    let decades = if nodes > 10 { 2 } else { 1 };
+    // This approximates the factor log10(n) of the suspicion timeout.
+    let suspicion_factor = if nodes > 10 { 2 } else { 1 };
     let count = u32::try_from(nodes).unwrap_or(u32::MAX);
-    2 * RETRY + FREEZE + decades * SUSPICION + 2 * count * Duration::from_secs(1) + REPAIR
+    2 * RETRY + FREEZE + suspicion_factor * SUSPICION + 2 * count * Duration::from_secs(1) + REPAIR
 }
 
 /// A reason why the cluster has not settled yet. It becomes a violation if it outlasts [`settle_bound`].

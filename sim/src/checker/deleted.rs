@@ -8,7 +8,8 @@ use super::convergence::Seen;
 use super::{Context, Facts, Invariant};
 use crate::scenario::Target;
 
-/// Live documents, derived from the disk without the engine's index.
+/// The live documents, derived from the changes that the simulator saw the server store (its *tap*), without the
+/// engine's index.
 pub(super) fn existing(facts: &Facts, node: usize) -> BTreeSet<Target> {
     let held = &facts.tap.nodes[node].durable;
     // Forged changes never apply to honest clients' documents.

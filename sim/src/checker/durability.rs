@@ -1,4 +1,8 @@
 //! A change is durable before it is acknowledged or sent, and is never stored without its dependencies.
+//!
+//! The evidence comes from the *tap*, which records for each disk the changes that were submitted, are in flight and
+//! are durable. *Forged* changes are those that the simulator injects for a hostile member, so no author has stored
+//! them.
 
 use bytes::Bytes;
 use knot_engine::{Edited, NodeId};

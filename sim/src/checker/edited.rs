@@ -5,6 +5,9 @@
 //!
 //! The checker keeps the state that each etag denotes. It learns a state from the prediction for an applied edit, or
 //! else from the first read. Two edits of the same state are *siblings*; for simple cases it predicts their merge too.
+//!
+//! The edits are *drawn*: a client reads a state, its *base*, and generates a random edit with a predicted outcome. A
+//! *model document* is the cheap last-writer-wins map that protocol tests use instead of Automerge.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,7 +20,8 @@ const ETAG_CONTEXT: &str = "knot 2026 etag";
 /// The first input of that hash, which the protocol fixes at zero.
 const EPOCH: u32 = 0;
 
-/// The ground truth of a run.
+/// What the simulator knows about a run. A `node` is a server's index in the scenario, and an `id` names a client's
+/// write.
 #[derive(Debug)]
 pub(crate) struct Facts {
     /// The changes on each disk.
@@ -32,9 +33,9 @@ pub(crate) struct Facts {
     pub(crate) outside: BTreeSet<usize>,
     /// Whether values come from the built-in workload, where each field identifies its write.
     pub(crate) values_are_own: bool,
-    /// Whether concurrently created counters add up. Those of model documents do not.
+    /// Whether concurrently created counters add up. Those of `ModelDocument`, the cheap stand-in for Automerge, do not.
     pub(crate) counters_add_up: bool,
-    /// None unless the run has a retention.
+    /// What trims and purges have removed; `None` if the servers keep all history.
     pub(crate) trimmed: Option<Trimmed>,
     /// The zone of each server.
     pub(super) zones: Vec<String>,
@@ -49,7 +50,7 @@ pub(crate) struct Facts {
 /// The etag in an edit's answer identifies its change, which is the only head of that state.
 #[derive(Debug, Default)]
 struct ReportedGraph {
-    pasts: BTreeMap<ChangeHash, Past>,
+    links: BTreeMap<ChangeHash, Past>,
     /// Each change, by the etag of the state in which it is the only head.
     changes: BTreeMap<Etag, ChangeHash>,
     /// Acknowledged writes by etag.
@@ -117,7 +118,7 @@ impl Facts {
         }
     }
 
-    /// Registers all that the hostile member has forged so far.
+    /// Registers the changes that the simulated malicious member has injected so far. No client wrote them.
     pub(crate) fn on_forged(&mut self, hostile: &Hostile) {
         self.genesis.extend(hostile.genesis());
         self.tap.on_forged(hostile.hashes());
@@ -142,7 +143,7 @@ impl Facts {
             if past.deps.is_empty() {
                 past.deps.push(genesis);
             }
-            self.reported.pasts.insert(*hash, past);
+            self.reported.links.insert(*hash, past);
             self.reported.changes.insert(etag_of(&[*hash]), *hash);
         }
     }
@@ -158,7 +159,7 @@ impl Facts {
 
     /// A change's position in the graph, from the tap or else from a history response.
     pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
-        let Some(number) = self.tap.number_of(hash) else { return self.reported.pasts.get(hash).cloned() };
+        let Some(number) = self.tap.number_of(hash) else { return self.reported.links.get(hash).cloned() };
         let change = self.tap.change(number);
         Some(Past { deps: change.deps.clone(), is_delete: change.is_delete })
     }

@@ -1,4 +1,7 @@
 //! If a copied data folder creates a duplicate process, exactly one of the two is fenced and refuses writes.
+//!
+//! Both processes announce themselves as the same member. Each *outbids* the other by raising its *incarnation*, the
+//! version of its member record, which is how they notice each other.
 
 use std::time::Duration;
 

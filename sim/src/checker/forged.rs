@@ -1,7 +1,7 @@
-//! The gate's rules alone decide which forged changes apply.
+//! Every server quarantines exactly the invalid ones among a hostile member's forged changes.
 //!
-//! The *gate* is the engine's validation of changes. The test kit implements its rules a second time, and *condemns*
-//! the changes that a server must quarantine.
+//! The test kit implements the engine's validation rules a second time. Its function `condemned` returns the changes
+//! that a server must quarantine, whatever their order of arrival.
 
 use knot_engine::documents::DocumentId;
 use knot_testkit::forge::value_of;

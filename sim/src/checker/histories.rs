@@ -1,4 +1,6 @@
-//! The histories that servers return at levels 2 and 3 are complete.
+//! The histories that whole servers return over HTTP (levels 2 and 3) are complete.
+//!
+//! Each is compared with the *ledger*, the simulator's list of all client writes and their answers.
 
 use knot_engine::ChangeHash;
 

@@ -1,11 +1,14 @@
 //! Messages from honest servers are never dropped as invalid.
+//!
+//! An engine counts the input that it drops, by reason. A server is *honest* unless the scenario makes it send forged
+//! frames.
 
 use knot_engine::Stats;
 
 use super::{Context, Invariant};
 
 /// Drop reasons that must never occur.
-const DISHONEST: [&str; 2] = ["claim that its subject disowns", "malformed datagram"];
+const FORBIDDEN_DROPS: [&str; 2] = ["claim that its subject disowns", "malformed datagram"];
 /// A drop reason that may occur only with a hostile member.
 const MALFORMED: &str = "malformed frame";
 /// The engine's drop reasons for caught panics.
@@ -13,7 +16,7 @@ const PANICS: [&str; 2] = ["edit panicked", "read panicked"];
 
 /// Checks an engine's counts of dropped messages. `all_honest` is false if the run has a hostile member.
 pub(crate) fn check_honest(cx: &mut Context<'_>, node: usize, stats: &Stats, all_honest: bool) {
-    for reason in DISHONEST {
+    for reason in FORBIDDEN_DROPS {
         check_never_dropped(cx, node, stats, reason);
     }
     if all_honest {

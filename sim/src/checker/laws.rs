@@ -1,11 +1,11 @@
 //! Reads of Automerge documents obey the laws of merging, as the test kit's reference model states them.
 //!
-//! The run collects the edits of `patch` clients and every read with conflicts. The audit then replays each document in
-//! the model. It skips a change that it cannot attribute to a request, such as a late server's repeat, and all changes
-//! that follow it.
+//! The run collects the edits of `patch` clients and every read with conflicts. At its end, the *audit* replays each
+//! document in the model. It skips a change that it cannot attribute to a request, such as the one with which a
+//! returning server applies a late edit again, and all changes that follow it.
 //!
-//! A read names its state only by an etag, but the model needs the heads. Level 1 learns them from the server. The
-//! replay also guesses likely sets of heads, and keeps those whose etag some read has.
+//! A read names its state only by an etag, but the model needs the heads. A run of bare engines (level 1) learns them
+//! from the engine. The replay also guesses likely sets of heads, and keeps those whose etag some read has.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! Which server runs on which machine. Replacements and copied disks change that during a run.
 //!
 //! A *machine* is an index in the scenario. A *server* is a node id, which belongs to a data folder.
+//!
+//! A disk is *detached* when its machine switches to another server. The [`Tap`] records stored changes by machine, so
+//! this module takes over the record of such a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Every value traces to an attempted write. A *phantom* is a change or a field that does not.
+//!
+//! Write 7 sets the field `w7` and encodes its id in its change, so both can be looked up in the *ledger*, the
+//! simulator's list of all client writes.
 
 use serde_json::Value;
 

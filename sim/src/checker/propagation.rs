@@ -2,6 +2,9 @@
 //!
 //! The bounds follow from the membership configuration. They assume a healthy network and count from the last fault,
 //! start or stop.
+//!
+//! A *view* is the member table of one server. Servers compare hashes of their views, and sync the tables if they
+//! differ.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +18,7 @@ use super::{Context, Invariant};
 /// Allowance for local work, such as a commit.
 const LOCAL_WORK: Duration = Duration::from_millis(300);
 /// The round trips to connect, shake hands and sync the member tables.
-const MEET_ROUND_TRIPS: u32 = 6;
+const CONNECT_ROUND_TRIPS: u32 = 6;
 /// Extra gossip rounds for servers that random selection missed.
 const LAST_ROUNDS: u32 = 6;
 /// A direct and an indirect probe.
@@ -23,9 +26,9 @@ const PROBE_STEPS: u32 = 2;
 /// How long view hashes must differ before a server syncs.
 const DIFFERS_FOR: Duration = Duration::from_secs(3);
 /// Probe intervals until a server has seen two view hashes.
-const SHOWN_WITHIN: u32 = 2;
+const TWO_HASHES_PROBES: u32 = 2;
 /// One probe in this many has a random target.
-const ANYWHERE_EVERY: u32 = 10;
+const RANDOM_PROBE_EVERY: u32 = 10;
 
 /// The cluster parameters that determine the bounds.
 #[derive(Clone, Debug)]
@@ -50,7 +53,7 @@ impl Timing {
         if self.nodes <= self.config.gossip_fanout + 1 {
             return Duration::ZERO;
         }
-        DIFFERS_FOR + self.config.probe_interval * SHOWN_WITHIN + self.round_trip * 2
+        DIFFERS_FOR + self.config.probe_interval * TWO_HASHES_PROBES + self.round_trip * 2
     }
 
     /// Time to learn of a start, including one failed attempt to reach a seed.
@@ -60,7 +63,7 @@ impl Timing {
 
     /// Time to learn of a start if a seed is already running.
     pub(crate) fn start_with_running_seed(&self) -> Duration {
-        self.round_trip * MEET_ROUND_TRIPS + self.spread() + LOCAL_WORK
+        self.round_trip * CONNECT_ROUND_TRIPS + self.spread() + LOCAL_WORK
     }
 
     /// Time to learn of a graceful leave.
@@ -70,7 +73,7 @@ impl Timing {
 
     /// Time to detect a dead process on a live host: streams break, reconnects are refused, and two servers confirm it.
     pub(crate) fn refusal(&self) -> Duration {
-        self.config.connect_retry_min * 2 + self.round_trip * MEET_ROUND_TRIPS + self.spread() + LOCAL_WORK
+        self.config.connect_retry_min * 2 + self.round_trip * CONNECT_ROUND_TRIPS + self.spread() + LOCAL_WORK
     }
 
     /// Time to detect a dead machine: a probe round, both probe timeouts and a confirmed suspicion.
@@ -88,7 +91,7 @@ impl Timing {
     /// Time to probe every monitored member.
     pub(crate) fn round(&self) -> Duration {
         let turns = 2 * u32::try_from(self.watched).unwrap_or(u32::MAX) + 1;
-        self.config.probe_interval * turns * (ANYWHERE_EVERY + 1) / ANYWHERE_EVERY
+        self.config.probe_interval * turns * (RANDOM_PROBE_EVERY + 1) / RANDOM_PROBE_EVERY
     }
 }
 

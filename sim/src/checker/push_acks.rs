@@ -1,4 +1,6 @@
 //! A server acknowledges a push only when all its changes are durable.
+//!
+//! The acknowledgement is the frame `Held`. It is compared with the *tap*, the simulator's record of each disk.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Every queue stays under its named limit.
+//!
+//! The names are those of `Engine::queues`. An *orphan* is a change that waits for its dependencies.
 
 use knot_engine::Queue;
 use knot_engine::session::FRAME_BYTES_MAX;

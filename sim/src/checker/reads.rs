@@ -1,4 +1,7 @@
 //! Reads include the server's acknowledged writes and only durable data.
+//!
+//! A write sets a field named after its id, so a value shows which writes it contains. The *ledger* lists the clients'
+//! writes with their answers, and the *tap* lists the changes on each disk.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! A refuted suspicion is dropped in bounded time.
+//!
+//! A server *accuses* a member while it lists it as suspect or failed. The member *refutes* that by announcing a newer
+//! record, which the accuser learns at the latest when it pings the member.
 
 use std::time::Duration;
 

@@ -14,7 +14,8 @@ use crate::scenario::Scenario;
 /// Rounds add traffic, and a change that meets a purge does not spread.
 const OFF_WITH_RETENTION: [Invariant; 3] =
     [Invariant::Amplification, Invariant::SpreadInTime, Invariant::RepairsNeeded];
-/// An outsider receives bases, which the tap cannot read. Its own edits are hidden until it has repeated them.
+/// An outsider receives bases, which the simulator's record of stored changes does not cover. Its own edits are hidden
+/// until it has replayed them.
 const OFF_WITH_OUTSIDER: [Invariant; 4] =
     [Invariant::LogClosed, Invariant::DurableBeforeShown, Invariant::CausalReads, Invariant::ReadsOwnWrites];
 

@@ -1,4 +1,7 @@
 //! In a healthy cluster, writes are replicated and confirmed in bounded time.
+//!
+//! Small clusters keep a *full mesh* of sessions, so a push takes one hop. Larger ones forward it along the broadcast
+//! tree. The module `engines::spread` decides when these deadlines apply.
 
 use std::time::Duration;
 

@@ -1,8 +1,11 @@
-//! Invariants under trimming and purging. The reference is the tap, which keeps every change.
+//! Invariants under trimming and purging. The reference is the *tap*, the simulator's record of every change that any
+//! server has stored.
 //!
-//! A change is *late* if it builds on history that the cluster has dropped. Its author then *repeats* the edit in a new
-//! change, or lists it as *unplaced*. So an acknowledged write can be kept although its own change is gone. `retention`
-//! defines the other terms.
+//! A change is *late* if it builds on history that the cluster has dropped. Its author then *replays* the edit in a new
+//! change, or lists it as *unplaced* for an operator. So an acknowledged write can be kept although its own change is
+//! gone.
+//!
+//! An *outsider* is a server for which the cluster did not wait before it trimmed, such as a restored or retired one.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +92,7 @@ pub(crate) fn audit_trimmed(
         let write = facts.describe(*write);
         cx.report(Invariant::AcknowledgedKept, *first, || format!("{write} is neither kept nor listed"));
     }
-    accounting.note_kept(kept);
+    accounting.record_kept(kept);
 }
 
 /// What has become of a document's changes by the end of the run.
@@ -103,8 +106,8 @@ struct FinalDocument<'a> {
     overwritten: BTreeSet<ChangeNo>,
     /// All its changes but the deletes.
     non_deletes: Vec<ChangeNo>,
-    /// The changes in which a server repeated earlier edits.
-    repeats: Vec<ChangeNo>,
+    /// The changes in which a server replayed earlier edits.
+    replays: Vec<ChangeNo>,
     unplaced: Vec<&'a Unplaced>,
 }
 
@@ -122,7 +125,7 @@ impl<'a> FinalDocument<'a> {
             edits.equivalent_changes(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
 
         let mut non_deletes = Vec::new();
-        let mut repeats = Vec::new();
+        let mut replays = Vec::new();
         for (number, change) in facts.tap.changes() {
             let Some(write) = change.write.and_then(|id| facts.ledger.get(id)) else { continue };
             if write.operation.target != *target {
@@ -136,7 +139,7 @@ impl<'a> FinalDocument<'a> {
                 non_deletes.push(number);
             }
             if facts.tap.number_of_write(write.operation.id) != Some(number) {
-                repeats.push(number);
+                replays.push(number);
             }
         }
 
@@ -147,7 +150,7 @@ impl<'a> FinalDocument<'a> {
             fields: seen.value.iter().flat_map(written_fields).collect(),
             overwritten: facts.ancestry(overwritten_heads),
             non_deletes,
-            repeats,
+            replays,
             unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
         }
     }
@@ -183,7 +186,7 @@ impl<'a> FinalDocument<'a> {
 
         // A member's change is replaced only if it builds on a tombstone that a peer purges at that moment.
         let may_be_late = self.facts.has_outsider() || ancestors.iter().any(|earlier| tap.change(*earlier).is_delete);
-        may_be_late && self.is_repeated_or_listed(write, number)
+        may_be_late && self.is_replayed_or_unplaced(write, number)
     }
 
     /// Whether a change that carries `write` is in the final state, or was rightly overwritten.
@@ -206,18 +209,18 @@ impl<'a> FinalDocument<'a> {
         self.non_deletes.iter().any(|other| *other != number && !ancestors.contains(other))
     }
 
-    /// Whether a surviving repeat or an unplaced edit carries `write`, whose own change is `number`.
-    fn is_repeated_or_listed(&self, write: &Operation, number: ChangeNo) -> bool {
-        let mut repeats =
-            self.repeats.iter().copied().filter(|&repeat| repeat > number && self.survives(write, repeat));
+    /// Whether a surviving replay or an unplaced edit carries `write`, whose own change is `number`.
+    fn is_replayed_or_unplaced(&self, write: &Operation, number: ChangeNo) -> bool {
+        let mut replays =
+            self.replays.iter().copied().filter(|&replay| replay > number && self.survives(write, replay));
         if !has_field(write) {
-            // No value identifies this write, so any repeat or entry of its document counts.
-            return repeats.next().is_some() || !self.unplaced.is_empty();
+            // No value identifies this write, so any replay or entry of its document counts.
+            return replays.next().is_some() || !self.unplaced.is_empty();
         }
 
         let mut listed = self.unplaced.iter().flat_map(|entry| &entry.value).flat_map(written_fields);
         listed.any(|id| id == write.id)
-            || repeats.any(|repeat| contains(&self.facts.tap.change(repeat).bytes, field(write.id).as_bytes()))
+            || replays.any(|replay| contains(&self.facts.tap.change(replay).bytes, field(write.id).as_bytes()))
     }
 }
 

@@ -1,10 +1,11 @@
 //! A durable stored value equals what the document's changes give.
 //!
-//! The oracle decodes the rows itself, and ignores the binding: the engine must not leave an outdated value on disk at
-//! all. It takes the changes from the tap, and leaves out those that the reference rules of the gate condemn.
-//!
 //! A *stored value* is a document's JSON in a row of its own, which lets a read skip the changes. Its *binding* ties it
-//! to one state of the document's record.
+//! to one state of the document's *record*, the row with its heads.
+//!
+//! The checker decodes the rows itself, and ignores the binding: the engine must not leave an outdated value on disk at
+//! all. It takes the changes from the *tap*, the simulator's copy of all stored changes, and leaves out those that the
+//! test kit's validation rules quarantine (`condemned`).
 
 use std::collections::BTreeSet;
 
@@ -81,8 +82,8 @@ fn value_at<D: Document>(
         let headers = live.iter().filter_map(|change| facts.tap.header(&change.bytes));
         let changes: Changes = headers.map(|header| (header.hash, header)).collect();
         // An earlier release may have quarantined more than the rules do.
-        let marked = quarantined_on_disk(facts, disk, document_key);
-        let condemned = condemned(&changes, |hash| marked.contains(hash) || hostile.fails_trial(hash));
+        let quarantined = quarantined_on_disk(facts, disk, document_key);
+        let condemned = condemned(&changes, |hash| quarantined.contains(hash) || hostile.fails_trial(hash));
         live.retain(|change| !condemned.contains_key(&change.hash));
     }
 
@@ -97,12 +98,12 @@ fn value_at<D: Document>(
     Some(document.value().to_string())
 }
 
-/// The changes of a document whose rows have a quarantine mark.
+/// The changes of a document whose rows give a quarantine reason.
 fn quarantined_on_disk(facts: &Facts, disk: &Image, document_key: &[u8]) -> BTreeSet<ChangeHash> {
     let rows = disk.range((Table::Changes, Bytes::copy_from_slice(document_key))..);
     let rows = rows.take_while(|((_, key), _)| key.starts_with(document_key));
 
     // A row has a layout byte, the quarantine reason or 0, and then the change.
-    let marked = rows.filter(|(_, row)| row[1] != 0);
-    marked.filter_map(|(_, row)| Some(facts.tap.header(&row.slice(2..))?.hash)).collect()
+    let quarantined = rows.filter(|(_, row)| row[1] != 0);
+    quarantined.filter_map(|(_, row)| Some(facts.tap.header(&row.slice(2..))?.hash)).collect()
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cluster`, `queue`, `backlogs`, `circuits` | the machines, the network and the pending events |
 //! | `calm`, `timeline` | since when the cluster has been healthy, which decides the deadlines that apply |
-//! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `strangers` | workloads, each with its state and its checks |
+//! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `injection` | workloads, each with its state and its checks |
 //! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `spread` | look at the engines, and tell a [checker] what they see |
 //! | `disks`, `observe` | keep the facts and the observer up to date |
 //! | this file, `inputs`, `outputs`, `events`, `faults`, `lifecycle` | `World`, which passes each event to the modules above |
@@ -32,6 +32,7 @@ mod evictions;
 mod faults;
 mod health;
 mod idle;
+mod injection;
 mod inputs;
 mod lifecycle;
 mod observe;
@@ -45,7 +46,6 @@ mod routes;
 mod scale;
 mod settle;
 mod spread;
-mod strangers;
 mod timeline;
 mod unchanged;
 mod upgrades;
@@ -95,6 +95,9 @@ const MEMBERSHIP_CHECK_EVERY: Duration = Duration::from_millis(250);
 const IDLE_SINCE: Duration = Duration::from_secs(60);
 const IDLE_SLOWDOWN: u32 = 8;
 
+/// A stream whose data is delayed for longer counts as disturbed.
+const STREAM_DELAY_MAX: Duration = RETRANSMIT.saturating_mul(8);
+
 /// Runs a scenario, optionally with an application instead of the built-in workload.
 pub(crate) fn play(
     scenario: Scenario,
@@ -114,11 +117,11 @@ struct World<D: Document> {
     backlogs: Backlogs<D>,
     circuits: Circuits,
     disk_faults: DiskFaults,
-    /// Peer identities for stream ends that have not opened yet.
+    /// The peer identity for each stream end that has not opened yet, by stream number and side.
     introductions: BTreeMap<(u64, usize), PeerIdentity>,
-    /// Draws how long each trial of a change takes, up to `trial_max_us`.
+    /// Draws how long each background verification of changes takes, up to `verification_max_us`.
     verdicts: Draw,
-    trial_max_us: u64,
+    verification_max_us: u64,
     /// Draws how long a process survives a storage failure.
     exits: Draw,
 
@@ -165,7 +168,7 @@ impl<D: Document> World<D> {
             circuits: Circuits::new(scenario.seed),
             disk_faults: DiskFaults::default(),
             introductions: BTreeMap::new(),
-            trial_max_us: outputs::trial_max_us(&mut verdicts),
+            verification_max_us: outputs::verification_max_us(&mut verdicts),
             verdicts,
             exits: Draw::new(scenario.seed, "exits"),
             clients: Clients::new(application),
@@ -328,7 +331,7 @@ impl<D: Document> World<D> {
                 self.drain_if_asked(asked);
             }
             SimEvent::ForgedRead(node, target) => {
-                let asked = strangers::on_forged_read(&mut self.cluster, &mut self.hostile, node, &target);
+                let asked = injection::on_forged_read(&mut self.cluster, &mut self.hostile, node, &target);
                 self.drain_if_asked(asked);
             }
             SimEvent::Arrives(node, carried) => {
@@ -377,11 +380,11 @@ impl<D: Document> World<D> {
         self.checkers.propagation.forget_complete();
         self.retry_readmissions();
         self.retry_releases();
-        retention::note_late_join(&self.cluster, &mut self.referee);
+        retention::record_late_join(&self.cluster, &mut self.referee);
         self.force_leave_absent();
 
         // A fault's effect on streams outlasts the fault.
-        if self.cluster.streams.are_disturbed(8 * RETRANSMIT, self.cluster.now) {
+        if self.cluster.streams.are_disturbed(STREAM_DELAY_MAX, self.cluster.now) {
             self.cluster.calm.interrupt(self.cluster.now);
         }
 

@@ -1,6 +1,9 @@
 //! Judges each report that a member has failed or left.
 //!
 //! The *observer* is the server whose view changes, and the *subject* is the member that it judges.
+//!
+//! A report is an *echo* if another server already has that status, so that gossip explains it. The cluster is *calm*
+//! while no fault excuses a false report. A *duplicate* is a second process with the same identity.
 
 use std::collections::BTreeMap;
 

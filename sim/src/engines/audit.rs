@@ -2,6 +2,9 @@
 //!
 //! Reads take simulated time, in which a server outside the healed core may still deliver a change. So the audit
 //! compares the servers' feed positions before and after its reads, and starts again if they differ.
+//!
+//! The *core* is the set of servers whose faults end: all of them, unless the scenario names some. A *hostile* member
+//! sends forged changes, both to its own documents and to those of the clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -110,7 +113,7 @@ fn audit_forged<D: Document>(world: &mut World<D>, reads: &FinalReads, before: &
     let tampered = world.hostile.tampered();
     let tampered: Vec<Target> = reads.keys().filter(|target| tampered.contains(&target.id())).cloned().collect();
     for target in tampered.iter().chain(&own) {
-        // The first read triggers the trial; the second sees its result.
+        // The first read makes the server verify the changes; the second sees the result.
         read_replicas(world, target);
         let seen = read_replicas(world, target);
         if world.cluster.sequences() != before {
@@ -365,7 +368,7 @@ fn check_traffic<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, pairs:
 fn has_ideal_conditions<D: Document>(cluster: &Cluster<D>) -> bool {
     let network = &cluster.scenario.network;
     let is_lossy = network.loss_per_mille_most() > 0 || network.links.iter().any(|link| link.bytes_per_s.is_some());
-    // Each small window adds an envelope.
+    // A repair in small pieces (*windows*) pays the overhead of a frame more often.
     let has_tight_limits = cluster.scenario.bounds.has_small_windows() || !cluster.scenario.bounds.takes_all();
     cluster.counts.faults == 0 && !is_lossy && !has_tight_limits
 }

@@ -2,6 +2,8 @@
 //!
 //! Most operations are one request. A patch and an application's command take two: the client reads the document, and
 //! derives its edit from the answer.
+//!
+//! Each write and its answer go into the *ledger*. The `Referee` holds that ledger, and collects the violations.
 
 use std::collections::BTreeMap;
 

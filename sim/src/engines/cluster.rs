@@ -2,6 +2,9 @@
 //!
 //! Many methods tell whether the conditions for some deadline hold. In a *full mesh*, each server keeps a stream to
 //! every other. A server is *active* if it runs and has neither left nor been fenced.
+//!
+//! The *core* is the set of servers whose faults end: all of them, unless the scenario names some. If it does, the
+//! others may stay faulty, and most deadlines do not apply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,8 +45,8 @@ pub(super) struct Cluster<D: Document> {
     pub(super) timeline: Timeline,
     pub(super) trace: Trace,
     pub(super) counts: Counts,
-    /// The servers know each other from the start, and never restart. So they get no seeds, and their disks need not keep
-    /// the rows that list all members, which would take 14 GB for 10,000 servers.
+    /// The servers know each other from the start, and never restart. So they get no seeds, and their disks need not
+    /// keep the rows that list all members, which would take 14 GB for 10,000 servers.
     pub(super) is_introduced: bool,
     queue: Queue<D>,
     spare_plan: Plan,
@@ -125,6 +128,7 @@ impl<D: Document> Cluster<D> {
 
     /// Like [`Self::relay_available_for`], if the cluster is so small that indirect probes use every helper.
     pub(super) fn reachable_for(&self, observer: usize, subject: usize) -> Option<Duration> {
+        // All servers but the observer and the subject are possible helpers.
         if self.nodes.len() > HELPERS + 2 {
             return None;
         }
@@ -245,7 +249,7 @@ impl<D: Document> Cluster<D> {
         self.queue.insert(at.max(self.now), event);
     }
 
-    /// An empty plan that reuses the previous plan's allocation.
+    /// An empty list of network events that reuses the previous plan's allocation.
     pub(super) fn plan(&mut self) -> Plan {
         std::mem::take(&mut self.spare_plan)
     }

@@ -1,4 +1,7 @@
 //! Checks probes and streams during quiet periods.
+//!
+//! A period is *quiet* if it has no fault, start or stop. A *stream* is a peer session, and a server is *active* if it
+//! runs and has neither left nor been fenced. In one *round*, a server probes each member that it monitors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +16,7 @@ use crate::checker::connectivity::STREAMS_MIN;
 
 /// The smallest zone that monitors itself.
 const ZONE_MIN: usize = 3;
-/// Probe rounds for local health to recover and every member to be probed.
+/// The rounds until a server that faults have slowed probes at full speed again, and has probed every member.
 const ROUNDS: u32 = 3;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,6 @@
-//! Updates the facts when a machine gets another disk.
+//! Updates the checkers' facts when a machine's disk is restored or replaced.
+//!
+//! The *tap* lists the changes on each disk. It follows commits, so it must read a replaced disk from scratch.
 
 use std::collections::BTreeSet;
 

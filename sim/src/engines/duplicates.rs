@@ -8,7 +8,7 @@ use crate::checker::{Context, LOSS_ENVELOPE};
 use crate::scenario::FaultKind;
 
 /// Records on the other machine of a duplicate pair that the process of `node` has ended.
-pub(super) fn note_duplicate_end<D: Document>(cluster: &mut Cluster<D>, node: usize) {
+pub(super) fn record_duplicate_end<D: Document>(cluster: &mut Cluster<D>, node: usize) {
     if let Some(duplicate) = cluster.nodes[node].duplicate {
         cluster.nodes[duplicate].duplicate_ended = Some(cluster.now);
     }

@@ -1,6 +1,8 @@
 //! Handles the events that an engine reports: answers to requests, and news about documents, members and itself.
 //!
 //! An answer to a read goes to the workload that asked, which [`ReadFor`] names.
+//!
+//! The *audit* is the simulator's own read of every replica at the end of a run.
 
 use std::time::Duration;
 
@@ -149,7 +151,7 @@ impl<D: Document> World<D> {
             Some(ReadFor::AuditVersion) => {
                 let is_excused = match &answer {
                     Err(ReadError::Unreadable) => self.cluster.nodes[process.node].disk.reads_fail,
-                    // This read may be the first trial of a forged change.
+                    // This read may be the first verification of a forged change.
                     Err(ReadError::NotApplied(_)) => self.hostile.has_forged(),
                     Ok(_) | Err(_) => false,
                 };
@@ -164,7 +166,7 @@ impl<D: Document> World<D> {
             format!("has {} at {} deleted {}", summary.id, summary.etag, summary.deleted)
         });
         self.evictions.on_eviction(node, summary);
-        retention::note_tombstone(&mut self.cluster, &self.referee.facts, node, summary);
+        retention::record_tombstone(&mut self.cluster, &self.referee.facts, node, summary);
         observe::observe_scopes(&mut self.cluster, node);
     }
 

@@ -95,7 +95,7 @@ impl Evictions {
     }
 
     /// Reloads a server's evictions after a restart.
-    pub(super) fn note_evictions<D: Document>(&mut self, cluster: &Cluster<D>, node: usize) {
+    pub(super) fn reload_evictions<D: Document>(&mut self, cluster: &Cluster<D>, node: usize) {
         self.known.retain(|(by, _)| *by != node);
         if let Some(running) = &cluster.nodes[node].running {
             self.known.extend(running.engine.evicted().iter().map(|evicted| (node, *evicted)));

@@ -2,6 +2,9 @@
 //!
 //! Faults may overlap, so each one that stops a server *holds it down*, and *releases* it when it ends. The server
 //! restarts after the last release.
+//!
+//! If the scenario names a *core* of servers, only their faults are cleared when the fault phase ends. The others keep
+//! theirs for the rest of the run.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Measures and judges a cluster that has nothing left to do.
+//!
+//! This is the last phase of a run, after the replicas have converged. *Local health* is Lifeguard's score with which a
+//! server slows its probes after it has missed answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +11,7 @@ use knot_engine::documents::Document;
 
 use super::cluster::Cluster;
 use super::settle::CHECK_EVERY;
+use super::timeline::STREAMS_RECOVER;
 use super::{World, audit, routes, unchanged};
 use crate::checker;
 use crate::checker::Facts;
@@ -18,8 +22,6 @@ use crate::models::network::RETRANSMIT;
 
 /// Samples of the sync status.
 const SYNC_SAMPLES: usize = 4;
-/// The longest retransmission backoff plus a keepalive.
-const STREAMS_RECOVER: Duration = Duration::from_secs(60);
 /// Idle budgets apply up to this loss, per thousand.
 const IDLE_LOSS_MAX: u64 = 1;
 /// How long poor local health may slow probing after a partition.

@@ -1,4 +1,7 @@
 //! Feeds timers, disks and the network into the engines.
+//!
+//! Each input is added to the *trace*, the hash by which runs are compared. Commits also go to the *tap*, the checkers'
+//! record of each disk. A *wake* is the scheduled event for an engine's next timer.
 
 use knot_engine::documents::Document;
 use knot_engine::{Engine, Instant, SessionEvent, SessionId, Step, StorageEvent, Table};
@@ -127,7 +130,7 @@ impl<D: Document> World<D> {
             StorageEvent::Failed(_) | StorageEvent::Loaded { .. } | StorageEvent::LoadFailed(_) => None,
         };
         self.call_engine(process, |engine, now| engine.handle_storage(event, now));
-        retention::note_expired(&mut self.cluster, &mut self.referee, process.node);
+        retention::record_expired(&mut self.cluster, &mut self.referee, process.node);
 
         if let Some(running) = &mut self.cluster.nodes[process.node].running
             && running.start == process.start
@@ -227,7 +230,8 @@ impl<D: Document> World<D> {
         }
         self.trace_session_event(to, session, &event);
 
-        // Count a window as progress: with small windows, its changes may already have arrived another way.
+        // Count each piece (*window*) of a repair as progress: with small windows, its changes may already have arrived
+        // another way.
         if self.cluster.scenario.bounds.has_small_windows()
             && let SessionEvent::Frame(frame) = &event
             && wire::frame(frame) == wire::WINDOW

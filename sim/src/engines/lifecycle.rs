@@ -1,4 +1,7 @@
 //! Starts and ends the processes of servers. Like a service manager, it restarts a process that exits by itself.
+//!
+//! Each fault that keeps a server stopped *holds it down*, and the last release restarts it. Every start and end also
+//! resets the checkers' deadlines, which count from the times in `timeline` and `calm`.
 
 use std::time::Duration;
 
@@ -37,7 +40,7 @@ impl<D: Document> World<D> {
         let durable = self.cluster.nodes[node].disk.durable();
         self.referee.facts.tap.on_disk_read(node, &visible, durable);
         observe::observe_start(&mut self.cluster, &self.referee.facts, node);
-        self.evictions.note_evictions(&self.cluster, node);
+        self.evictions.reload_evictions(&self.cluster, node);
 
         if let Some(process) = self.cluster.process_of(node) {
             self.cluster.links.process_started(process);
@@ -60,7 +63,7 @@ impl<D: Document> World<D> {
         let process = Process { node, start: running.start };
         let now = self.cluster.now;
 
-        duplicates::note_duplicate_end(&mut self.cluster, node);
+        duplicates::record_duplicate_end(&mut self.cluster, node);
         let left_gracefully = running.engine.has_left() && running.fenced.is_none();
         self.cluster.timeline.on_process_end(node, left_gracefully, end, now);
         self.cluster.counts.crashes += 1;

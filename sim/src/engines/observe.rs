@@ -1,4 +1,6 @@
-//! Builds events for the observer.
+//! Builds the events for the optional `Observer` of a run, which records a page or takes measurements.
+//!
+//! The *tap*, the simulator's record of each disk, tells which client write a stored change carries.
 
 use bytes::Bytes;
 use knot_engine::documents::Document;

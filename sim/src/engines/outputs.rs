@@ -1,6 +1,8 @@
 //! Executes engine outputs, as the server's driver does.
 //!
 //! Checkers inspect each message and batch before it reaches the network or the disk.
+//!
+//! The *tap* is the checkers' record of each disk. A `Plan` collects the network events that one output causes.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use knot_engine::documents::Document;
 use knot_engine::{Address, Output, SessionId, Table};
 
 use super::queue::SimEvent;
-use super::{World, observe, strangers};
+use super::{World, injection, observe};
 use crate::checker;
 use crate::checker::Invariant;
 use crate::draw::Draw;
@@ -18,16 +20,16 @@ use crate::models::network::{Plan, Process};
 
 /// Outputs in a row before an engine counts as stuck.
 const OUTPUTS_MAX: u32 = 200_000;
-/// The shortest *trial*: a background job that verifies changes by applying them.
-const TRIAL_MIN_US: u64 = 50;
-const TRIAL_MAX_US: u64 = 5_000;
-const TRIAL_BUSY_MAX_US: u64 = 300_000;
-/// One run in this many has slow trials.
+/// The shortest *verification*: a background job that tests changes by applying them.
+const VERIFICATION_MIN_US: u64 = 50;
+const VERIFICATION_MAX_US: u64 = 5_000;
+const VERIFICATION_BUSY_MAX_US: u64 = 300_000;
+/// One run in this many has slow verifications.
 const BUSY_ONE_IN: usize = 4;
 
-/// Draws the longest duration of a trial in this run.
-pub(super) fn trial_max_us(draw: &mut Draw) -> u64 {
-    if draw.index(BUSY_ONE_IN) == 0 { TRIAL_BUSY_MAX_US } else { TRIAL_MAX_US }
+/// Draws the longest duration of a verification in this run.
+pub(super) fn verification_max_us(draw: &mut Draw) -> u64 {
+    if draw.index(BUSY_ONE_IN) == 0 { VERIFICATION_BUSY_MAX_US } else { VERIFICATION_MAX_US }
 }
 
 impl<D: Document> World<D> {
@@ -85,7 +87,7 @@ impl<D: Document> World<D> {
             }
 
             Output::Persist { batch, epoch, rewrite_tail, mut writes } => {
-                // Introduced servers never restart, so nothing reads their member rows.
+                // In a scale measurement, the servers never restart, so nothing reads their member rows.
                 if self.cluster.is_introduced {
                     writes.retain(|write| write.table != Table::Meta);
                 }
@@ -97,7 +99,7 @@ impl<D: Document> World<D> {
             }
 
             Output::Verify(job) => {
-                let wait = Duration::from_micros(self.verdicts.between(TRIAL_MIN_US, self.trial_max_us));
+                let wait = Duration::from_micros(self.verdicts.between(VERIFICATION_MIN_US, self.verification_max_us));
                 let verdict = Box::new(job.run());
                 self.cluster.schedule(now + wait, SimEvent::Verdict(process, verdict));
             }
@@ -116,7 +118,7 @@ impl<D: Document> World<D> {
 
         self.cluster.links.send_datagram((from, to), bytes, now, plan);
         observe::observe_datagram(&mut self.cluster, from, to, bytes, plan);
-        strangers::send_unknown(&mut self.cluster, &mut self.later, from, to);
+        injection::send_unknown(&mut self.cluster, &mut self.later, from, to);
     }
 
     /// Checks and sends a frame. A later release or a hostile member may add more.
@@ -136,12 +138,12 @@ impl<D: Document> World<D> {
         let end = (process, session);
         self.circuits.send(&mut self.cluster, end, frame.clone(), plan);
 
-        if strangers::is_later(&self.cluster, process.node)
+        if injection::is_later(&self.cluster, process.node)
             && let Some(unknown) = self.later.frame()
         {
             self.circuits.send(&mut self.cluster, end, unknown, plan);
         }
-        strangers::send_forged(
+        injection::send_forged(
             &mut self.cluster,
             &mut self.referee,
             &mut self.hostile,

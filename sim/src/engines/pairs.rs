@@ -2,6 +2,9 @@
 //!
 //! A lagging server must repair, but not without need. A restarted server must reconnect, and a refuted accusation must
 //! be dropped. In each check, `here` is the process of `node`, and `there` is that of its peer.
+//!
+//! A server *accuses* a member while it lists it as suspect or failed, and the member *refutes* that with a higher
+//! incarnation. A *stream* is a peer session, and `boot` identifies one process of a server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +43,7 @@ pub(super) struct Pairs {
     /// Since when some peer has known each member's address.
     discoverable_since: BTreeMap<NodeId, Instant>,
     /// When a dead process's stream last opened late.
-    late_at: BTreeMap<[usize; 2], Instant>,
+    stale_opened_at: BTreeMap<[usize; 2], Instant>,
     /// When a stream last opened between each two servers.
     opened_at: BTreeMap<[usize; 2], Instant>,
     /// The refuted accusations, by the server that still holds one and its subject.
@@ -167,8 +170,8 @@ impl Pairs {
             && here.engine.stream_to(cluster.id_of(other)).is_none()
             && !self.is_opening(cluster, node, other)
         {
-            let late_at = self.late_at.get(&pair(node, other)).copied().unwrap_or_default();
-            let waited = cluster.now.since(here.since.max(*discoverable_since).max(late_at));
+            let stale_opened_at = self.stale_opened_at.get(&pair(node, other)).copied().unwrap_or_default();
+            let waited = cluster.now.since(here.since.max(*discoverable_since).max(stale_opened_at));
             checker::connected::check_reconnected(cx, node, other, waited);
         }
     }
@@ -200,7 +203,7 @@ impl Pairs {
         let pair = pair(to.node, facts.machines.present(server).unwrap_or(peer.node));
         self.opened_at.insert(pair, cluster.now);
         if !cluster.runs(peer) {
-            self.late_at.insert(pair, cluster.now);
+            self.stale_opened_at.insert(pair, cluster.now);
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A *trim* drops a document's old changes, and a *purge* drops its tombstone. Both wait for all members, so the
 //! simulated operator *force-leaves* those that stay away. Nothing here applies to a run without a retention.
+//!
+//! An *outsider* is a server for which the cluster did not wait, so that its edits may be late. The checkers relax some
+//! invariants in a run that has one.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use crate::models::network::Process;
 use crate::scenario::Target;
 
 /// Remembers the heads of a tombstone, which the engine forgets when it purges the document.
-pub(super) fn note_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, summary: &Summary) {
+pub(super) fn record_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, summary: &Summary) {
     if facts.trimmed.is_none() {
         return;
     }
@@ -35,7 +38,7 @@ pub(super) fn note_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Fact
 }
 
 /// Records what a server has trimmed and purged since its last storage event.
-pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, node: usize) {
+pub(super) fn record_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, node: usize) {
     let local = cluster.nodes[node].clock.read(cluster.now);
     let Some(trimmed) = &mut referee.facts.trimmed else { return };
     let Some(running) = &mut cluster.nodes[node].running else { return };
@@ -69,8 +72,8 @@ pub(super) fn note_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut 
     checker::trimmed::check_not_late(&mut referee.at(cluster.now), node, running.engine.stats());
 }
 
-/// A server that has not met all peers when the first changes expire joins late.
-pub(super) fn note_late_join<D: Document>(cluster: &Cluster<D>, referee: &mut Referee) {
+/// Records an outsider if some server has not met all its peers when the first changes expire.
+pub(super) fn record_late_join<D: Document>(cluster: &Cluster<D>, referee: &mut Referee) {
     let Some(trimmed) = &mut referee.facts.trimmed else { return };
     let Some(history_ms) = cluster.scenario.bounds.history_ms else { return };
 
@@ -151,6 +154,7 @@ pub(super) fn retention_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) ->
 /// Whether a server has yet to purge or trim a document, if it is to keep `versions` versions.
 fn keeps_too_much<D: Document>(engine: &Engine<D>, facts: &Facts, summary: &Summary, versions: u32) -> bool {
     let Some(heads) = engine.heads(&summary.id) else { return false };
+    // Only a history well over its limit is overdue, and only if no recent concurrent change can prevent the trim.
     let is_long = D::COMPACTS && summary.changes - engine.history_start(&summary.id) > 2 * versions + 2;
     summary.deleted || (is_long && facts.ends_in_chain(heads, versions as usize + 2))
 }

@@ -2,6 +2,9 @@
 //!
 //! A cluster has *settled* when no [`Gap`] is left: views and replicas agree, all requests are answered, all streams
 //! are open, and expired history is dropped.
+//!
+//! The *core* is the set of servers whose faults end: all of them, unless the scenario names some. Only the core must
+//! settle. The *audit*, the final read of every replica, follows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! In a quiet cluster, the push must reach every replica within a few round trips. If a fault may have lost the push,
 //! repair must deliver the write within [`STALL_MAX`] of the recovery.
+//!
+//! The cluster is *quiet* since its last fault, start or stop. The *ledger* lists the clients' writes, and the *tap*
+//! the changes on each disk.
 
 use std::time::Duration;
 
@@ -50,7 +53,8 @@ pub(super) fn on_acknowledged<D: Document>(
         return;
     }
 
-    // A dropped orphan is not acknowledged when repair delivers it later.
+    // With little room, a peer drops a change that arrives before its dependencies. Repair delivers it later, but
+    // without an acknowledgement.
     if cluster.scenario.bounds.keeps_orphans() {
         let recipients = recipients(cluster, cx.facts, id).into_iter().filter(|recipient| *recipient != node).count();
         checker::spread::check_replicated(cx, node, id, edited, recipients);

@@ -1,4 +1,7 @@
 //! When servers last started and ended. Membership deadlines count from then.
+//!
+//! The *quiet* time is the time since the last start, stop or change of faults. The deadlines cover crashes and leaves.
+//! Any *other fault* suspends them until the streams have recovered from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +17,11 @@ use crate::scenario::{FaultKind, Scenario, Spread};
 
 /// Events this close count as one, such as a leave and the following exit.
 const AT_ONCE: Duration = Duration::from_secs(3);
-/// How long streams may still suffer from a fault that has ended.
-const STREAMS_RECOVER: Duration = Duration::from_secs(60);
+/// How long streams may still suffer from a fault that has ended: the longest retransmission backoff plus a keepalive.
+pub(super) const STREAMS_RECOVER: Duration = Duration::from_secs(60);
+
+/// The bounds allow for the servers of all zones up to this size probing each other.
+const SMALL_ZONE_MAX: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
@@ -136,7 +142,7 @@ fn monitored_max(scenario: &Scenario) -> usize {
     for zone in scenario.zones() {
         let size = scenario.nodes.iter().filter(|node| node.zone == zone).count();
         largest_zone = size.max(largest_zone);
-        if size < 4 {
+        if size <= SMALL_ZONE_MAX {
             in_small_zones += size;
         }
     }

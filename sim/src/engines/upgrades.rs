@@ -1,7 +1,9 @@
-//! Simulates an upgrade from a version with a stricter gate, and the operator's release of its quarantined changes.
+//! Simulates an upgrade from a version with stricter validation, and the operator's release of its quarantined changes.
 //!
-//! The quarantine marks are written to the disk before a start. Only the hostile member's documents are affected,
-//! because replicas differ until the release.
+//! The simulator quarantines the changes directly on the disk, before a start. Only the hostile member's documents are
+//! affected, because replicas differ until the release.
+//!
+//! To *release* a change is to ask the server, in a *review*, to validate it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,7 @@ pub(super) struct Upgrades {
 }
 
 impl Upgrades {
-    /// Sometimes marks changes on the disk of a server that is about to start.
+    /// Sometimes quarantines changes on the disk of a server that is about to start.
     pub(super) fn upgrade<D: Document>(&mut self, cluster: &mut Cluster<D>, hostile: &mut Hostile, node: usize) {
         let Some(document) = hostile.refused_by_an_earlier_version() else { return };
         let refused =
@@ -63,7 +65,7 @@ impl Upgrades {
         cluster.trace.log(cluster.now, node, || format!("reviewed: {answer:?}"));
         let Some(running) = &mut cluster.nodes[node].running else { return };
 
-        // A document lost in a restore is fetched again under the current gate.
+        // A document lost in a restore is fetched again under the current rules.
         let is_done = matches!(answer, Ok(_) | Err(ReviewError::NotFound));
         let purpose = running.reads.remove(&review);
         if is_done && let Some(ReadFor::Release(document)) = purpose {

@@ -1,4 +1,7 @@
 //! Audits version reads: the latest equals the current value, and an earlier one is equal on all replicas.
+//!
+//! A *version* is the value of a document as of some heads. The check is part of the *audit*, the final read of every
+//! replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 

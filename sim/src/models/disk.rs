@@ -22,7 +22,7 @@ use crate::scenario::DiskSpec;
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
     pub(crate) id: BatchId,
-    /// Once a full disk has refused a batch, it refuses all batches up to that epoch.
+    /// Once a full disk has refused a batch, it refuses all batches up to that epoch, because they may depend on it.
     pub(crate) epoch: u32,
     /// Whether the batch also makes the tail durable.
     pub(crate) rewrite_tail: bool,

@@ -4,8 +4,8 @@
 //! documents get arbitrary changes in any order, and [`rules`] predicts which stay live. It also spoofs circuits. Valid
 //! edits of shared documents are out of scope, because key holders are trusted with content.
 //!
-//! A *shared* document is one that honest clients write. The *gate* is the engine's check of a change's metadata, and
-//! the *trial* is its later attempt to apply the change.
+//! A *shared* document is one that honest clients write. The engine validates a change's metadata on arrival, and
+//! *verifies* its content later by applying it. In a *review*, an operator releases or drops quarantined changes.
 
 mod circuits;
 mod names;
@@ -46,6 +46,11 @@ const FORGED_MAX: usize = 160;
 /// The sequence number of every forged push.
 const PUSH_SEQ: u64 = 1 << 40;
 const GARBAGE_BYTES_MAX: usize = 300;
+
+/// The chance that an invalid change comes with a well-formed child.
+const DESCENDANT_PER_MILLE: u64 = 300;
+/// The chance that the member forges a new change before it pushes one of its own documents.
+const NEW_CHANGE_PER_MILLE: u64 = 700;
 
 /// Draws the forgeries of a run, and remembers them for the checkers.
 #[derive(Debug)]
@@ -105,7 +110,7 @@ impl Hostile {
         self.forged.get(hash)
     }
 
-    /// Whether a change was forged to fail its trial.
+    /// Whether a change was forged with content that does not apply.
     pub(crate) fn fails_trial(&self, hash: &ChangeHash) -> bool {
         self.forged(hash).is_some_and(|forged| matches!(forged.content, Content::Into(..)))
     }
@@ -225,7 +230,7 @@ impl Hostile {
         let mut forged = vec![self.forge(&sent.document, invalid)?];
 
         // A descendant must be quarantined too, whichever of the two arrives first.
-        if self.draw.chance(300)
+        if self.draw.chance(DESCENDANT_PER_MILLE)
             && let Some(parent) = (self.read_header)(&forged[0])
         {
             let child = self.child(me, &parent);
@@ -253,8 +258,8 @@ impl Hostile {
             content: self.content(),
         };
 
-        // The last two take an honest author's next sequence number, and a model document would reject them only in a
-        // trial.
+        // The last two take an honest author's next sequence number, and a model document would reject them only during
+        // verification.
         match self.draw.index(if self.kind == Backend::Automerge { 10 } else { 8 }) {
             // The sequence number is wrong.
             0 => Draft { seq: base.seq + 2, ..draft },
@@ -300,13 +305,13 @@ impl Hostile {
     /// A push of some changes of one of its own documents, in any order.
     fn push_own(&mut self, endpoints: Endpoints<'_>) -> Bytes {
         let target = self.target(endpoints);
-        if self.forged.len() < FORGED_MAX && self.draw.chance(700) {
+        if self.forged.len() < FORGED_MAX && self.draw.chance(NEW_CHANGE_PER_MILLE) {
             self.extend_own(&target, endpoints.me);
         }
 
         let mut chunks = self.own.get(&target).map(|own| own.chunks().to_vec()).unwrap_or_default();
         match self.draw.index(4) {
-            // The latest change alone may arrive as an orphan.
+            // The latest change alone may arrive before its dependencies.
             0 | 1 => drop(chunks.drain(..chunks.len().saturating_sub(1))),
             2 => self.draw.shuffle(&mut chunks),
             _ => {

@@ -1,4 +1,7 @@
 //! One simulated server: its clock, disk and engine process.
+//!
+//! A [`Node`] is the machine, with its active faults. A [`Running`] is its current process, with the requests that it
+//! has not answered yet. `now` is the true time, and `local` is the time on the clock of the machine.
 
 mod clock;
 
@@ -22,11 +25,15 @@ use crate::scenario::{Bounds, NodeSpec, SEEDS, Scenario, Target};
 /// The cluster key: it seals datagrams and authenticates streams that other servers relay.
 pub(crate) const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 
-/// The share of node ids placed in the first or last membership bucket, to expose off-by-one errors.
+/// The share of node ids placed in the first or last of the buckets by which servers compare member tables, to expose
+/// off-by-one errors.
 const EDGE_PER_MILLE: u64 = 200;
 /// Key numbers for those two buckets. Precomputed, because the search takes as long as a short run.
 const EDGES: [[usize; 8]; 2] =
     [[33, 169, 255, 297, 349, 374, 444, 448], [464, 792, 821, 840, 1_029, 1_090, 1_127, 1_146]];
+
+/// The share of runs in which some servers behave like earlier releases.
+const MIXED_VERSIONS_PER_MILLE: u64 = 300;
 
 /// What a run's drivers do about stored values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +89,7 @@ pub(crate) enum ReadFor {
     Edited(Target),
     /// The final audit reads a value.
     AuditValue,
-    /// Triggers the trial of forged changes.
+    /// Triggers the verification of forged changes.
     ForgedRead,
     /// An operator's quarantine review.
     Review,
@@ -183,6 +190,7 @@ pub(crate) struct Node<D: Document> {
     pub(crate) spec: NodeSpec,
     pub(crate) key: NodeKey,
     bounds: Bounds,
+    /// The member records that all servers of the run share.
     records: Records,
     pub(crate) disk: Disk,
     pub(crate) running: Option<Running<D>>,
@@ -196,7 +204,7 @@ pub(crate) struct Node<D: Document> {
     pub(crate) clock: Clock,
     /// With a slow CPU, when the current event ends.
     pub(crate) busy_until: Instant,
-    /// Whether a backlog turn is scheduled.
+    /// With a slow CPU, whether the next waiting event is already scheduled.
     pub(crate) has_turn: bool,
     /// The time per event of each active slow-CPU fault.
     pub(crate) slow: Vec<Duration>,
@@ -204,8 +212,11 @@ pub(crate) struct Node<D: Document> {
     pub(crate) pending_crash: Option<PendingCrash>,
     /// Triggered storage crashes with a fault that is still active.
     pub(crate) storage_crashes: u32,
+    /// Whether datagrams are encrypted.
     sealed: bool,
+    /// Whether membership uses the fast timers of [`hasty`].
     hasty: bool,
+    /// Whether documents get a snapshot after only a few changes.
     compacts: bool,
     pub(crate) values: ValueUse,
     /// In this run, some servers exchange no hints, like earlier releases.
@@ -254,7 +265,7 @@ impl<D: Document> Node<D> {
             hasty: scenario.hasty,
             compacts: scenario.compacts_early(),
             values: ValueUse::from_seed(seed),
-            mixes_versions: Draw::new(seed, "versions").chance(300),
+            mixes_versions: Draw::new(seed, "versions").chance(MIXED_VERSIONS_PER_MILLE),
             restored: Instant::ZERO,
             duplicate: None,
             duplicate_ended: None,

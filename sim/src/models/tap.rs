@@ -25,6 +25,7 @@ pub(crate) struct ChangeInfo {
     pub(crate) seq: u64,
     /// The write id encoded in its timestamp.
     pub(crate) write: Option<u32>,
+    /// Whether the simulator injected it for a hostile member.
     pub(crate) is_forged: bool,
     pub(crate) is_delete: bool,
     pub(crate) bytes: Bytes,
@@ -193,7 +194,8 @@ impl Tap {
         held.durable = durable;
     }
 
-    /// Returns the changes that became durable with the tail.
+    /// Records that the disk has synced its *tail*, the rows that a crash or failed sync left unsynced. Returns the
+    /// changes that became durable.
     pub(crate) fn on_tail_written(&mut self, node: usize, durable: &Image) -> Vec<ChangeNo> {
         let durable = self.numbers_in(node, durable);
         let held = &mut self.nodes[node];

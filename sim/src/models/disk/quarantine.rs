@@ -1,4 +1,7 @@
-//! Rewrites a document's rows as a release with a stricter gate would have stored them.
+//! Rewrites a document's rows as a release with stricter validation would have stored them.
+//!
+//! A document has one row for each change, and a *record* with its heads and counts. Quarantining a change can alter
+//! whether the document is deleted, so the record is updated from the resulting graph of changes, the `Log`.
 
 use bytes::Bytes;
 use knot_engine::documents::{Document, DocumentId, Log, Quarantine};
@@ -37,11 +40,11 @@ impl Disk {
         id: &DocumentId,
         mut is_refused: impl FnMut(&Bytes) -> bool,
     ) -> usize {
-        let Some(place) = self.place_of(id) else { return 0 };
-        if self.tail.keys().any(|(_, key)| key.starts_with(&place)) {
+        let Some(record_key) = self.record_key_of(id) else { return 0 };
+        if self.tail.keys().any(|(_, key)| key.starts_with(&record_key)) {
             return 0;
         }
-        let mut changes = self.changes_at(&place);
+        let mut changes = self.changes_at(&record_key);
         let Some(before) = whole_log::<D>(id, &changes) else { return 0 };
 
         let mut refused = 0;
@@ -59,25 +62,28 @@ impl Disk {
 
         let after = whole_log::<D>(id, &changes).expect("only marks have changed");
         self.durable.extend(changes);
-        let record = self.durable.get_mut(&(Table::Documents, place.clone())).expect("the place is that of a record");
+        let record =
+            self.durable.get_mut(&(Table::Documents, record_key.clone())).expect("the place is that of a record");
         *record = updated_record(record, &before, &after);
 
         // The release that refused them stored no values.
-        let value = (Table::Meta, [VALUE_PREFIX, &place[..]].concat().into());
+        let value = (Table::Meta, [VALUE_PREFIX, &record_key[..]].concat().into());
         self.durable.remove(&value);
         self.tail.remove(&value);
         refused
     }
 
     /// The key of the document's record, with which the keys of its changes begin.
-    fn place_of(&self, id: &DocumentId) -> Option<Bytes> {
+    fn record_key_of(&self, id: &DocumentId) -> Option<Bytes> {
         let mut records = self.durable.iter().filter(|((table, _), _)| *table == Table::Documents);
-        let ((_, place), _) = records.find(|((_, key), row)| Recovered::document_id(key, row).as_ref() == Some(id))?;
-        Some(place.clone())
+        let ((_, record_key), _) =
+            records.find(|((_, key), row)| Recovered::document_id(key, row).as_ref() == Some(id))?;
+        Some(record_key.clone())
     }
 
-    fn changes_at(&self, place: &[u8]) -> Image {
-        let rows = self.durable.iter().filter(|((table, key), _)| *table == Table::Changes && key.starts_with(place));
+    fn changes_at(&self, record_key: &[u8]) -> Image {
+        let rows =
+            self.durable.iter().filter(|((table, key), _)| *table == Table::Changes && key.starts_with(record_key));
         rows.map(|(key, row)| (key.clone(), row.clone())).collect()
     }
 }
@@ -86,13 +92,13 @@ impl Disk {
 fn whole_log<D: Document>(id: &DocumentId, changes: &Image) -> Option<Log> {
     let mut log = Log::new(&D::genesis_hash(id));
     for stored in changes.values() {
-        let is_marked = *stored.get(REASON_OFFSET)? != 0;
+        let is_quarantined = *stored.get(REASON_OFFSET)? != 0;
         let header = D::header(&stored.slice(REASON_OFFSET + 1..)).ok()?;
         if log.contains(&header.hash) || !log.knows_all(&header.deps) {
             return None;
         }
         // The record does not depend on the reason.
-        log.push(&header, is_marked.then_some(Quarantine::Ancestor));
+        log.push(&header, is_quarantined.then_some(Quarantine::Ancestor));
     }
     Some(log)
 }

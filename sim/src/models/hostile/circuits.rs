@@ -1,4 +1,7 @@
 //! Spoofed circuit steps that ignore flow control.
+//!
+//! A *step* is one message of a relayed session: it opens the circuit, carries bytes, grants credit (`Room`) or ends
+//! it.
 
 use bytes::Bytes;
 use knot_engine::wire::Frame;

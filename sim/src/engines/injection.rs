@@ -1,4 +1,7 @@
-//! What a hostile member and a member of a later version send beside their ordinary messages.
+//! Injects extra messages after the real ones of a hostile member, or of a member that poses as a later release.
+//!
+//! Both run an ordinary engine. The hostile member adds forged frames, and the later release adds message types that
+//! this version does not know. Both stop when the faults end.
 
 use bytes::Bytes;
 use knot_engine::documents::Document;
@@ -53,7 +56,7 @@ pub(super) fn send_forged<D: Document>(
     }
 }
 
-/// Reads a forged document to trigger its trial, and sometimes reviews the quarantine.
+/// Reads a forged document so that the server verifies its changes, and sometimes reviews the quarantine.
 pub(super) fn on_forged_read<D: Document>(
     cluster: &mut Cluster<D>,
     hostile: &mut Hostile,

@@ -6,6 +6,9 @@ use crate::checker::settle_bound;
 use crate::models::network::Links;
 use crate::scenario::{Action, Scenario, words};
 
+/// A later start is listed as an event.
+const LATE_START_MS: u64 = 1_000;
+
 /// The output of `knot-sim explain`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Explanation {
@@ -163,7 +166,7 @@ fn clients(scenario: &Scenario) -> Vec<String> {
 }
 
 fn late_starts(scenario: &Scenario) -> Vec<Event> {
-    let late = scenario.nodes.iter().filter(|node| node.start_at_ms > 1_000);
+    let late = scenario.nodes.iter().filter(|node| node.start_at_ms > LATE_START_MS);
     late.map(|node| Event {
         at_ms: node.start_at_ms,
         for_ms: None,

@@ -2,6 +2,9 @@
 //!
 //! Uses real engines and checkers, a fault-free network and model documents. [`measure`] covers membership, and
 //! [`replication`] covers writes and stability rounds.
+//!
+//! A *view* is the member table of one server, and a *stream* is a peer session. A *model document* is a cheap
+//! last-writer-wins map that stands in for Automerge.
 
 pub mod replication;
 

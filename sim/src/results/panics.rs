@@ -27,7 +27,7 @@ pub(crate) fn caught(scenario: Scenario, run: impl FnOnce(Scenario) -> Report) -
     let nodes = scenario.nodes.len();
     hush_automerge();
 
-    // Discard marks from this thread's previous run.
+    // Discard the coverage marks from this thread's previous run.
     let _ = marks::take();
     let report = catch_unwind(AssertUnwindSafe(|| run(scenario)));
     let report = report.unwrap_or_else(|panic| Report::panicked(seed, nodes, panic.as_ref()));

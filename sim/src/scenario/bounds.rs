@@ -1,4 +1,7 @@
 //! Per-server limits.
+//!
+//! The predicates tell the checkers which deadlines and budgets still apply with reduced limits. A *window* is one
+//! piece of a repair, and a *full mesh* has a session between every two servers.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!
 //! Each choice comes from a named random stream. Renaming a stream, or reordering its draws, changes the scenario that
 //! a seed stands for.
+//!
+//! A *plot* is a scripted sequence of related faults. A *core* is a subset of servers: only their faults end.
+//! `chance(n)` is true `n` times in a thousand.
 
 mod faults;
 mod topology;

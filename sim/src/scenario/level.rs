@@ -1,4 +1,7 @@
 //! The three simulation levels, and what each supports.
+//!
+//! The names in this file are fields of `Scenario`. `administrators` and `tenants` are the workloads on accounts and
+//! spaces, `hasty` speeds up membership timers, and a `core` names the only servers whose faults end.
 
 use super::{Bounds, FaultKind, NodeSpec, Scenario};
 use crate::draw::Draw;

@@ -28,6 +28,24 @@ const PATCHED_AGE_US: u64 = 1_500_000;
 /// The share of patches on maximum-size documents.
 const PATCHED_LARGE_PER_MILLE: u64 = 8;
 
+/// The share of seeds with a bulk load, and the share of those loads that are large.
+const BULK_PER_MILLE: u64 = 250;
+const BULK_LARGE_PER_MILLE: u64 = 60;
+/// The share of ordinary requests, and of patches, whose document belongs to a zone.
+const IN_ZONE_PER_MILLE: u64 = 350;
+const PATCHED_IN_ZONE_PER_MILLE: u64 = 250;
+/// The share of ordinary requests for documents that only gain fields.
+const GROW_ONLY_PER_MILLE: u64 = 500;
+/// The share of ordinary requests whose keys change every [`KEY_ROTATION_US`].
+const ROTATING_KEY_PER_MILLE: u64 = 400;
+const KEY_ROTATION_US: u64 = 4_000_000;
+/// The share of writes that wait for replicas.
+const WAITS_PER_MILLE: u64 = 150;
+/// The share of requests that ignore their document's zone when they pick a server.
+const ANY_SERVER_PER_MILLE: u64 = 20;
+/// The concurrent requests of a burst start within this time.
+const BURST_US: u64 = 3_000;
+
 /// The size of a bulk load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BulkLoad {
@@ -55,7 +73,7 @@ pub(crate) fn generate(
     let until_us = time_ms.end * 1_000;
 
     let gap_us = generator.add_steady(begin_us, until_us);
-    let wants_bulk_load = generator.draw.chance(250);
+    let wants_bulk_load = generator.draw.chance(BULK_PER_MILLE);
     if let Some(bulk) = bulk
         && (wants_bulk_load || matches!(bulk, BulkLoad::AtStart(_)))
     {
@@ -115,7 +133,7 @@ impl Generator<'_> {
         for _ in 0..self.draw.between(2, 5) {
             let node = self.server_for(target);
             let action = self.action(target);
-            let at_us = at_us + self.draw.between(0, 3_000);
+            let at_us = at_us + self.draw.between(0, BURST_US);
             self.push(at_us, node, target.clone(), action);
         }
     }
@@ -132,7 +150,7 @@ impl Generator<'_> {
                 at_us = begin_us;
                 Some(count)
             }
-            BulkLoad::SometimesLarge(count) if self.draw.chance(60) => Some(count),
+            BulkLoad::SometimesLarge(count) if self.draw.chance(BULK_LARGE_PER_MILLE) => Some(count),
             BulkLoad::SometimesLarge(_) | BulkLoad::Small => None,
         };
         let gap_max_us = if large_count.is_some() { 400 } else { 2_000 };
@@ -152,7 +170,7 @@ impl Generator<'_> {
             let count = *self.draw.pick(&[1, 1, 1, 2, 2, 3]);
             for _ in 0..count {
                 let node = self.server_for(&target);
-                let at_us = at_us + self.draw.between(0, 3_000);
+                let at_us = at_us + self.draw.between(0, BURST_US);
                 self.push(at_us, node, target.clone(), Action::Patch);
             }
             at_us += self.draw.between(1_000, 2 * every_us);
@@ -161,7 +179,7 @@ impl Generator<'_> {
 
     /// Draws the document for a patch. There are few of them, so that edits collide.
     fn patch_target(&mut self, at_us: u64) -> Target {
-        let zone = self.draw.chance(250).then(|| *self.draw.pick(&self.zones));
+        let zone = self.draw.chance(PATCHED_IN_ZONE_PER_MILLE).then(|| *self.draw.pick(&self.zones));
         let age = at_us / PATCHED_AGE_US;
         let key = match self.draw.between(0, 1_000) {
             0..PATCHED_LARGE_PER_MILLE => format!("{LARGE}{age}"),
@@ -174,18 +192,18 @@ impl Generator<'_> {
     /// Appends an operation with the next id. Some writes wait for replicas.
     fn push(&mut self, at_us: u64, node: usize, target: Target, action: Action) {
         let id = u32::try_from(self.operations.len()).unwrap_or(u32::MAX);
-        let waits = action != Action::Read && self.draw.chance(150);
+        let waits = action != Action::Read && self.draw.chance(WAITS_PER_MILLE);
         let replicas = if waits { 1 + self.draw.index(2) } else { 0 };
         self.operations.push(Operation { id, at_us, node, target, action, replicas });
     }
 
     fn target(&mut self, keys: usize, at_us: u64) -> Target {
-        let zone = self.draw.chance(350).then(|| *self.draw.pick(&self.zones));
-        let collection = if self.draw.chance(500) { GROWING } else { "users" };
+        let zone = self.draw.chance(IN_ZONE_PER_MILLE).then(|| *self.draw.pick(&self.zones));
+        let collection = if self.draw.chance(GROW_ONLY_PER_MILLE) { GROWING } else { "users" };
 
         // Rotate keys, so that documents are created throughout the run.
-        let age = at_us / 4_000_000;
-        let key = if self.draw.chance(400) {
+        let age = at_us / KEY_ROTATION_US;
+        let key = if self.draw.chance(ROTATING_KEY_PER_MILLE) {
             format!("k{age}-{}", self.draw.index(keys))
         } else {
             format!("k{}", self.draw.index(keys))
@@ -197,7 +215,7 @@ impl Generator<'_> {
     fn server_for(&mut self, target: &Target) -> usize {
         let holders: Vec<usize> =
             (0..self.nodes.len()).filter(|&index| target.is_held_in(&self.nodes[index].zone)).collect();
-        if holders.is_empty() || self.draw.chance(20) {
+        if holders.is_empty() || self.draw.chance(ANY_SERVER_PER_MILLE) {
             self.draw.index(self.nodes.len())
         } else {
             *self.draw.pick(&holders)

@@ -1,4 +1,7 @@
 //! Plots: correlated fault sequences that independent random faults rarely produce.
+//!
+//! A generated scenario has at most one. For example, [`crash_loop`] crashes one server repeatedly, and may then
+//! restore a backup from its first crash. `chance(n)` is true `n` times in a thousand.
 
 mod timed;
 

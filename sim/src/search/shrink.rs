@@ -91,8 +91,8 @@ pub(crate) fn shrink_with<E>(
     }
 }
 
-/// What two violations must share to count as the same failure: the invariant, and for a swarm the promise, which
-/// stands in brackets at the start of the detail.
+/// What two violations must share to count as the same failure: the invariant, and in a run of the `swarm` module the
+/// name of the guarantee, which stands in brackets at the start of the detail.
 fn signature(violation: &Violation) -> (Invariant, Option<&str>) {
     let promise = violation.detail.strip_prefix('[').and_then(|rest| rest.split(']').next());
     (violation.invariant, promise)
@@ -248,7 +248,8 @@ impl<E> Shrinker<'_, E> {
         }
     }
 
-    /// Removes chunks of decreasing size from the scenario's `list`.
+    /// Removes chunks of decreasing size from the scenario's `list`. With eight entries, it tries without all of them,
+    /// then without each four, each two and each one. It keeps every removal after which the run still fails.
     fn drop_entries<T>(&mut self, list: impl Fn(&mut Scenario) -> &mut Vec<T>) {
         let mut chunk_len = list(&mut self.best.scenario).len();
         while chunk_len > 0 && !self.must_stop() {

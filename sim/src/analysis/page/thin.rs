@@ -22,6 +22,9 @@ const TAILS: [Duration; 8] = [
     Duration::from_millis(250),
 ];
 
+/// The sampling step stops doubling once it has reached this length.
+const STEP_LIMIT_US: u64 = 60_000_000;
+
 /// How the messages of a page were sampled.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct SamplingRule {
@@ -114,7 +117,7 @@ pub(super) fn sampling_step_us<T>(series: &[&[(Instant, T)]], most: usize, all_f
         kept.sum()
     };
     let mut step = 1;
-    while count(step) > most && step < 60_000_000 {
+    while count(step) > most && step < STEP_LIMIT_US {
         step = if step == 1 { 1_000 } else { step * 2 };
     }
     step

@@ -126,7 +126,7 @@ fn cluster(nodes: usize, zones: usize, seed: u64, history: Duration) -> Manual<M
     }
     scenario.operations = (0..WRITES_MAX).map(|number| write(number, nodes)).collect();
 
-    // Introduced servers connect only to neighbours, so those of a full mesh must join.
+    // Servers that start with complete member tables connect only to neighbours, so those of a full mesh must join.
     if nodes > scenario.bounds.full_mesh { Manual::introduced(scenario) } else { Manual::new(scenario) }
 }
 

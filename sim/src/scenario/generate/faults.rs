@@ -2,6 +2,8 @@
 //!
 //! By default, half of the seeds use swarm testing (Groce et al., 2012): they enable a random subset of the fault
 //! classes, because faults can mask each other. The rest enable all classes.
+//!
+//! A *gray* link is slow and lossy. `chance(n)` is true `n` times in a thousand.
 
 use super::topology::clock_offset_s;
 use super::{FAULTS_BEGIN_MS, Profile};

@@ -1,4 +1,6 @@
 //! Draws the servers of a scenario and the network between them.
+//!
+//! A *hostile* server also sends forged changes. `chance(n)` is true `n` times in a thousand.
 
 use super::zones;
 use crate::draw::Draw;

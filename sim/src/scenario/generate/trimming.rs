@@ -10,7 +10,7 @@ use crate::scenario::BOARDS;
 use crate::scenario::operations::{BEGIN_MS, boards};
 use crate::scenario::{Action, ClientSpec, DocumentKind, Fault, FaultKind, Scenario};
 
-/// Rounds advance only while all members are reachable, so faults are rarer than in other profiles.
+/// Stability rounds advance only while all members are reachable, so faults are rarer than in other profiles.
 const PACE: Pace = Pace { gaps_ms: [2_000, 4_000, 6_000], reserve_ms: 1_000 };
 /// The faults that matter most to trimming. Each entry joins the usual classes [`FAVOURED_TIMES`] times.
 const FAVOURED: [Class; 5] =
@@ -93,7 +93,8 @@ fn clients(document: DocumentKind, end_ms: u64) -> Vec<ClientSpec> {
     let nest = if document == DocumentKind::Automerge { Action::Nest } else { Action::Merge };
     vec![
         client("lists", 1, 400, &[Action::Patch]),
-        // Writers that overlap without a pause leave changes that are concurrent with every cut.
+        // Writers that overlap without a pause leave changes that are concurrent with every point at which a server
+        // could trim.
         ClientSpec {
             nodes: vec![0, 1],
             until_ms: Some(BURST_ENDS_MS.min(end_ms)),

@@ -1,4 +1,6 @@
 //! Concurrent edits of arrays of objects, counters and recreated documents, for the reference model to judge.
+//!
+//! A *board* is a small document with such content. The test kit defines it, and its kinds of edit.
 
 use std::ops::Range;
 

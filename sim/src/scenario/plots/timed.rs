@@ -1,4 +1,4 @@
-//! Plots that test how fast the cluster reacts.
+//! *Plots*, or scripted sequences of faults, that test how fast the cluster reacts.
 //!
 //! The checkers' timing bounds hold only while nothing else is wrong. Each of these plots therefore replaces all other
 //! faults, and runs on a network without loss.
@@ -22,7 +22,7 @@ const SETTLE_MS: u64 = 24_000;
 
 /// The share of seeds with a long partition.
 const PARTITION_PER_MILLE: u64 = 70;
-/// A long partition needs more servers than seeds, so that some are known only through gossip.
+/// A long partition needs more servers than the seed servers, so that some are known only through gossip.
 const PARTITION_NODES_MIN: usize = SEEDS + 2;
 /// Streams break after 30 s, and each reconnect takes 5 s plus backoff.
 const PARTITION_MIN_MS: u64 = 95_000;

@@ -1,4 +1,7 @@
 //! Sockets for netcheck on the simulated network, in tokio's paused time.
+//!
+//! Netcheck's *prober* and *responder* are async code, whereas the network model only returns a `Plan` of future
+//! deliveries. [`Fabric`] joins the two: it sleeps until each delivery is due, and passes it to a socket's channel.
 
 use std::collections::BTreeMap;
 use std::io;

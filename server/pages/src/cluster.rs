@@ -105,6 +105,7 @@ struct Overview {
     /// The progress of fetching missing documents, as a sentence.
     catch_up: Option<String>,
     is_expiry_stopped: bool,
+    /// The addresses that several members advertise.
     shared: Vec<SharedAddress>,
     /// The id and name of each evicted server, and the reason for its eviction.
     evicted: Vec<(String, String, String)>,
@@ -129,7 +130,7 @@ async fn overview(
 
     let links = api.handle.links().clone();
     let now_ms = (api.wall)().0;
-    let EngineSnapshot { mut rows, documents, missing, settled, shared, catch_up, is_expiry_stopped } =
+    let EngineSnapshot { mut rows, documents, missing, unneeded_addresses, shared, catch_up, is_expiry_stopped } =
         api.handle.query(move |engine, now| EngineSnapshot::new(engine, &links, now, now_ms)).await?;
     fill_missing_names(&api, &mut rows).await?;
     let evicted = evictions(&api, &rows).await?;
@@ -142,7 +143,7 @@ async fn overview(
     let mut rows: Vec<ServerRow> = rows.into_iter().map(|row| row.with_report(&places, now_ms)).collect();
     rows.sort_by_cached_key(|row| (row.zone.clone(), row.name.to_lowercase(), row.id.clone()));
 
-    let connection_problems = connection_problems(&api, &settled);
+    let connection_problems = connection_problems(&api, &unneeded_addresses);
     Ok(show(&Overview {
         shell: shell.watching(&[("watch", "cluster")]),
         counts: count_by_state(&rows),
@@ -174,7 +175,7 @@ struct EngineSnapshot {
     documents: u64,
     missing: Vec<MissingServer>,
     /// The addresses at which a failed connection is harmless.
-    settled: BTreeSet<String>,
+    unneeded_addresses: BTreeSet<String>,
     shared: Vec<SharedAddress>,
     catch_up: Option<CatchUpProgress>,
     is_expiry_stopped: bool,
@@ -188,7 +189,7 @@ impl EngineSnapshot {
             rows: members.chain(unknown.map(ServerRow::unknown_evicted)).collect(),
             documents: engine.scopes().iter().map(|scope| scope.documents).sum(),
             missing: engine.departures().missing().map(|server| MissingServer::new(engine, server, now_ms)).collect(),
-            settled: settled_addresses(engine),
+            unneeded_addresses: settled_addresses(engine),
             shared: shared_addresses(engine, now),
             catch_up: catch_up(engine, now),
             is_expiry_stopped: engine.expiry_status(now).lacks_replicas,
@@ -223,12 +224,12 @@ async fn evictions(api: &Shared, rows: &[ServerRow]) -> Result<Vec<(String, Stri
 }
 
 /// Lists the rows of [`Overview::connection_problems`].
-fn connection_problems(api: &Shared, settled: &BTreeSet<String>) -> Vec<(String, String, Moment)> {
+fn connection_problems(api: &Shared, unneeded_addresses: &BTreeSet<String>) -> Vec<(String, String, Moment)> {
     let now = (api.wall)();
     let problems = api.handle.links().problems(now);
     problems
         .into_iter()
-        .filter(|problem| !settled.contains(&problem.address))
+        .filter(|problem| !unneeded_addresses.contains(&problem.address))
         .map(|problem| (problem.address, problem.error, Moment::new(problem.since.0, now.0)))
         .collect()
 }

@@ -1,6 +1,9 @@
 //! Pages for browsing and creating documents.
 //!
 //! The `{scope}` in a page's path is `global`, or `zone` for the zone of this server.
+//!
+//! A form is *resumed* if its session had expired, and the login page has posted it again; it is then shown, but not
+//! saved.
 
 mod collection;
 mod document;

@@ -2,6 +2,9 @@
 //!
 //! Enrolment needs no session, because a role can refuse every login without a factor. Its form asks for the password
 //! instead, and starts a session if it succeeds.
+//!
+//! An *offer* is a new key for an authenticator app. The user *enrols* by sending that key back with a code from the
+//! app.
 
 use askama::Template;
 use axum::Extension;

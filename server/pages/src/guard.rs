@@ -1,4 +1,7 @@
 //! Page middleware: authentication, authorization, CSRF checks and security headers.
+//!
+//! The guard gives each handler its `Shell`, the data of the layout that all pages share. It also keeps a copy of a
+//! submitted form, so that an error page or the login page can preserve the user's input.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +14,11 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::Caller;
 use knot_node::handle::CausalContext;
 use knot_routes::api::error::ApiError;
-use knot_routes::api::guard::{RouteLabel, check, identify_in_turn, is_safe, is_same_origin, run};
+use knot_routes::api::guard::{RouteLabel, authenticate_within_limits, check, is_safe, is_same_origin, run};
 use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
-use knot_routes::api::usage::Turn;
+use knot_routes::api::usage::RequestPermit;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::form::{Fields, FormBudget, read_body};
@@ -36,31 +39,31 @@ pub(crate) struct FormBudgets {
 
 /// The state of the middleware [`admit`] for one page.
 #[derive(Clone)]
-pub(crate) struct Gate {
+pub(crate) struct Guard {
     pub(crate) api: Shared,
     pub(crate) page: Arc<Page>,
     pub(crate) budgets: FormBudgets,
 }
 
 /// Runs the handler, or responds with an error or login page.
-pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
     let context = CausalContext::default();
     let is_write = !is_safe(request.method());
     let is_https = causal::is_https(request.headers());
 
-    let admitted = Box::pin(authorize(&gate.api, &gate.page, &context, &mut request)).await;
+    let admitted = Box::pin(authorize(&guard.api, &guard.page, &context, &mut request)).await;
     let is_behind = matches!(admitted, Err(Refused { error: ApiError::PageBehind, .. }));
 
     // Even a refused request has its form read, so that the error or login page can preserve the input.
     let form = match &admitted {
         // Never read cross-site forms.
         Err(Refused { error: ApiError::CrossSite, .. }) => Ok(BufferedForm::default()),
-        Ok(_) | Err(_) => BufferedForm::take(&gate, &mut request).await,
+        Ok(_) | Err(_) => BufferedForm::take(&guard, &mut request).await,
     };
 
     let mut response = match (admitted, form) {
-        (Ok(Some(Admitted { shell, turn })), Ok(form)) => {
-            let mut response = run(&context, turn, request, next).await;
+        (Ok(Some(Admitted { shell, permit })), Ok(form)) => {
+            let mut response = run(&context, permit, request, next).await;
             match response.extensions_mut().remove::<PageError>() {
                 Some(PageError(error)) => shell.refuse(&error, form.fields()),
                 None => response,
@@ -69,12 +72,12 @@ pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: 
         (Ok(Some(Admitted { shell, .. })), Err(error)) => shell.refuse(&error, Fields::default()),
         // The page needs a login, and the request has no valid session.
         (Ok(None), Ok(form)) if form.preserves_input => {
-            let shell = Shell::bare(&gate.api, request.headers());
-            login::ask_again(&gate.api, shell, request.uri().path(), &form.fields())
+            let shell = Shell::bare(&guard.api, request.headers());
+            login::ask_again(&guard.api, shell, request.uri().path(), &form.fields())
         }
         (Ok(None), _) => to_login(request.method(), request.uri(), request.headers()),
         (Err(Refused { error, shell }), form) => {
-            let shell = shell.unwrap_or_else(|| Shell::bare(&gate.api, request.headers()));
+            let shell = shell.unwrap_or_else(|| Shell::bare(&guard.api, request.headers()));
             shell.refuse(&error, form.map(|form| form.fields()).unwrap_or_default())
         }
     };
@@ -82,9 +85,9 @@ pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: 
     if is_behind {
         causal::forget(is_https, &mut response);
     } else if is_write {
-        causal::remember(&gate.api, &context, is_https, &mut response).await;
+        causal::remember(&guard.api, &context, is_https, &mut response).await;
     }
-    response.extensions_mut().insert(RouteLabel(gate.page.path));
+    response.extensions_mut().insert(RouteLabel(guard.page.path));
     response
 }
 
@@ -99,7 +102,7 @@ struct BufferedForm {
 
 impl BufferedForm {
     /// Buffers the body, leaving a copy in `request`.
-    async fn take(gate: &Gate, request: &mut Request) -> Result<Self, ApiError> {
+    async fn take(guard: &Guard, request: &mut Request) -> Result<Self, ApiError> {
         let headers = request.headers().clone();
         let is_authenticated = request.extensions().get::<Caller>().is_some();
         if is_safe(request.method()) || (!is_authenticated && !is_same_origin(&headers)) {
@@ -108,14 +111,14 @@ impl BufferedForm {
 
         // Only authenticated users may queue for memory.
         let permit = if is_authenticated {
-            gate.budgets.users.take(&headers, gate.api.limits.body_timeout).await?
+            guard.budgets.users.take(&headers, guard.api.limits.body_timeout).await?
         } else {
-            gate.budgets.anonymous.take(&headers, Duration::ZERO).await?
+            guard.budgets.anonymous.take(&headers, Duration::ZERO).await?
         };
 
-        let bytes = read_body(&gate.api, &headers, std::mem::take(request.body_mut())).await?;
+        let bytes = read_body(&guard.api, &headers, std::mem::take(request.body_mut())).await?;
         *request.body_mut() = Body::from(bytes.clone());
-        let preserves_input = gate.page.preserves_input && !headers.contains_key("hx-request");
+        let preserves_input = guard.page.preserves_input && !headers.contains_key("hx-request");
         Ok(Self { bytes, preserves_input, _permit: permit })
     }
 
@@ -127,8 +130,8 @@ impl BufferedForm {
 /// A request that may reach its handler.
 struct Admitted {
     shell: Shell,
-    /// The request's place within the user's limits.
-    turn: Turn,
+    /// Counts the request against the user's limits.
+    permit: RequestPermit,
 }
 
 /// A request that gets an error page instead.
@@ -158,8 +161,8 @@ async fn authorize(
 
     // The pages of documents count and sort, so reading them counts against the user's limit on queries.
     let is_query = page.applies_grants && is_safe(&method);
-    let (access, turn) = identify_in_turn(api, &method, &headers, is_query).await?.unzip();
-    let turn = turn.unwrap_or_default();
+    let (access, permit) = authenticate_within_limits(api, &method, &headers, is_query).await?.unzip();
+    let permit = permit.unwrap_or_default();
     let shell = Shell::new(api, access.as_ref(), &headers, &uri).await?;
     request.extensions_mut().insert(shell.clone());
 
@@ -168,7 +171,7 @@ async fn authorize(
         if !is_safe(&method) && !is_same_origin(&headers) {
             return Err(Refused { error: ApiError::CrossSite, shell: Some(shell) });
         }
-        return Ok(Some(Admitted { shell, turn }));
+        return Ok(Some(Admitted { shell, permit }));
     }
 
     let Some(access) = access else { return Ok(None) };
@@ -179,8 +182,8 @@ async fn authorize(
 
     match checked {
         // Grants replace the missing permission, because the handler of such a page checks each document.
-        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(Admitted { shell, turn })),
-        Ok(()) => Ok(Some(Admitted { shell, turn })),
+        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(Admitted { shell, permit })),
+        Ok(()) => Ok(Some(Admitted { shell, permit })),
         Err(error) => Err(Refused { error, shell: Some(shell) }),
     }
 }

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
 use knot_domain::documents::rules::QuotaUse;
 use knot_routes::api::error::ApiError;
+use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::state::Shared;
 
 use super::audit::AuditLine;
@@ -84,7 +85,7 @@ async fn home(
             (documents, engine.is_disk_full(), engine.quarantined_changes(), health::summaries(engine))
         })
         .await?;
-    let may_see_cluster = by.may(Permission::ClusterInfo) || by.may(Permission::ManageCluster);
+    let may_see_cluster = may_see_servers(&by);
 
     let audit = latest_audit_lines(&api, &by).await?;
     let spaces = OwnSpaces::new(&api, &by).await?;
@@ -138,7 +139,7 @@ fn grants_of(api: &Shared, by: &Caller) -> Grants {
 
 /// Renders the error of a request that reaches no page's handler, such as one with the wrong method.
 pub(crate) async fn error_page(api: &Shared, uri: &Uri, headers: &HeaderMap, error: ApiError) -> Response {
-    let access = knot_routes::api::guard::identify(api, &axum::http::Method::GET, headers).await.ok().flatten();
+    let access = knot_routes::api::guard::authenticate(api, &axum::http::Method::GET, headers).await.ok().flatten();
     match Shell::new(api, access.as_ref(), headers, uri).await {
         Ok(shell) => super::guard::with_security_headers(shell.refuse(&error, Fields::default())),
         Err(error) => error.into_response(),

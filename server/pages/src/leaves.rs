@@ -1,4 +1,7 @@
 //! The list of leaves on a cluster server, and a leaf's own page.
+//!
+//! The *hub* is the part of a cluster server that serves leaves, and the *uplink* is a leaf's connection to it. Asking
+//! `leaf_role` for the part that this server lacks gives the error for the user.
 
 use askama::Template;
 use axum::Extension;

@@ -101,8 +101,8 @@ fn router(api: &Shared) -> Router<Shared> {
 
     let budgets = guard::FormBudgets::default();
     for page in pages().into_iter().map(Arc::new) {
-        let gate = guard::Gate { api: Arc::clone(api), page: Arc::clone(&page), budgets: budgets.clone() };
-        router = router.route(page.path, page.handler.clone().layer(from_fn_with_state(gate, guard::admit)));
+        let state = guard::Guard { api: Arc::clone(api), page: Arc::clone(&page), budgets: budgets.clone() };
+        router = router.route(page.path, page.handler.clone().layer(from_fn_with_state(state, guard::admit)));
     }
 
     router.method_not_allowed_fallback(guard::wrong_method).layer(from_fn(guard::secure))

@@ -3,6 +3,9 @@
 //! The events are `page` (watched data changed), `cluster` (membership or uplink changed) and `gone` (access lost). The
 //! parameters `run`, `since` and `seen` identify the rendered state: the server's boot, the position in its change
 //! stream, and the number of membership transitions.
+//!
+//! A page *watches* documents or *topics*. A topic, such as `spaces`, names a group of system collections. The *uplink*
+//! is a leaf's connection to its cluster.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use knot_domain::records::registry;
 use knot_engine::Summary;
 use knot_engine::documents::Scope;
 use knot_node::handle::{ChangeStream, Interrupt, Reader, ServerEngine};
-use knot_routes::api::guard::identify;
+use knot_routes::api::guard::authenticate;
 use knot_routes::api::state::{Shared, stopped};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
@@ -322,7 +325,7 @@ impl Feed {
     async fn reauthorize(&mut self, events: &mut Events) {
         let check = self.reader.right.begin_check();
         // On an error the next check is due soon.
-        let Ok(access) = identify(&self.api, &Method::GET, &self.credentials).await else { return };
+        let Ok(access) = authenticate(&self.api, &Method::GET, &self.credentials).await else { return };
         let Some(access) = access else {
             events.gone = true;
             return;

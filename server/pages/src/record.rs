@@ -2,6 +2,10 @@
 //!
 //! Groups, roles, templates and variables implement [`Record`], and share these handlers. A save writes only the fields
 //! that the user has changed, as [`merge`](super::merge) describes.
+//!
+//! A form carries its *baseline* (`was`): the values that it first showed. A field is *disputed* if both the user
+//! (`mine`) and another writer (`theirs`) have changed it since. A form is *resumed* if its session had expired, and
+//! the login page has posted it again; it is then shown, but not saved.
 
 use askama::Template;
 use axum::Extension;

@@ -1,4 +1,7 @@
 //! The list of spaces, and what the other pages of spaces share.
+//!
+//! A *guest* is a user with whom a space is shared. A *resident* space is stored only in its zone; other zones list it
+//! as `Away`. A `Place` describes one server, with its container runtime and the number of its spaces.
 
 mod create;
 mod details;
@@ -16,6 +19,7 @@ use axum::response::Response;
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::spaces::{Away, Place, View};
 use knot_domain::templates::{CustomField, Template as SpaceTemplate};
+use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
 
@@ -211,7 +215,7 @@ async fn list(
         *zones.entry(place.zone.clone()).or_default() |= place.is_alive && has_runtime(place);
     }
 
-    let may_see_cluster = by.may(Permission::ClusterInfo) || by.may(Permission::ManageCluster);
+    let may_see_cluster = may_see_servers(&by);
     Ok(show(&SpacesPage {
         shell: shell.watching(&[("watch", "spaces")]),
         is_transitioning: rows.iter().any(SpaceRow::is_transitioning),

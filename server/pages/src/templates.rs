@@ -1,4 +1,7 @@
 //! Template pages.
+//!
+//! Managers get an editor, whose buttons save, check or preview the template, or add a row. Other users get a read-only
+//! view. A `Definition` is a template with all its settings, and a `Complaint` is a validation error in one field.
 
 mod editor;
 mod form;

@@ -1,4 +1,8 @@
 //! API token pages.
+//!
+//! The page shows a token's secret when the token is created. With `reveal_tokens`, the user's password can *reveal* it
+//! again later. A form is *resumed* if its session had expired, and the login page has posted it again; it is then
+//! shown, but not saved.
 
 use std::collections::BTreeSet;
 

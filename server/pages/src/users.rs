@@ -1,4 +1,8 @@
 //! User pages.
+//!
+//! A form carries its *baseline* (`was`): the values that it first showed. A field is *disputed* if both the user
+//! (`mine`) and another writer (`theirs`) have changed it since. A form is *resumed* if its session had expired, and
+//! the login page has posted it again; it is then shown, but not saved.
 
 use std::collections::{BTreeMap, BTreeSet};
 

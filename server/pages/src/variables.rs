@@ -1,4 +1,7 @@
 //! Template variable pages.
+//!
+//! A variable is a value that templates refer to as `.var.NAME`. No page ever shows the value of a *protected*
+//! variable.
 
 use askama::Template;
 use axum::Extension;

@@ -7,7 +7,7 @@
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | `cors` | answers the preflights of listed origins, if there are any |
+//! | `cors` | answers the preflights of allowed origins, if there are any |
 //! | `ingress` | checks the request head, records metrics, and diverts the requests for `web_ports` |
 //! | `guard` | waits for causal tokens, authenticates, applies the user's limits and authorizes |
 //! | `conditions` | handles ETags, on the routes of one record |

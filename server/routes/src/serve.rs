@@ -400,7 +400,7 @@ fn service(
             }
 
             let mut response = router.call(request).await?;
-            let is_reusable = activity.unread.settle(awaits_continue).await;
+            let is_reusable = activity.unread.drain_short_body(awaits_continue).await;
             if response.extensions().get::<Switched>().is_some() {
                 activity.on_switch();
             } else if !is_reusable {

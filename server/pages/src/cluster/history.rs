@@ -1,4 +1,7 @@
 //! Cluster Info: trimming, unplaced edits and damaged documents.
+//!
+//! An *unplaced edit* was made on history that the cluster had already trimmed, and could not be replayed. An operator
+//! applies or dismisses it.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Cluster Info: the matrix of network checks.
+//!
+//! Each check diagnoses the path from one server to another. The report groups the *findings* of all those pairs into
+//! numbered *problems*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -37,7 +37,8 @@ const COLUMNS: &[Column] = &[("key", "Key"), ("modified", "Last modified"), ("ch
 /// The most documents that the page sorts itself. Beyond that, it offers only the orders of the API's list: by a field,
 /// or by ascending key.
 const ORDERED_MAX: usize = 5_000;
-/// Each field of the filter and the order gets a column. The fields that most rows have fill up to this number.
+/// Each field of the filter and the order gets a column. The most common other fields are added until there are this
+/// many.
 const FIELD_COLUMNS_MAX: usize = 12;
 /// Once a page has read this much, its other rows show no values.
 const PAGE_BYTES_MAX: usize = 32 << 20;

@@ -31,7 +31,7 @@ use crate::page::{PageError, Problem, Shell, show_as};
 /// History entries per page.
 const HISTORY_LINES_MAX: u32 = 100;
 /// Digits of an abbreviated hash.
-const SHORT_HASH_CHARS: usize = 12;
+pub(super) const SHORT_HASH_CHARS: usize = 12;
 
 /// The scope, collection and key from the page's path.
 pub(super) type DocumentPath = (String, String, String);
@@ -92,6 +92,7 @@ struct DocumentPage {
     text: Option<String>,
     /// The text in the editor.
     draft: String,
+    /// The disputes, for each of which the user must choose a value.
     choices: Vec<DisputedField>,
     /// The ETag when the editor opened.
     opened: String,
@@ -101,7 +102,7 @@ struct DocumentPage {
     is_revived: bool,
     changes: u32,
     modified: Moment,
-    disputes: Vec<ConflictBox>,
+    conflicts: Vec<ConflictBox>,
     lines: Vec<HistoryLine>,
     /// Number of changes before `lines`.
     earlier: u32,
@@ -237,7 +238,7 @@ impl DocumentPage {
             is_revived: summary.revived,
             changes: summary.changes,
             modified: Moment::new(summary.modified.0, now),
-            disputes: read.map(|view| conflict_boxes(view, &servers)).unwrap_or_default(),
+            conflicts: read.map(|view| conflict_boxes(view, &servers)).unwrap_or_default(),
             lines: lines.collect(),
             earlier,
             start,

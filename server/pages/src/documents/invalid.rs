@@ -9,7 +9,7 @@ use knot_api::schemas::{InvalidPage, InvalidQuery};
 use knot_domain::accounts::Caller;
 use knot_engine::documents::Scope;
 use knot_routes::api::error::ApiError;
-use knot_routes::api::path::{encode, label};
+use knot_routes::api::path::{collection_name, encode};
 use knot_routes::api::state::Shared;
 
 use super::scope_of;
@@ -32,7 +32,7 @@ pub(super) async fn read(
     Path((name, scope)): Path<(String, String)>,
     uri: Uri,
 ) -> Result<Response, PageError> {
-    let name = label(&name)?;
+    let name = collection_name(&name)?;
     let Query(mut query) = Query::<InvalidQuery>::try_from_uri(&uri).unwrap_or_default();
     query.zone = (scope_of(&api, &scope)? != Scope::Global).then(|| api.zone.to_string());
 

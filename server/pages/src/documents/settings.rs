@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_api::build;
 use knot_api::documents::{CollectionRequest, CollectionView};
 use knot_domain::accounts::Caller;
-use knot_routes::api::path::{encode, label};
+use knot_routes::api::path::{collection_name, encode};
 use knot_routes::api::state::Shared;
 use knot_routes::api::{collections, rules};
 
@@ -36,7 +36,7 @@ pub(super) async fn read(
     Extension(shell): Extension<Shell>,
     Path(name): Path<String>,
 ) -> Result<Response, PageError> {
-    let settings = collections::view(&api, &label(&name)?).await?;
+    let settings = collections::view(&api, &collection_name(&name)?).await?;
     let ttl = settings.ttl.clone().unwrap_or_default();
     let schema = schema_text(&settings);
     Ok(show_as(StatusCode::OK, &SettingsPage { shell, problem: None, settings, field: String::new(), ttl, schema }))
@@ -51,7 +51,7 @@ pub(super) async fn change(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let name = label(&name)?;
+    let name = collection_name(&name)?;
     let settings = collections::view(&api, &name).await?;
 
     let field = fields.text("field");

@@ -104,6 +104,6 @@ impl Version {
 }
 
 fn abbreviate(name: &str) -> String {
-    let hashes = name.split(',').map(|hash| hash.chars().take(12).collect::<String>());
+    let hashes = name.split(',').map(|hash| hash.chars().take(super::document::SHORT_HASH_CHARS).collect::<String>());
     hashes.collect::<Vec<_>>().join(", ")
 }

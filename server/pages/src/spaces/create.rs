@@ -1,4 +1,7 @@
 //! The pages that create a space: first the choice of a template, then the form.
+//!
+//! A *resident* space is stored only in its zone. A form is *resumed* if its session had expired, and the login page
+//! has posted it again; it is then shown, but not saved.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! Sends a user who is logged in back to a web port, with a ticket.
+//!
+//! A web port has an origin of its own, which never receives knot's session cookie. It sends the browser here with a
+//! nonce. The *ticket* is a short-lived, signed proof of the session for that nonce, which the port exchanges for its
+//! own cookie.
 
 use askama::Template;
 use axum::Extension;

@@ -1,4 +1,7 @@
 //! The page of the template editor. [`form`](super::form) reads what it submits.
+//!
+//! The form's *baseline* (`was`) records the values that it first showed, so that a save can merge with concurrent
+//! ones. A `Complaint` is a validation error in one field.
 
 use axum::http::StatusCode;
 use axum::response::Response;

@@ -1,4 +1,6 @@
 //! Previews a template's container with example values.
+//!
+//! `Facts` holds the values of the references in a template, such as `.user.username`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -127,9 +127,9 @@ async fn restore_document(api: &Api, by: &Caller, document: CheckedDocument) -> 
         return Ok(api.accounts.restore_value(by, id, value).await?);
     }
 
-    // A repair is a change for readers, even if the last intact version had this value.
+    // Healing a damaged document is a change for readers, even if the last intact version had this value.
     let queried = id.clone();
-    let is_repair = api.handle.query(move |engine, _| engine.is_damaged(&queried)).await?;
+    let was_damaged = api.handle.query(move |engine, _| engine.is_damaged(&queried)).await?;
 
     let options = WriteOptions { mode: Mode::Backup, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
     let request = EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put));
@@ -138,7 +138,7 @@ async fn restore_document(api: &Api, by: &Caller, document: CheckedDocument) -> 
         Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => false,
         written => written?.edited.changed,
     };
-    Ok(outcome(changed || is_repair))
+    Ok(outcome(changed || was_damaged))
 }
 
 /// Requires every permission. Both routes reach password hashes and roles, so any lesser right could be escalated.

@@ -199,7 +199,7 @@ impl Upload {
             return Ok(());
         }
 
-        let access = guard::identify(&self.api, &Method::POST, &self.headers).await?;
+        let access = guard::authenticate(&self.api, &Method::POST, &self.headers).await?;
         self.access = access.ok_or(ApiError::Unauthorized)?;
         if self.access.writable().keys(&self.target.collection).is_empty() {
             return Err(grants::refusal(&self.access));

@@ -1,6 +1,9 @@
 //! The `Knot-Causal` header: waits for a request's tokens, and adds a token to the response to a write.
 //!
 //! The wait precedes authentication, because the session or API token may be among the awaited writes.
+//!
+//! A *token* here is a causal token, which names writes that the client has seen. The `CausalContext` of a request
+//! collects the writes that the token of its response must cover.
 
 use std::time::Duration;
 

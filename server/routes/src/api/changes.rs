@@ -43,7 +43,7 @@ impl Subscriber for Credentials {
 
     fn reauthorize(&self) -> BoxFuture<'_, Option<(Access, Option<i64>)>> {
         Box::pin(async {
-            let access = guard::identify(&self.api, &Method::GET, &self.headers).await.ok()??;
+            let access = guard::authenticate(&self.api, &Method::GET, &self.headers).await.ok()??;
             let expires_at = self.api.accounts.right_expires_at(access.caller()).await.ok()?;
             Some((access, expires_at))
         })
@@ -107,7 +107,7 @@ pub(super) async fn confirm_refusal(
     let current = async {
         let complete_from = api.handle.query(|engine, now| engine.complete_from(now)).await?;
         api.accounts.caught_up_to(complete_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
-        guard::identify(api, &Method::GET, headers).await
+        guard::authenticate(api, &Method::GET, headers).await
     };
     let is_admitted_now = current.await.map(|access| access.as_ref().is_some_and(admits));
     match is_admitted_now {

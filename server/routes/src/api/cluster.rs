@@ -134,7 +134,7 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
 
     let would_lose_zone = wait && !close_zone && documents_only_here(&api).await? > 0;
     // The server may still place a pending edit while it hands over. Other unplaced edits need an operator.
-    if !is_last && (would_lose_zone || recovery::has_settled_unplaced(&api).await?) {
+    if !is_last && (would_lose_zone || recovery::has_unplaced_for_operator(&api).await?) {
         return Err(leave_refusal(&api, close_zone).await?.into());
     }
 

@@ -96,7 +96,7 @@ async fn replace(
 }
 
 fn collection_in_path(uri: &Uri) -> Result<String, ApiError> {
-    path::label(uri.path().rsplit('/').next().unwrap_or_default())
+    path::collection_name(uri.path().rsplit('/').next().unwrap_or_default())
 }
 
 async fn list(

@@ -1,7 +1,7 @@
-//! Lets the scripts of listed origins call the API with a bearer token.
+//! Lets the scripts of allowed origins call the API with a bearer token.
 //!
-//! Such a request neither uses nor sets the session cookie. A listed origin therefore gains nothing from a user who is
-//! logged in to the pages, and cannot log that user in as somebody else.
+//! Such a request neither uses nor sets the session cookie. An allowed origin therefore gains nothing from a user who
+//! is logged in to the pages, and cannot log that user in as somebody else.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use super::{causal, web_ports};
 /// How long a browser may reuse the answer to a preflight request.
 const PREFLIGHT_AGE: Duration = Duration::from_secs(600);
 
-/// Marks a request from a listed origin, which has no cookies.
+/// Marks a request from an allowed origin, which has no cookies.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ListedOrigin;
+pub(super) struct AllowedOrigin;
 
 type Origins = Arc<[String]>;
 
@@ -39,9 +39,9 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
     }
 
     let origins = Origins::from(origins);
-    let listed = origins.clone();
+    let allowed = origins.clone();
     let cors = CorsLayer::new()
-        .allow_origin(AllowOrigin::predicate(move |_, request| is_listed(&listed, &request.uri, &request.headers)))
+        .allow_origin(AllowOrigin::predicate(move |_, request| is_allowed(&allowed, &request.uri, &request.headers)))
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([
@@ -72,20 +72,20 @@ async fn except_web_ports(State(plain): State<Router>, request: Request, next: N
     response
 }
 
-/// Whether this is a cross-origin request to the API from a listed origin.
-fn is_listed(origins: &[String], uri: &Uri, headers: &HeaderMap) -> bool {
+/// Whether this is a cross-origin request to the API from an allowed origin.
+fn is_allowed(origins: &[String], uri: &Uri, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else { return false };
-    is_api(uri.path()) && !is_same_origin(headers) && origins.iter().any(|listed| listed == "*" || origin == listed)
+    is_api(uri.path()) && !is_same_origin(headers) && origins.iter().any(|allowed| allowed == "*" || origin == allowed)
 }
 
-/// Removes the cookies from the request of a listed origin, and from its response.
+/// Removes the cookies from the request of an allowed origin, and from its response.
 async fn without_cookies(State(origins): State<Origins>, mut request: Request, next: Next) -> Response {
-    if !is_listed(&origins, request.uri(), request.headers()) {
+    if !is_allowed(&origins, request.uri(), request.headers()) {
         return next.run(request).await;
     }
 
     request.headers_mut().remove(header::COOKIE);
-    request.extensions_mut().insert(ListedOrigin);
+    request.extensions_mut().insert(AllowedOrigin);
     let mut response = next.run(request).await;
     response.headers_mut().remove(header::SET_COOKIE);
     response

@@ -1,4 +1,7 @@
 //! One document: PUT, GET, PATCH, DELETE.
+//!
+//! The handlers turn the path, query and headers into a request for the domain. `holdings()` refuses a document that
+//! this server does not store, such as one of another zone.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -105,7 +108,8 @@ impl JsonSchema for JsonPatch {
         "JsonPatch".into()
     }
 
-    /// With `items`, which means the same here, openapi-python-client generates a PATCH that fails for every media type.
+    /// Uses `unevaluatedItems`. With `items`, which means the same here, openapi-python-client generates a PATCH that
+    /// fails for every media type.
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({"type": "array", "unevaluatedItems": {"type": "object"}})
     }

@@ -72,7 +72,7 @@ pub enum ApiError {
     PreconditionFailed(Etag),
     Member(MemberError),
     Causal(CausalError),
-    /// Like [`CausalError::Behind`], for a page that removes the token's cookie.
+    /// Like [`CausalError::Behind`], for a page that removes the causal token's cookie.
     PageBehind,
     /// No unplaced edit or damaged document has the requested number.
     NoEntry,

@@ -64,7 +64,7 @@ fn add_tags(tags: &mut EtagMatch, text: &str) -> Result<(), &'static str> {
 /// Strips a compressing proxy's suffix, such as `-gzip` or `;br`.
 fn strip_proxy_suffix(tag: &str) -> &str {
     match tag.split_at_checked(TAG_LENGTH) {
-        Some((own, mark)) if mark.starts_with(['-', ';', ':']) => own,
+        Some((own, suffix)) if suffix.starts_with(['-', ';', ':']) => own,
         _ => tag,
     }
 }

@@ -1,4 +1,7 @@
 //! Second factors.
+//!
+//! An *offer* is a new key for an authenticator app. The user *enrols* by sending that key back with a code from the
+//! app. That takes the password instead of a session, because a role can refuse every login without a factor.
 
 use axum::Extension;
 use axum::body::Body;

@@ -2,6 +2,10 @@
 //!
 //! Handlers receive a [`Caller`], and an [`Access`] that adds its [grants]. To prevent CSRF, cookie-authenticated
 //! writes must be same-origin. Browsers also attach cookies to requests from other sites.
+//!
+//! A `Caller` has *permissions*, each for a kind of request, and `limits`, which are the scopes of its API token.
+//! Grants are consulted only if those refuse the request. A causal token is no credential: it only makes the server
+//! wait for earlier writes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,12 +20,12 @@ use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
 use knot_node::handle::CausalContext;
 use tokio::time::Instant;
 
-use super::cors::ListedOrigin;
+use super::cors::AllowedOrigin;
 use super::detach::DetachOnDrop;
 use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
-use super::usage::Turn;
+use super::usage::RequestPermit;
 use super::{causal, changes, grants, path, query};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
@@ -30,7 +34,7 @@ pub(super) const SESSION_COOKIE: &str = "__Host-knot";
 /// requires `Secure`.
 pub const LOOPBACK_COOKIE: &str = "knot-loopback";
 
-/// After a longer wait for its turn, a request is authenticated again.
+/// After a longer wait for its permit, a request is authenticated again.
 const RIGHTS_AGE_MAX: Duration = Duration::from_millis(250);
 /// With these parameters, a list can read far more documents than it returns.
 const QUERY_PARAMETERS: [&str; 4] = ["where", "order", "count", "conflicts"];
@@ -51,12 +55,12 @@ pub(super) async fn admit(
 ) -> Response {
     let context = CausalContext::default();
     let is_write = !is_safe(request.method());
-    let has_tokens = request.headers().contains_key(causal::HEADER);
+    let has_causal_tokens = request.headers().contains_key(causal::HEADER);
 
     let admitted = authorize(&api, &operation, &context, &mut request).await;
     let mut response = match admitted {
-        Ok(Admission { may_see_servers, turn }) => {
-            let response = run(&context, turn, request, next).await;
+        Ok(Admission { may_see_servers, permit }) => {
+            let response = run(&context, permit, request, next).await;
             // A 421 lists the addresses of another zone's servers.
             let is_elsewhere =
                 operation.needs == Needs::Collection && response.status() == StatusCode::MISDIRECTED_REQUEST;
@@ -68,7 +72,7 @@ pub(super) async fn admit(
     if is_write {
         causal::add_token(&api, &context, &mut response).await;
     }
-    if is_write || has_tokens {
+    if is_write || has_causal_tokens {
         causal::add_run_id(&api, &mut response);
     }
     response.extensions_mut().insert(RouteLabel(operation.path));
@@ -81,7 +85,7 @@ pub(super) async fn admit(
 struct Admission {
     /// Whether the caller may learn the addresses of other servers.
     may_see_servers: bool,
-    turn: Turn,
+    permit: RequestPermit,
 }
 
 /// Waits for the request's causal tokens, then authenticates and authorizes the caller.
@@ -102,14 +106,14 @@ async fn authorize(
         if is_cross_site_write(request) {
             return Err(ApiError::CrossSite);
         }
-        return Ok(Admission { may_see_servers: false, turn: Turn::default() });
+        return Ok(Admission { may_see_servers: false, permit: RequestPermit::default() });
     }
 
     // The reader of a feed takes a refusal as final, so the server confirms it first.
     let is_feed = operation.path == changes::PATH;
     let is_query = is_safe(method) && is_query(operation, uri);
-    let (access, turn) = match identify_in_turn(api, method, headers, is_query).await? {
-        Some(identified) => identified,
+    let (access, permit) = match authenticate_within_limits(api, method, headers, is_query).await? {
+        Some(authenticated) => authenticated,
         None if is_feed => return Err(changes::confirm_refusal(api, headers, ApiError::Unauthorized, |_| true).await),
         None => return Err(unauthorized(api, headers).await),
     };
@@ -126,11 +130,11 @@ async fn authorize(
     let may_see_servers = may_see_servers(&caller);
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(access);
-    Ok(Admission { may_see_servers, turn })
+    Ok(Admission { may_see_servers, permit })
 }
 
 /// Whether the caller may learn the addresses of other servers.
-pub(super) fn may_see_servers(caller: &Caller) -> bool {
+pub fn may_see_servers(caller: &Caller) -> bool {
     caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster)
 }
 
@@ -139,9 +143,9 @@ pub(super) fn may_see_servers(caller: &Caller) -> bool {
 fn is_cross_site_write(request: &Request) -> bool {
     let headers = request.headers();
     let is_from_browser = headers.contains_key("sec-fetch-site") || headers.contains_key(header::ORIGIN);
-    // The response to a listed origin sets no cookie, so it cannot log the browser in.
-    let is_listed = request.extensions().get::<ListedOrigin>().is_some();
-    !is_safe(request.method()) && is_from_browser && !is_same_origin(headers) && !is_listed
+    // The response to an origin that CORS allows sets no cookie, so it cannot log the browser in.
+    let is_allowed_origin = request.extensions().get::<AllowedOrigin>().is_some();
+    !is_safe(request.method()) && is_from_browser && !is_same_origin(headers) && !is_allowed_origin
 }
 
 /// Allows a request by the caller's permissions, or else by its grants.
@@ -174,11 +178,11 @@ async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
 }
 
 /// Runs the handler. Writes complete even if the client disconnects, and `context` records them.
-pub async fn run(context: &CausalContext, turn: Turn, request: Request, next: Next) -> Response {
+pub async fn run(context: &CausalContext, permit: RequestPermit, request: Request, next: Next) -> Response {
     if is_safe(request.method()) {
-        return turn.run(request, next).await;
+        return permit.run(request, next).await;
     }
-    DetachOnDrop::new(context.clone().scope(turn.run(request, next))).await
+    DetachOnDrop::new(context.clone().scope(permit.run(request, next))).await
 }
 
 /// Checks a request against the caller's permissions and the scopes of its token. Grants do not count here.
@@ -220,31 +224,31 @@ pub fn is_safe(method: &Method) -> bool {
     *method == Method::GET || *method == Method::HEAD
 }
 
-/// Like [`identify`], and waits until the user's [limits](super::usage) allow another request.
-pub async fn identify_in_turn(
+/// Like [`authenticate`], and waits until the user's [limits](super::usage) allow another request.
+pub async fn authenticate_within_limits(
     api: &Api,
     method: &Method,
     headers: &HeaderMap,
     is_query: bool,
-) -> Result<Option<(Access, Turn)>, ApiError> {
-    let Some(access) = identify(api, method, headers).await? else { return Ok(None) };
-    let identified_at = Instant::now();
-    let turn = api.usage.turn(access.caller(), is_query).await?;
-    if identified_at.elapsed() <= RIGHTS_AGE_MAX {
-        return Ok(Some((access, turn)));
+) -> Result<Option<(Access, RequestPermit)>, ApiError> {
+    let Some(access) = authenticate(api, method, headers).await? else { return Ok(None) };
+    let authenticated_at = Instant::now();
+    let permit = api.usage.acquire(access.caller(), is_query).await?;
+    if authenticated_at.elapsed() <= RIGHTS_AGE_MAX {
+        return Ok(Some((access, permit)));
     }
 
     // The caller may have lost rights while the request waited.
-    Ok(Box::pin(identify(api, method, headers)).await?.map(|access| (access, turn)))
+    Ok(Box::pin(authenticate(api, method, headers)).await?.map(|access| (access, permit)))
 }
 
 /// Authenticates a request by its `Authorization` header or, if it has none, by its session cookie.
 ///
 /// Returns `None` without valid credentials.
-pub async fn identify(api: &Api, method: &Method, headers: &HeaderMap) -> Result<Option<Access>, ApiError> {
+pub async fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> Result<Option<Access>, ApiError> {
     if let Some(authorization) = headers.get(header::AUTHORIZATION) {
         let Some(token) = bearer_token(authorization) else { return Ok(None) };
-        return identify_bearer(api, token).await;
+        return authenticate_bearer(api, token).await;
     }
 
     let Some(key) = session_from_cookie(headers) else { return Ok(None) };
@@ -257,7 +261,7 @@ pub async fn identify(api: &Api, method: &Method, headers: &HeaderMap) -> Result
 }
 
 /// Authenticates a bearer token, which is the admin token, the key of a session or an API token.
-async fn identify_bearer(api: &Api, token: &str) -> Result<Option<Access>, ApiError> {
+async fn authenticate_bearer(api: &Api, token: &str) -> Result<Option<Access>, ApiError> {
     // Hash comparison is constant-time.
     if blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token) {
         return Ok(Some(api.accounts.directory().access(Caller::machine())));

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
 use super::error::{ApiError, RequestError};
-use super::guard::{RouteLabel, identify};
+use super::guard::{RouteLabel, authenticate};
 use super::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
 use super::state::Shared;
 use super::{path, web_ports};
@@ -39,7 +39,7 @@ pub(super) async fn observe(State(api): State<Shared>, request: Request, next: N
 pub(super) async fn not_found(State(api): State<Shared>, request: Request) -> Response {
     let uri = request.uri();
     let headers = request.headers();
-    let error = match identify(&api, request.method(), headers).await {
+    let error = match authenticate(&api, request.method(), headers).await {
         Ok(None) if is_api(uri.path()) => ApiError::Unauthorized,
         Ok(_) => ApiError::NoRoute,
         Err(error) => error,

@@ -1,4 +1,7 @@
 //! The stream into a space, and the owner's choice of who may use it.
+//!
+//! A *stream* is a WebSocket to a space's log, a command, a port or its files; to open one is to *enter* the space. A
+//! *guest* is a user with whom the space is shared.
 
 mod socket;
 

@@ -2,6 +2,8 @@
 //!
 //! A *refused change* is a write of a leaf that the cluster did not accept. The leaf lists it until its user applies or
 //! dismisses it.
+//!
+//! The *hub* is the part of a cluster server that serves leaves, and the *uplink* is a leaf's connection to it.
 
 mod refused;
 

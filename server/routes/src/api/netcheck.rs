@@ -1,4 +1,6 @@
 //! Network checks.
+//!
+//! One request checks the paths from this server to its peers, to one `target`, or with `all` between all servers.
 
 use std::time::Duration;
 

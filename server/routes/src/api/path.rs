@@ -29,17 +29,17 @@ pub(super) fn resource(path: &str) -> Result<Resource, ApiError> {
 /// Parses a path that ends with a collection.
 pub(super) fn collection(path: &str) -> Result<(Scope, String), ApiError> {
     let (scope, rest) = split_scope(path)?;
-    Ok((scope, label(rest)?))
+    Ok((scope, collection_name(rest)?))
 }
 
 /// The collection in a path, which may go on with a key.
 pub(super) fn collection_of(path: &str) -> Result<String, ApiError> {
     let (_, rest) = split_scope(path)?;
-    label(rest.split('/').next().unwrap_or_default())
+    collection_name(rest.split('/').next().unwrap_or_default())
 }
 
 /// Decodes and validates the name of a collection.
-pub fn label(text: &str) -> Result<String, ApiError> {
+pub fn collection_name(text: &str) -> Result<String, ApiError> {
     let collection = decode(text)?;
     if is_label(&collection, COLLECTION_BYTES_MAX) { Ok(collection) } else { Err(NameError::Collection.into()) }
 }

@@ -96,7 +96,7 @@ pub async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<EntryPag
 }
 
 /// Whether the first page has an entry that the server no longer retries.
-pub(super) async fn has_settled_unplaced(api: &Api) -> Result<bool, ApiError> {
+pub(super) async fn has_unplaced_for_operator(api: &Api) -> Result<bool, ApiError> {
     Ok(unplaced(api, &Caller::machine(), 0).await?.data.iter().any(|row| row.reason != "pending"))
 }
 

@@ -113,5 +113,5 @@ async fn quotas(
 }
 
 fn collection_in_path(uri: &Uri) -> Result<String, ApiError> {
-    path::label(uri.path().rsplit('/').nth(1).unwrap_or_default())
+    path::collection_name(uri.path().rsplit('/').nth(1).unwrap_or_default())
 }

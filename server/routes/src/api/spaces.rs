@@ -1,4 +1,7 @@
 //! Space endpoints.
+//!
+//! The domain checks the caller's right to each space. A *resident* space is stored only in its zone; other zones hold
+//! a *stub* with its owner and zone.
 
 use std::time::Duration;
 
@@ -246,8 +249,9 @@ async fn postpone(
     headers: HeaderMap,
     body: Body,
 ) -> Result<axum::Json<Postponed>, ApiError> {
+    const DEFAULT_MINUTES: u32 = 60;
     let PostponeRequest { minutes, .. } = body::form_or_default(&api, &headers, body).await?;
-    let until = api.spaces.postpone(&by, &id, Duration::from_mins(minutes.unwrap_or(60).into())).await?;
+    let until = api.spaces.postpone(&by, &id, Duration::from_mins(minutes.unwrap_or(DEFAULT_MINUTES).into())).await?;
     Ok(axum::Json(build!(Postponed { until })))
 }
 

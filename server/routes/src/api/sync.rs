@@ -35,6 +35,7 @@ async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, A
     };
     let (id, peers, catch_up) = api.handle.look(compare).await?;
 
+    // `connects` tells the client that this release takes the parameter `connect`.
     Ok(Json(build!(SyncStatus {
         id,
         zone: api.zone.to_string(),
@@ -74,7 +75,8 @@ fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
 
 /// Describes one peer. `member` is its entry in the member table, if it still has one.
 fn describe_peer(engine: &ServerEngine, record: &Record, member: Option<&Member>, now: Instant) -> PeerSync {
-    // A silent peer may have taken writes since its last report.
+    // A silent peer may have taken writes since its last report, so the earlier time counts. `None` is the least,
+    // so the result is unknown if either time is.
     let last_seen = member.and_then(|member| member.last_seen);
     let agreed = engine.agreed_with(record.node, now).min(last_seen);
 

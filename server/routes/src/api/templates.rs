@@ -1,4 +1,7 @@
 //! Template and variable endpoints.
+//!
+//! A `Definition` is a template with all its settings, and a `Complaint` is a validation error in one field. No
+//! response contains the value of a *protected* variable.
 
 use axum::Extension;
 use axum::body::Body;

@@ -1,4 +1,7 @@
 //! Member status history since startup.
+//!
+//! A *transition* is one change of a member's status. Its *evidence* says why this server believed it, and a *witness*
+//! is a server that the evidence names.
 
 use axum::extract::State;
 use axum::http::Uri;

@@ -8,8 +8,8 @@
 //! | queries that run | after `QUERY_WAIT_MAX` |
 //! | requests a second | if the wait would exceed `WAIT_MAX` |
 //!
-//! For the rate, each user has a time up to which their work is *paid*. A request moves it forward by one interval, and a
-//! read by another for each millisecond of computing. At 200 requests a second, a sort of 100 ms moves it by 0.5 s. A
+//! For the rate, each user has a time up to which their work is *paid*. A request moves it forward by one interval, and
+//! a read by another for each millisecond of computing. At 200 requests a second, a sort of 100 ms moves it by 0.5 s. A
 //! request waits until that time is at most `BURST` ahead.
 //!
 //! Only requests and chunks of a response wait. Work that has begun can hold a lock that other users need.
@@ -80,7 +80,7 @@ pub(crate) struct UserFeeds {
 
 /// The right to run one request. The default is that of a caller without limits.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct RequestPermit {
     user: Option<Arc<UserUsage>>,
     /// Whether the limit on the rate applies.
     is_paced: bool,
@@ -94,8 +94,8 @@ impl Usage {
     }
 
     /// Waits until the caller may run another request.
-    pub(super) async fn turn(&self, caller: &Caller, is_query: bool) -> Result<Turn, ApiError> {
-        let Some(user) = caller.user().map(|id| self.user(id)) else { return Ok(Turn::default()) };
+    pub(super) async fn acquire(&self, caller: &Caller, is_query: bool) -> Result<RequestPermit, ApiError> {
+        let Some(user) = caller.user().map(|id| self.user(id)) else { return Ok(RequestPermit::default()) };
         let request = user.requests.clone().try_acquire_owned().map_err(|_| UserBusy::Requests)?;
 
         let mut query = None;
@@ -111,7 +111,7 @@ impl Usage {
         if is_paced {
             pause(user.reserve(Instant::now())?).await;
         }
-        Ok(Turn { user: Some(user), is_paced, permits: [Some(request), query] })
+        Ok(RequestPermit { user: Some(user), is_paced, permits: [Some(request), query] })
     }
 
     /// Finds or creates the entry of a user.
@@ -141,7 +141,7 @@ impl Table {
     }
 }
 
-impl Turn {
+impl RequestPermit {
     /// Runs the handler. A write pays only for its request, because the engine does its work.
     pub(super) async fn run(self, request: Request, next: Next) -> Response {
         let Some(user) = self.user else { return next.run(request).await };

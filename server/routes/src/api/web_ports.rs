@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::proxy::Proxy;
 use super::error::ApiError;
-use super::guard::{self, cookie, cookies, identify};
+use super::guard::{self, authenticate, cookie, cookies};
 use super::path::encode;
 use super::query;
 use super::state::Shared;
@@ -78,7 +78,7 @@ impl Visit {
             Credential::None => None,
             Credential::Pass(pass) => api.spaces.web_ports().holder(pass, &self.address).await?,
             Credential::Bearer(_) => {
-                identify(api, &Method::GET, &self.headers()).await?.map(|access| access.caller().clone())
+                authenticate(api, &Method::GET, &self.headers()).await?.map(|access| access.caller().clone())
             }
         })
     }

@@ -60,7 +60,7 @@ impl Unread {
     /// request.
     ///
     /// It reads nothing from a client that `awaits_continue`, because that would ask the client to send its body.
-    pub(super) async fn settle(&self, awaits_continue: bool) -> bool {
+    pub(super) async fn drain_short_body(&self, awaits_continue: bool) -> bool {
         let slot = std::mem::take(&mut *self.slot.lock().unwrap_or_else(PoisonError::into_inner));
         let Slot::Returned(body) = slot else { return true };
 

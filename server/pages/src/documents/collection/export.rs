@@ -26,7 +26,7 @@ use super::cells::{NAME_BYTES_MAX, fields_of, string_of};
 use super::selection::{PageRequest, Selection};
 
 const CSV_COLUMNS_MAX: usize = 1_000;
-/// Without it, Excel does not read the file as UTF-8.
+/// Without this mark, Excel does not read the file as UTF-8.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// A spreadsheet evaluates a cell that starts with one of these. Some accept the full-width forms too.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -90,7 +90,7 @@ impl PageReader {
     async fn next(&mut self) -> Result<Option<Vec<Listed>>, ApiError> {
         let Some(after) = self.after.take() else { return Ok(None) };
         let access =
-            guard::identify(&self.api, &Method::GET, &self.credentials).await?.ok_or(ApiError::Unauthorized)?;
+            guard::authenticate(&self.api, &Method::GET, &self.credentials).await?.ok_or(ApiError::Unauthorized)?;
 
         // If the caller's grants change midway, the file would be complete under neither the old nor the new ones.
         let collection = &self.selection.collection;

@@ -50,7 +50,7 @@ pub(super) async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<Ser
 struct MembershipSnapshot {
     rows: Vec<MemberInfo>,
     /// The addresses at which a failed connection is harmless.
-    settled: BTreeSet<String>,
+    unneeded_addresses: BTreeSet<String>,
     missing: Vec<MissingMember>,
     shared: Vec<SharedAddress>,
 }
@@ -63,11 +63,11 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
     let links = api.handle.links().clone();
     let snapshot = api.handle.query(move |engine, now| MembershipSnapshot {
         rows: describe_members(engine, &links, now, wall),
-        settled: settled_addresses(engine),
+        unneeded_addresses: settled_addresses(engine),
         missing: missing(engine),
         shared: shared_addresses(engine, now),
     });
-    let MembershipSnapshot { mut rows, settled, missing, shared } = snapshot.await?;
+    let MembershipSnapshot { mut rows, unneeded_addresses, missing, shared } = snapshot.await?;
     if let Some(wanted) = wanted {
         rows.retain(|row| row.status.as_str() == wanted);
     }
@@ -81,7 +81,8 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
         }
     }
 
-    let problems = api.handle.links().problems(wall).into_iter().filter(|problem| !settled.contains(&problem.address));
+    let problems =
+        api.handle.links().problems(wall).into_iter().filter(|problem| !unneeded_addresses.contains(&problem.address));
     let shows_missing = api.is_clustered || !missing.is_empty();
     let members = build!(MemberList {
         total: rows.len(),

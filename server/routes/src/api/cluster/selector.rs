@@ -2,6 +2,9 @@
 //!
 //! Ids are unique, but names repeat when a server rejoins after losing its data. Among members of one name, the status
 //! decides.
+//!
+//! The *member table* is the engine's list of members. `departures` separately remembers the servers that are down and
+//! expected to return, even after that table has forgotten them.
 
 use std::cmp::Reverse;
 

@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::api::guard::identify;
+use crate::api::guard::authenticate;
 use crate::api::state::{Shared, stopped};
 
 /// How long a client has to send its first message.
@@ -105,7 +105,7 @@ impl SpaceStream {
     async fn until_access_is_lost(&self, open: &Open) -> StreamError {
         loop {
             sleep(CHECK_INTERVAL).await;
-            let checked = match identify(&self.api, &Method::GET, &self.headers).await {
+            let checked = match authenticate(&self.api, &Method::GET, &self.headers).await {
                 Ok(Some(access)) => self.api.spaces.check_stream(access.caller(), &self.space_id, open).await,
                 Ok(None) => Err(StreamError::new(Reason::Denied, "your login or token is no longer valid")),
                 Err(error) => {

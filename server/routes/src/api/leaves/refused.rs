@@ -1,4 +1,7 @@
 //! The routes that apply a leaf's refused changes, and resolve all of them at once.
+//!
+//! To *resolve* an entry is to apply it as a new write, or to dismiss it. The domain's module `listed` does that for
+//! refused changes and unplaced edits alike, and this module adds the audit entries.
 
 use axum::extract::{Path, State};
 use axum::http::Uri;

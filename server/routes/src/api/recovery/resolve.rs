@@ -1,4 +1,7 @@
 //! The routes that apply unplaced edits, and resolve all of them at once.
+//!
+//! To *resolve* an entry is to apply it as a new write, or to dismiss it. The domain's module `listed` does that for
+//! unplaced edits and refused changes alike, and this module adds the audit entries.
 
 use axum::extract::State;
 use axum::http::Uri;

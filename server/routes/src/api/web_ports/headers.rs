@@ -1,4 +1,6 @@
 //! The headers between a browser and the application behind a web port. The application is not trusted.
+//!
+//! The *pass* is knot's cookie on the port's origin, which proves the browser's login.
 
 use std::net::IpAddr;
 

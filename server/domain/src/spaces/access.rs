@@ -1,4 +1,7 @@
 //! Which callers may see and change a space.
+//!
+//! A *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and
+//! the zone.
 
 use knot_spaces::choices::Audience;
 use knot_spaces::index::Stub;

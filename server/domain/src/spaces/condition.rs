@@ -1,4 +1,7 @@
 //! What users see of a space besides its state: the reason, ports, last failure and coming stop.
+//!
+//! These come from the *report* of the server that runs the space, and from the *notes* that it stores beside the
+//! report.
 
 use std::sync::Arc;
 use std::time::Duration;

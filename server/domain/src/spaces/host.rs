@@ -3,6 +3,11 @@
 //! A *round* lists the runtime's containers, plans the steps to the state that the records ask for, and spawns a worker
 //! for each space that has steps. A round begins on a timer, when a relevant record changes, and when a worker is done.
 //! A space has at most one worker at a time.
+//!
+//! The *record* of a space says what users want, and a *report* what one server has observed. The *notes* beside a
+//! report hold the ports, the last failure and the planned auto-stop. A *generation* numbers one start of a space. A
+//! server's *facts* are what it publishes about itself, such as its container runtime. The *agent* is the pure planner
+//! in `knot_spaces::agent`; the type `Agent` is the way to Nomad.
 
 mod bugs;
 mod countdowns;

@@ -1,4 +1,7 @@
 //! The record kinds of spaces.
+//!
+//! A *kind* declares one system collection: the permission that reads it, whether zones can store it, how the in-memory
+//! directory indexes it, and the *topics* whose open pages refresh when it changes.
 
 use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
 use knot_spaces::record::{SPACE_STATES, SPACES, SpaceRecord};

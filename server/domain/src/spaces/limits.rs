@@ -1,4 +1,8 @@
 //! Quotas and name uniqueness for spaces.
+//!
+//! A template states what each of its spaces costs: *storage units* while it exists, and *compute units* while it runs.
+//! A *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and
+//! the zone.
 
 use knot_spaces::record::{SpaceRecord, State, Wanted};
 

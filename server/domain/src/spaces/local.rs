@@ -92,7 +92,7 @@ impl LocalServer {
         }
     }
 
-    pub(super) fn note_traffic(&self, space_id: &str) {
+    pub(super) fn record_traffic(&self, space_id: &str) {
         self.traffic.lock().unwrap_or_else(PoisonError::into_inner).insert(space_id.to_owned(), Instant::now());
     }
 

@@ -2,6 +2,10 @@
 //!
 //! Each operation takes the write lock, which also refreshes the caller's permissions. It checks the request against
 //! the directory, writes and audits. It then waits until the directory shows the write.
+//!
+//! The *directory* is the in-memory index of all records. A *manager* has Manage Spaces, and a *guest* is a user with
+//! whom the space is shared. A *generation* numbers one start of a space. `Refusal::AboveYou` names the permissions
+//! that the caller lacks.
 
 use std::sync::Arc;
 use std::time::Duration;

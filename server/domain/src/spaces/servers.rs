@@ -1,4 +1,6 @@
 //! The local view of servers that can host spaces.
+//!
+//! It joins the membership with each server's *facts*: what that server has published about its container runtime.
 
 use std::collections::BTreeMap;
 

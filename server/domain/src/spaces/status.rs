@@ -1,4 +1,8 @@
 //! Derives the state of a space from its record, its server's report and that server's facts.
+//!
+//! The *record* of a space says what users want, and a *report* what one server has observed. The *notes* beside a
+//! report hold the ports, the last failure and the planned auto-stop. A server's *facts* are what it publishes about
+//! itself, such as its container runtime. A *generation* numbers one start of a space.
 
 use knot_spaces::index::Facts;
 use knot_spaces::notes::PlannedStop;

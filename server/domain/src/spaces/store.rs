@@ -1,4 +1,7 @@
 //! Finds and writes the records of spaces, with their stubs and audit entries.
+//!
+//! A *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and
+//! the zone.
 
 use std::sync::Arc;
 

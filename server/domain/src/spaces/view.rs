@@ -1,4 +1,7 @@
 //! Spaces as shown to users. Times are Unix milliseconds.
+//!
+//! The *record* of a space says what users want, and a *report* what one server has observed. A *resident* space has
+//! its record only in its zone. Other zones see its *stub*, a global record with the owner and the zone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,11 +9,12 @@
 //! exchanges the ticket for a pass      <---  issues a ticket for that nonce
 //! ```
 //!
-//! The nonce binds the *ticket* to one browser, so a ticket in a log or a link is useless. Tickets and passes are signed
-//! with a secret of the cluster key. Any server can therefore check them, and none stores them.
+//! The nonce binds the *ticket* to one browser, so a ticket in a log or a link is useless. Tickets and passes are
+//! signed with a secret of the cluster key. Any server can therefore check them, and none stores them.
 //!
-//! Both have the form `CLAIM.SIGNATURE`. A ticket claims `USER.SESSION.EXPIRY`, and a pass `USER.SESSION`. The
-//! signature also covers the port and a *purpose*, so neither is valid at another port or in place of the other.
+//! Both have the form `PAYLOAD.SIGNATURE`. The payload of a ticket is `USER.SESSION.EXPIRY`, and that of a pass
+//! `USER.SESSION`. The signature also covers the port and a *purpose*, so neither is valid at another port or in place
+//! of the other.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -169,8 +170,8 @@ impl WebPorts {
     pub async fn ticket(&self, by: &Caller, address: &WebAddress, nonce: &str) -> Result<String, AccountError> {
         let (user, session) = by.user().zip(by.session()).ok_or(Refusal::NeedsUser)?;
         self.audit(by, address).await?;
-        let claim = format!("{user}.{session}.{}", self.clock.now() + TICKET_MS);
-        self.sign(&claim, address, &format!("ticket {nonce}")).await
+        let payload = format!("{user}.{session}.{}", self.clock.now() + TICKET_MS);
+        self.sign(&payload, address, &format!("ticket {nonce}")).await
     }
 
     /// Audits that the caller has opened the port. Fails unless the caller may do so.
@@ -188,8 +189,8 @@ impl WebPorts {
         address: &WebAddress,
         nonce: &str,
     ) -> Result<Option<String>, AccountError> {
-        let Some(claim) = self.verify(ticket, address, &format!("ticket {nonce}")).await? else { return Ok(None) };
-        let Some((user_and_session, expiry)) = claim.rsplit_once('.') else { return Ok(None) };
+        let Some(payload) = self.verify(ticket, address, &format!("ticket {nonce}")).await? else { return Ok(None) };
+        let Some((user_and_session, expiry)) = payload.rsplit_once('.') else { return Ok(None) };
 
         let is_fresh = expiry.parse().is_ok_and(|expiry: i64| self.clock.now() < expiry);
         if !is_fresh {
@@ -200,39 +201,39 @@ impl WebPorts {
 
     /// The user of a valid pass.
     pub async fn holder(&self, pass: &str, address: &WebAddress) -> Result<Option<Caller>, AccountError> {
-        match self.verify(pass, address, PASS).await?.and_then(|claim| claim.split_once('.')) {
+        match self.verify(pass, address, PASS).await?.and_then(|payload| payload.split_once('.')) {
             Some((user, session)) => self.sessions.caller_of(user, session).await,
             None => Ok(None),
         }
     }
 
-    async fn sign(&self, claim: &str, address: &WebAddress, purpose: &str) -> Result<String, AccountError> {
-        Ok(format!("{claim}.{}", self.signatures(claim, address, purpose).await?[0]))
+    async fn sign(&self, payload: &str, address: &WebAddress, purpose: &str) -> Result<String, AccountError> {
+        Ok(format!("{payload}.{}", self.signatures(payload, address, purpose).await?[0]))
     }
 
-    /// Returns the claim if its signature is valid.
+    /// Returns the payload if its signature is valid.
     async fn verify<'a>(
         &self,
         signed: &'a str,
         address: &WebAddress,
         purpose: &str,
     ) -> Result<Option<&'a str>, AccountError> {
-        let (claim, signature) = signed.rsplit_once('.').unwrap_or_default();
+        let (payload, signature) = signed.rsplit_once('.').unwrap_or_default();
         let Ok(signature) = blake3::Hash::from_hex(signature) else { return Ok(None) };
         // Hashes are compared in constant time.
-        let is_valid = self.signatures(claim, address, purpose).await?.contains(&signature);
-        Ok(is_valid.then_some(claim))
+        let is_valid = self.signatures(payload, address, purpose).await?.contains(&signature);
+        Ok(is_valid.then_some(payload))
     }
 
-    /// The valid signatures of a claim: one for each cluster key, primary first, and at least one.
+    /// The valid signatures of a payload: one for each cluster key, primary first, and at least one.
     async fn signatures(
         &self,
-        claim: &str,
+        payload: &str,
         address: &WebAddress,
         purpose: &str,
     ) -> Result<Vec<blake3::Hash>, AccountError> {
         let shared = self.store.handle().query(|engine, _| engine.derive_secrets("web ports")).await?;
-        let message = serde_json::json!([purpose, address.space_id, address.port, claim]).to_string();
+        let message = serde_json::json!([purpose, address.space_id, address.port, payload]).to_string();
         if shared.is_empty() {
             let secret = self.own_secret.get_or_init(|| self.store.fresh_key());
             return Ok(vec![blake3::keyed_hash(secret, message.as_bytes())]);

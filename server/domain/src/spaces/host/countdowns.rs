@@ -2,6 +2,10 @@
 //!
 //! The server never writes a space's record to stop it. After a partition, that write could merge with a user's later
 //! start and stop the wrong run. It marks the stop as due in its own notes instead, which name the generation.
+//!
+//! A *generation* numbers one start of a space. The server *announces* a stop by writing its time into its *notes*, the
+//! replicated details of its report on the space. Uptime is measured in *steady* (monotonic) time, and schedules apply
+//! in wall time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,7 +75,7 @@ impl Countdowns {
             let announced = planned_stop(directory, record);
             if seen.container_id.is_empty() {
                 // No user can reach it yet.
-                self.local.note_traffic(&record.id);
+                self.local.record_traffic(&record.id);
             }
 
             let run = (record.id.clone(), seen.generation);

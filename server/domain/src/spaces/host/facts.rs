@@ -1,4 +1,7 @@
 //! Publishes this server's start time, runtime and storage size.
+//!
+//! These *facts* tell other servers where a space can run, and appear on Cluster Info. The same record holds the
+//! server's *offer* to coordinate scheduled tasks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Resolves a space's template into the specification of its container.
+//!
+//! `Facts` holds the values of the references in a template, such as `.user.username`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +100,7 @@ impl Specs {
         let server = &self.variables;
         // An empty `TZ` would mean UTC.
         let user_timezone = if user.timezone.is_empty() { &server.timezone } else { &user.timezone };
-        // After a partition, two users can claim one address. Only the user that it leads to gets it.
+        // After a partition, two users can have one email address. Only the user that a lookup finds gets it.
         let address_holder = directory.find_user(&user.email).filter(|holder| holder.id == user.id);
 
         templates::Facts {

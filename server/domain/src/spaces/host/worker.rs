@@ -1,4 +1,8 @@
 //! Carries out the tasks of one space, and writes this server's report and notes about it.
+//!
+//! The *record* of a space says what users want, and a *report* what one server has observed. The *notes* beside a
+//! report hold the ports, the last failure and the planned auto-stop. They also name the *obstacle*: what keeps a
+//! start, stop or removal from finishing. A *generation* numbers one start of a space.
 
 use std::sync::Arc;
 

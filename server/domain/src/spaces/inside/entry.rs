@@ -1,4 +1,8 @@
 //! The entry server's end of a stream.
+//!
+//! The *entry server* is the one that the user talks to, and the *hosting server* has the container. The entry server
+//! validates the request, checks the caller's right, takes a *slot* within the limit on streams, and opens a *link* to
+//! the hosting server.
 
 use std::fmt;
 use std::sync::Arc;
@@ -147,7 +151,7 @@ impl EntryServer {
         audit: impl Future<Output = ()>,
     ) -> Result<Entered, StreamError> {
         let request = Request { space_id: record.id.clone(), identity, open };
-        let slot = self.slots.take(request.account().as_deref())?;
+        let slot = self.slots.take(request.limit_key().as_deref())?;
         let Link { reader, mut writer, .. } = self.link_to_host(record).await?;
 
         audit.await;

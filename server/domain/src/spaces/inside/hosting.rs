@@ -3,6 +3,9 @@
 //! Each link gets a task. It admits the request, opens a channel into the container, relays between the two, and closes
 //! them. A stream is *cut* if it ends before its process does, as after a disconnect or a lost right. `run` names this
 //! start of the server in the marks of processes.
+//!
+//! A *link* is the connection from the *entry server*, which the user talks to. A *mark* is an environment variable by
+//! which the server finds a stream's processes again. It also names the *visitor*: the user, space and API token.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -162,7 +165,7 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
     // Commands and SSH servers can leave processes that outlive the stream.
     let is_command = client.request.is_command();
     if is_command || matches!(client.request.open, Open::Ssh { .. }) {
-        server.visitors.note(visitor).await;
+        server.visitors.register(visitor).await;
     }
     if let Some(terminal) = &terminal {
         channel.output = terminal.record(channel.output);
@@ -218,7 +221,7 @@ async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
         let why = "the space's server does not know this request; it may run an earlier release of knot";
         let request: Request =
             serde_json::from_slice(&frame[1..]).map_err(|_| StreamError::new(Reason::Invalid, why))?;
-        let slot = if is_local { None } else { Some(server.slots.take(request.account().as_deref())?) };
+        let slot = if is_local { None } else { Some(server.slots.take(request.limit_key().as_deref())?) };
         let generation = await_right(server, &request).await?;
         Ok((generation, request, slot))
     };

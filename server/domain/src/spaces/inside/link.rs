@@ -9,6 +9,8 @@
 //! | 2 | | standard error |
 //!
 //! A frame of output, from its tag on, is the client's binary message.
+//!
+//! The *entry server* is the one that the user talks to, and the *hosting server* has the container.
 
 use std::io;
 
@@ -39,8 +41,9 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Whose limit the stream counts against. Web ports have their own, so that no page takes a user's terminals.
-    pub(super) fn account(&self) -> Option<String> {
+    /// The key under which the stream counts against a user's limit. Web ports count separately, so that no page takes
+    /// a user's terminals.
+    pub(super) fn limit_key(&self) -> Option<String> {
         let user = self.identity.user_id.clone();
         if matches!(self.open, Open::Web { .. }) { Some(format!("web {}", user.unwrap_or_default())) } else { user }
     }

@@ -5,6 +5,9 @@
 //! A *guest*, with whom the space is shared, may enter only if the owner
 //! admits guests. A token's scopes and the template can forbid single kinds of request. Each web port has an audience
 //! of its own.
+//!
+//! To *enter* is to open a stream to the space's log, a command, a port or its files. The *entry server*, which the
+//! user talks to, verifies the credential. The *hosting server*, which has the container, checks the right again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -201,7 +204,8 @@ impl EntryRights {
         self.admit(&caller, id, open).await
     }
 
-    /// The user with the present permissions. `None` if the user is not active, or the credential is known to be invalid.
+    /// The user with the present permissions. `None` if the user is not active, or the credential is known to be
+    /// invalid.
     async fn caller_for(&self, user: &str, identity: &Identity) -> Result<Option<Caller>, AccountError> {
         let now = self.clock.now();
         if let Some(session) = &identity.session_id {

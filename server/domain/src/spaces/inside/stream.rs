@@ -1,4 +1,7 @@
 //! Copies between one client and a channel into a container.
+//!
+//! This runs on the server that has the container. The *link* leads to the client, through the *entry server* that the
+//! client talks to. A stream is *cut* if it ends before its process does, as after a disconnect.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -92,7 +95,7 @@ impl<'a> Stream<'a> {
     ) -> Result<Event, StreamError> {
         let Request { space_id, identity, open } = self.request;
         let is_resumed = greeting.is_resumed;
-        self.note_traffic();
+        self.record_traffic();
         tokio::select! {
             outcome = self.copy_output(output, greeting, &mut link.writer) => outcome,
             () = self.copy_input(&mut link.reader, input, is_resumed) => Err(disconnected()),
@@ -102,9 +105,9 @@ impl<'a> Stream<'a> {
     }
 
     /// A log that is followed does not keep a space from being idle.
-    fn note_traffic(&self) {
+    fn record_traffic(&self) {
         if !matches!(self.request.open, Open::Logs { .. }) {
-            self.server.local.note_traffic(&self.request.space_id);
+            self.server.local.record_traffic(&self.request.space_id);
         }
     }
 
@@ -136,7 +139,7 @@ impl<'a> Stream<'a> {
             let sent = tokio::select! {
                 chunk = output.try_next() => {
                     let Some(chunk) = chunk? else { break };
-                    self.note_traffic();
+                    self.record_traffic();
                     if chunk == Chunk::InputUnread {
                         may_be_cut = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
                     }
@@ -239,7 +242,7 @@ impl<'a> Stream<'a> {
 
     /// A process may close its input and go on, so a failed write ends nothing.
     async fn write_input(&self, data: &[u8], input: &mut Input) {
-        self.note_traffic();
+        self.record_traffic();
         self.has_input.store(true, Ordering::Relaxed);
         if input.write_all(data).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
             self.was_reset.store(true, Ordering::Relaxed);

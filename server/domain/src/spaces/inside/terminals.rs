@@ -7,6 +7,8 @@
 //!          |   ^  ^-----a client resumes it-----'
 //!          '---' another client of the same user takes over
 //! ```
+//!
+//! A terminal belongs to one *visitor*: a user in one space, with the API token if there is one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,8 @@
 //! Ends all that a user has started in a space, once the user may no longer enter it.
 //!
-//! Processes outlive their streams, so the hosting server notes on its disk each *visitor*: a user in a space, and the
-//! API token if there is one. Every process carries the visitor's tag in its mark. A logout ends no visit, because the
-//! user keeps the right.
+//! Processes outlive their streams, so the hosting server records on its disk each *visitor*: a user in a space, and
+//! the API token if there is one. Every process carries the visitor's tag in its *mark*, an environment variable. A
+//! logout ends no visit, because the user keeps the right.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Visitors {
     }
 
     /// Begins to watch a visitor. The admin token is not watched, because it has no record that could lose a right.
-    pub(super) async fn note(&self, visitor: Visitor) {
+    pub(super) async fn register(&self, visitor: Visitor) {
         let mut known = self.known.lock().await;
         if !visitor.user_id.is_empty() && known.insert(visitor.clone()) {
             self.write(&visitor, Some(Bytes::new())).await;
@@ -125,7 +125,7 @@ impl Visitors {
         }
         let Hosting::On(containers) = self.local.hosting() else { return };
 
-        // A stream that begins from here on notes the visitor again.
+        // A stream that begins from here on registers the visitor again.
         self.known.lock().await.remove(&visitor);
         let end = async { Container::find(&*containers, &visitor.space_id).await?.end_visitor(&visitor.tag()).await };
         let ended = if may_run { Box::pin(end).await } else { Ok(()) };

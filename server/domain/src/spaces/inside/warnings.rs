@@ -3,23 +3,24 @@
 use crate::spaces::{AutoStop, StopCause};
 
 /// A terminal gets a warning whenever the remaining time falls below one of these.
-const MARKS_S: [u64; 3] = [15 * 60, 5 * 60, 60];
+const THRESHOLDS_S: [u64; 3] = [15 * 60, 5 * 60, 60];
 /// An idle stop gets its only warning below this time.
-const IDLE_MARK_S: u64 = 40;
+const IDLE_THRESHOLD_S: u64 = 40;
 
 /// The warnings that one stream has had.
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
-    /// How many marks had been passed at the last call.
+    /// How many thresholds had been passed at the last call.
     passed: usize,
 }
 
 impl Warnings {
     /// The warning that is due, if any. A stop that is postponed gets its warnings again.
     pub(super) fn advance(&mut self, stop: Option<AutoStop>) -> Option<String> {
-        // A short idle timeout is always within the earlier marks, also while the user types.
-        let stop = stop.filter(|stop| stop.cause != StopCause::Idle || stop.remaining.as_secs() < IDLE_MARK_S);
-        let passed = stop.map_or(0, |stop| MARKS_S.iter().filter(|mark| stop.remaining.as_secs() < **mark).count());
+        // A short idle timeout is always within the earlier thresholds, also while the user types.
+        let stop = stop.filter(|stop| stop.cause != StopCause::Idle || stop.remaining.as_secs() < IDLE_THRESHOLD_S);
+        let passed = stop
+            .map_or(0, |stop| THRESHOLDS_S.iter().filter(|threshold| stop.remaining.as_secs() < **threshold).count());
         let passed_before = std::mem::replace(&mut self.passed, passed);
         if passed <= passed_before {
             return None;

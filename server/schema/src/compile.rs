@@ -1,6 +1,9 @@
 //! Numbers the subschemas, and resolves the references between them.
 //!
 //! A reference can name an `$id` or an anchor that comes later, so references wait until the whole schema is read.
+//!
+//! A *node* is one compiled subschema. A *resource* is the root or a subschema with an `$id`; it is the base of the
+//! references and anchors within it.
 
 mod keywords;
 

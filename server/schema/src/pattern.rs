@@ -2,6 +2,8 @@
 //!
 //! That excludes backreferences and look-around. Lookaheads right after a leading `^` are common in generated schemas,
 //! and each is just another expression: `^(?!\.)\S+$` matches if `^\.` does not and `^\S+$` does.
+//!
+//! A check of a document has a budget of *steps*, from which each match pays for its worst case.
 
 mod translate;
 

@@ -7,6 +7,9 @@ use std::fmt::Write as _;
 use serde_json::{Number, Value};
 
 const EXCERPT_CHARS_MAX: usize = 120;
+/// What a canonical text costs in *steps*, the unit of a check's budget.
+const STEPS_PER_VALUE: usize = 2;
+const BYTES_PER_STEP: usize = 64;
 
 pub(crate) fn has_type(value: &Value, name: &str) -> bool {
     match value {
@@ -30,7 +33,7 @@ pub(crate) struct Canonical {
 pub(crate) fn canonical(value: &Value) -> Canonical {
     let mut text = String::new();
     let values = write_canonical(value, &mut text);
-    Canonical { steps: 2 * values + text.len() / 64, text }
+    Canonical { steps: STEPS_PER_VALUE * values + text.len() / BYTES_PER_STEP, text }
 }
 
 /// Compares two numbers. Integers compare exactly, even beyond the precision of a double.

@@ -1,4 +1,6 @@
 //! The interface to a real or simulated container runtime.
+//!
+//! A *generation* numbers one start of a space. Each container belongs to one generation.
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,4 +1,9 @@
 //! The in-memory index of spaces and their servers.
+//!
+//! The *record* of a space says what users want, and a *report* what one server has observed. The *notes* beside a
+//! report hold the ports, the last failure and the planned auto-stop. A *generation* numbers one start of a space. A
+//! *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and the
+//! zone.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,9 @@
 //! The container API cannot end a command or reach a port. For those, knot runs the scripts in `inside/*.sh` with the
 //! image's shell, and uses the calls in `os` if the server has the privileges. Nomad offers only logs and commands, so
 //! there the scripts do everything else.
+//!
+//! A `Mark` is an environment variable that is unique to one stream of a user, and by which the server finds that
+//! stream's processes.
 
 mod allocation;
 mod attach;
@@ -112,7 +115,7 @@ impl Channel {
 #[derive(Clone, Debug)]
 pub struct Container {
     backend: Backend,
-    seen: SpaceContainer,
+    details: SpaceContainer,
 }
 
 /// The API through which the server reaches a container.
@@ -125,8 +128,8 @@ enum Backend {
 impl Container {
     /// Looks up the space's container, running or not.
     pub async fn of(runtime: &Runtime, space_id: &str) -> Result<Self, InsideError> {
-        let seen = runtime.container_of(space_id).await?.ok_or(InsideError::NoContainer)?;
-        Ok(Self { backend: Backend::Local(runtime.clone()), seen })
+        let details = runtime.container_of(space_id).await?.ok_or(InsideError::NoContainer)?;
+        Ok(Self { backend: Backend::Local(runtime.clone()), details })
     }
 
     /// As [`Container::of`], in any runtime.
@@ -140,18 +143,18 @@ impl Container {
             containers.nomad().ok_or_else(|| InsideError::cannot("enter the space", "its runtime is simulated"))?;
         let (task, is_running) = nomad.task_of(space_id).await?.ok_or(InsideError::NoContainer)?;
         let id = task.allocation_id.clone();
-        let seen = SpaceContainer { id, is_running, has_commands: true, ..SpaceContainer::default() };
-        Ok(Self { backend: Backend::Nomad(task), seen })
+        let details = SpaceContainer { id, is_running, has_commands: true, ..SpaceContainer::default() };
+        Ok(Self { backend: Backend::Nomad(task), details })
     }
 
     /// The output of the main process: all of it, or the last `tail` lines.
     pub async fn logs(&self, follow: bool, tail: Option<u32>) -> Result<Channel, InsideError> {
         let output = match &self.backend {
             Backend::Local(runtime) => {
-                let log = Log { runtime, container_id: &self.seen.id, has_tty: self.seen.has_tty };
+                let log = Log { runtime, container_id: &self.details.id, has_tty: self.details.has_tty };
                 log.read(follow, tail).await
             }
-            Backend::Nomad(task) => task.log(follow && self.seen.is_running, tail).await,
+            Backend::Nomad(task) => task.log(follow && self.details.is_running, tail).await,
         };
         output.map(Channel::read_only)
     }
@@ -175,7 +178,7 @@ impl Container {
     }
 
     fn ensure_running(&self) -> Result<(), InsideError> {
-        if self.seen.is_running { Ok(()) } else { Err(InsideError::NotRunning) }
+        if self.details.is_running { Ok(()) } else { Err(InsideError::NotRunning) }
     }
 }
 

@@ -8,6 +8,9 @@
 //! | has an allocation whose main task runs | a running container, with the allocation's id |
 //! | waits for a node or an image, also after Nomad has lost or drained a node | a running container without an id |
 //! | was stopped, or Nomad has given up | a container that has exited |
+//!
+//! An *allocation* is Nomad's placement of a job on one machine. *The agent* in the table is knot's planner, whereas
+//! `Agent` below is the Nomad process that serves the API.
 
 mod job;
 mod read;
@@ -157,7 +160,8 @@ impl Nomad {
         definition["Meta"][SPACE] = json!(start.space_id);
         definition["Meta"][TASK] = json!(task);
 
-        // The generation comes last: the scout of the volumes copies `Meta`, and must not count as a start.
+        // The generation comes last: the job that finds a node for the volumes copies `Meta`, and must not count as a
+        // start.
         Box::pin(self.attach_volumes(start.space_id, options, &mut definition)).await?;
         definition["Meta"][GENERATION] = json!(start.generation.to_string());
 

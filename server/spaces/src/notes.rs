@@ -22,7 +22,7 @@ pub const LINES_BYTES_MAX: usize = 4 << 10;
 #[serde(default)]
 #[non_exhaustive]
 pub struct Notes {
-    /// Equals the report's generation until a container of the space has run on this server.
+    /// The report's generation if no container of the space has run on this server yet, and otherwise 0.
     pub never_ran_until: u64,
     /// The id of the container that `ports` describes.
     pub ports_of: String,

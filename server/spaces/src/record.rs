@@ -1,5 +1,8 @@
 //! A space's desired state (record) and observed state (report). Any server may patch the record; each report has one
 //! writer. Times are Unix milliseconds.
+//!
+//! A *generation* numbers one start of a space. For example, a restart sets the record to generation 3 while the report
+//! still says that generation 2 runs. Users see `Pending` until the server reports on generation 3.
 
 use std::collections::BTreeMap;
 

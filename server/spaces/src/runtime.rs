@@ -5,6 +5,9 @@
 //!
 //! All requests, also those of [`crate::inside`], go through the small HTTP client in `client`.
 //! `docs/decisions/own-container-client.md` says why knot uses no library for them.
+//!
+//! A *generation* numbers one start of a space. Each container has its space and generation in labels, so a repeated
+//! start finds its container, and a later start removes it.
 
 mod client;
 mod error;

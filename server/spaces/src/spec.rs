@@ -1,4 +1,7 @@
 //! Resolves a template into a container specification.
+//!
+//! The result has two parts: `ContainerSpec` is a released type that cannot gain fields, so later settings are in
+//! `Options`. `Facts` holds the values of the template's references.
 
 use crate::templates::{
     Bind, Complaint, Device, Facts, HIDDEN, Job, JobFile, NOMAD, PortMapping, PortRule, Template, VolumeNames, bind,
@@ -126,6 +129,7 @@ fn from_job(job: Job, template: &Template, facts: &Facts, volume_names: VolumeNa
         job_file: None,
     };
 
+    // A template that was exported without its secrets has `HIDDEN` as its password, and pulls without a login.
     let auth = job.auth.filter(|auth| auth.password != HIDDEN);
     // Docker rejects a host name when the network belongs to another container.
     let shares_network = job.network.starts_with("container:");

@@ -1,4 +1,6 @@
 //! The inside of a task that Nomad runs: its log, and files through the image's `tar`.
+//!
+//! An *allocation* is Nomad's placement of a job on one machine, and a *task* is one container in it.
 
 mod exec;
 mod hold;

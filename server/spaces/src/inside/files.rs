@@ -33,12 +33,12 @@ const KERNEL_MOUNTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 pub(super) struct Archives<'a> {
     container: &'a Container,
     runtime: &'a Runtime,
-    seen: &'a SpaceContainer,
+    details: &'a SpaceContainer,
 }
 
 impl<'a> Archives<'a> {
     pub(super) fn new(container: &'a Container, runtime: &'a Runtime) -> Self {
-        Self { container, runtime, seen: &container.seen }
+        Self { container, runtime, details: &container.details }
     }
 
     /// Implements [`Container::download`].
@@ -50,12 +50,12 @@ impl<'a> Archives<'a> {
         let found = self.stat(&path).await?.ok_or_else(|| InsideError::NoSuchPath(path.clone()))?;
 
         // The image's `tar` notices a folder that changes during the copy, which the runtime may not.
-        let may_change = self.seen.is_running && self.leads_to_folder(&found).await?;
+        let may_change = self.details.is_running && self.leads_to_folder(&found).await?;
         if may_change && let Some(channel) = Box::pin(self.pack(&path, found.is_link(), mark)).await? {
             return Ok((channel, true));
         }
 
-        let target = format!("/containers/{}/archive?path={}", self.seen.id, encoded(&self.literal(&path)));
+        let target = format!("/containers/{}/archive?path={}", self.details.id, encoded(&self.literal(&path)));
         let runtime = self.runtime.clone();
         let archive = async move { attach::get(&runtime, "read from the container", target, Framing::Raw).await };
         Ok((Channel::read_only(stream::once(archive).try_flatten().boxed()), !may_change))
@@ -80,14 +80,14 @@ impl<'a> Archives<'a> {
 
     /// Refuses a folder that is read-only, or in which the files would be lost before a process could see them.
     fn check_destination(&self, folder: &str) -> Result<(), InsideError> {
-        let enclosing = self.seen.mounts.iter().filter(|mount| Path::new(folder).starts_with(&mount.destination));
+        let enclosing = self.details.mounts.iter().filter(|mount| Path::new(folder).starts_with(&mount.destination));
         let innermost = enclosing.max_by_key(|mount| &mount.destination);
 
         // A running container is checked too, because it may stop before the upload begins.
         if innermost.is_some_and(|mount| !mount.is_writable) {
             return Err(InsideError::cannot(&format!("copy into {folder}"), "it is mounted read-only"));
         }
-        if !self.seen.is_running && innermost.is_none_or(Mount::is_anonymous) {
+        if !self.details.is_running && innermost.is_none_or(Mount::is_anonymous) {
             let why = "the next start discards all that is outside the template's volumes; start the space first";
             return Err(InsideError::cannot(&format!("copy into {folder}"), why));
         }
@@ -102,10 +102,10 @@ impl<'a> Archives<'a> {
         // With `copyUIDGID`, Podman gives the files to the container's user itself.
         let is_podman = self.is_podman();
         if !is_podman {
-            archive = Ownership::look_up(self.runtime, self.seen).await?.apply(archive);
+            archive = Ownership::look_up(self.runtime, self.details).await?.apply(archive);
         }
         let query = format!("path={}&noOverwriteDirNonDir=true&copyUIDGID={is_podman}", encoded(folder));
-        let request = Call::put_archive(format!("/containers/{}/archive?{query}", self.seen.id), archive);
+        let request = Call::put_archive(format!("/containers/{}/archive?{query}", self.details.id), archive);
 
         let client = self.runtime.client().clone();
         let uploaded = async move {
@@ -117,7 +117,7 @@ impl<'a> Archives<'a> {
     }
 
     pub(super) async fn stat(&self, path: &str) -> Result<Option<Stat>, InsideError> {
-        attach::stat(self.runtime, &self.seen.id, &self.literal(path)).await
+        attach::stat(self.runtime, &self.details.id, &self.literal(path)).await
     }
 
     /// Escapes a path. Podman reads the path of a download or a description as a pattern, but not that of an upload.
@@ -195,7 +195,7 @@ impl<'a> Archives<'a> {
         }
 
         let is_below = |mount: &Path| Path::new(&real).starts_with(mount);
-        let is_in_volume = self.seen.mounts.iter().any(|mount| is_below(&mount.destination));
+        let is_in_volume = self.details.mounts.iter().any(|mount| is_below(&mount.destination));
         match KERNEL_MOUNTS.into_iter().find(|mount| !is_in_volume && is_below(Path::new(mount))) {
             Some(mount) => {
                 let why = format!("Docker cannot copy below {mount}; pipe the data through `knot space exec`");
@@ -207,12 +207,12 @@ impl<'a> Archives<'a> {
 
     /// The mounts that Podman only imitates, because the container is stopped.
     fn unmounted(&self) -> &[Mount] {
-        if self.seen.is_running || !self.is_podman() { &[] } else { &self.seen.mounts }
+        if self.details.is_running || !self.is_podman() { &[] } else { &self.details.mounts }
     }
 
     /// The path without links, as the container resolves it. `None` if the container cannot be asked.
     async fn real_path(&self, path: &str) -> Result<Option<String>, InsideError> {
-        if !self.seen.is_running {
+        if !self.details.is_running {
             return Ok(None);
         }
         let Some(readlink) = self.container.find_program(&READLINKS).await? else { return Ok(None) };
@@ -242,7 +242,7 @@ impl<'a> Archives<'a> {
             pattern = format!(r"{parent}/\{name}");
         }
 
-        let found = attach::stat(self.runtime, &self.seen.id, &pattern).await?;
+        let found = attach::stat(self.runtime, &self.details.id, &pattern).await?;
         Ok(found.is_some_and(|found| found.is_link()))
     }
 
@@ -266,7 +266,7 @@ impl<'a> Archives<'a> {
     /// The runtimes differ in where a relative path starts, and give a final `/.` a meaning. They also drop the name
     /// before a `..`, even if that is a symbolic link, and would then copy another file.
     async fn absolute(&self, path: &str) -> Result<String, InsideError> {
-        let start = if path.starts_with('/') { "" } else { &self.seen.working_dir };
+        let start = if path.starts_with('/') { "" } else { &self.details.working_dir };
         let mut absolute = String::new();
         for part in start.split('/').chain(path.split('/')) {
             match part {

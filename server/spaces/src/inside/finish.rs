@@ -8,6 +8,9 @@
 //! 3. The script discards input up to its end, and exits with the command's code.
 //!
 //! The script reads the command from its input. As arguments, the words would make `pgrep -f` find the script.
+//!
+//! A `Mark` is an environment variable that is unique to one stream of a user, and by which the server finds that
+//! stream's processes. The end line contains it, so ordinary output does not look like one.
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};

@@ -32,15 +32,16 @@ pub(super) struct Ownership {
 
 impl Ownership {
     /// Finds the ids of the container's user in the container's own files.
-    pub(super) async fn look_up(runtime: &Runtime, seen: &SpaceContainer) -> Result<Self, InsideError> {
-        if seen.user.is_empty() {
+    pub(super) async fn look_up(runtime: &Runtime, details: &SpaceContainer) -> Result<Self, InsideError> {
+        if details.user.is_empty() {
             return Ok(Self::default());
         }
 
-        let users = read(runtime, seen, "/etc/passwd").await?;
-        let groups = read(runtime, seen, "/etc/group").await?;
-        let unknown = || InsideError::cannot(WHAT, format!("{} is not in its /etc/passwd and /etc/group", seen.user));
-        Self::resolve(&seen.user, &users, &groups).ok_or_else(unknown)
+        let users = read(runtime, details, "/etc/passwd").await?;
+        let groups = read(runtime, details, "/etc/group").await?;
+        let unknown =
+            || InsideError::cannot(WHAT, format!("{} is not in its /etc/passwd and /etc/group", details.user));
+        Self::resolve(&details.user, &users, &groups).ok_or_else(unknown)
     }
 
     /// Resolves `user[:group]`, given the contents of `/etc/passwd` and `/etc/group`.
@@ -113,8 +114,8 @@ fn find_id(file: &str, name_or_id: &str, column: usize) -> Option<u64> {
 }
 
 /// Reads a text file of the container. The result is empty if the image lacks the file.
-async fn read(runtime: &Runtime, seen: &SpaceContainer, path: &str) -> Result<String, InsideError> {
-    let request = Call::get(format!("/containers/{}/archive?path={path}", seen.id));
+async fn read(runtime: &Runtime, details: &SpaceContainer, path: &str) -> Result<String, InsideError> {
+    let request = Call::get(format!("/containers/{}/archive?path={path}", details.id));
     let Some(response) = call(WHAT, runtime.client().send(request)).await? else { return Ok(String::new()) };
     let archive = collect(WHAT, attach::output_of(response, Framing::Raw), ACCOUNTS_BYTES_MAX).await?;
 

@@ -6,6 +6,10 @@
 //! | is unprivileged, runs in a container, or uses Nomad | `relay.sh` runs a program of the image. |
 //!
 //! Both work with `network: none`, which still has a loopback interface.
+//!
+//! A connection is *cut* if it ends abnormally, as when the user disconnects or loses access. A `Mark` is an
+//! environment variable that is unique to one stream of a user, and by which the server finds that stream's processes.
+//! It also names the user, as the *visitor*.
 
 mod half_close;
 
@@ -92,7 +96,7 @@ impl Container {
         let shell = self.require_shell("start an SSH server").await?;
 
         // Containers with `network: host` share their ports, and each visitor's server passes on that visitor's mark.
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&self.seen.id, mark.visitor()));
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&self.details.id, mark.visitor()));
         let port = SSH_PORT_FIRST + u16::try_from(hash % SSH_PORTS).unwrap_or_default();
 
         let digits = port.to_string();
@@ -108,8 +112,8 @@ impl Container {
 
     /// Unconnected sockets in the container's network namespace.
     async fn sockets(&self) -> io::Result<(TcpSocket, Option<TcpSocket>)> {
-        let pid = self.seen.pid;
-        let id = self.seen.id.clone();
+        let pid = self.details.pid;
+        let id = self.details.id.clone();
         let (sender, receiver) = oneshot::channel();
 
         // The thread stays in that namespace, so it cannot be one of a pool.

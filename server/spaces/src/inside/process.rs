@@ -171,7 +171,7 @@ impl Container {
         for Mark(mark) in unfinished {
             self.end_if_possible(&["stream", mark, ""]).await?;
         }
-        if self.seen.has_commands { self.end_if_possible(&["abandoned", run]).await } else { Ok(()) }
+        if self.details.has_commands { self.end_if_possible(&["abandoned", run]).await } else { Ok(()) }
     }
 
     /// Kills every process that a visitor's streams started, including those of closed streams.
@@ -182,7 +182,7 @@ impl Container {
 
     /// Runs `end.sh`, unless the container is stopped or has no shell.
     async fn end_if_possible(&self, arguments: &[&str]) -> Result<(), InsideError> {
-        if self.seen.is_running
+        if self.details.is_running
             && let Some(shell) = self.find_shell().await?
         {
             self.run_end(shell, arguments).await?;
@@ -193,7 +193,7 @@ impl Container {
     /// A call of `env` that restores the variables which a shell drops or resets, such as `discovery.type`.
     async fn environment_prefix(&self, command: &[&str]) -> Result<Vec<&str>, InsideError> {
         let lost: Vec<&str> =
-            self.seen.environment.iter().map(String::as_str).filter(|variable| shell_loses(variable)).collect();
+            self.details.environment.iter().map(String::as_str).filter(|variable| shell_loses(variable)).collect();
         // `env` would take such a program for a variable.
         if lost.is_empty() || command.first().is_some_and(|program| program.contains('=')) {
             return Ok(Vec::new());
@@ -294,7 +294,7 @@ impl Container {
         window: Option<&Window>,
         mark: Option<&Mark>,
     ) -> Result<String, InsideError> {
-        let request = Call::post(format!("/containers/{}/exec", self.seen.id)).with_body(json!({
+        let request = Call::post(format!("/containers/{}/exec", self.details.id)).with_body(json!({
             "AttachStdin": true,
             "AttachStdout": true,
             "AttachStderr": true,
@@ -391,7 +391,7 @@ impl Process {
         let Some(ProcessState { running: Some(true), pid: Some(pid), .. }) = self.inspect().await? else {
             return Ok(());
         };
-        os::kill_group(pid, &self.container.seen.id).or(by_script)
+        os::kill_group(pid, &self.container.details.id).or(by_script)
     }
 
     async fn signal_by_script(&self, mode: EndMode, mark: &str, deadline: Instant) -> Result<(), InsideError> {
@@ -454,9 +454,10 @@ pub(super) fn quote(stderr: &[u8]) -> String {
 
 /// [`DETACH_KEYS`] and the end of the mark, which makes the sequence differ for each stream.
 fn detach_keys(mark: Option<&Mark>) -> String {
+    const MARK_CHARS: usize = 12;
     let mut keys = DETACH_KEYS.to_owned();
     if let Some(Mark(mark)) = mark {
-        for key in mark.chars().rev().take(12) {
+        for key in mark.chars().rev().take(MARK_CHARS) {
             keys.extend([',', key]);
         }
     }

@@ -1,4 +1,7 @@
 //! Persistent volumes of spaces.
+//!
+//! A volume's name can contain the name of its space, owner or template. Its *origin* label records those names at its
+//! creation, so that the space finds the volume again after a rename.
 
 use std::collections::HashMap;
 

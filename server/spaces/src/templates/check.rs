@@ -1,4 +1,7 @@
 //! Template validation.
+//!
+//! The schema `KEYS` checks the type and size of each field, and `check_content` the rest. Each error is a `Complaint`,
+//! which names a field.
 
 use serde_json::Value;
 
@@ -6,7 +9,7 @@ use super::definition::{Definition, NOMAD, Rules};
 use super::file::{KEYS, exported_fields};
 use super::record::{Complaint, NAME_BYTES_MAX, Platform, Template, TemplateVariable, VALUE_BYTES_MAX};
 use super::schema::Reader;
-use super::tree::{self, Fault};
+use super::tree::{self, Diagnostic};
 use super::variables::{Known, is_word};
 use super::{job, job_file};
 use crate::zones::{self, ZonesError};
@@ -25,7 +28,7 @@ impl Definition {
         let record: Value = exported_fields(self).into_iter().collect();
         let mut reader = Reader::default();
         reader.table(&tree::json(&record), &KEYS, "");
-        reader.faults.into_iter().map(field_complaint).chain(check_content(self, variables)).collect()
+        reader.diagnostics.into_iter().map(field_complaint).chain(check_content(self, variables)).collect()
     }
 }
 
@@ -62,8 +65,14 @@ fn zone_complaint(error: &ZonesError) -> Complaint {
     Complaint::of(&field, message, hint)
 }
 
-fn field_complaint(fault: Fault) -> Complaint {
-    Complaint { field: fault.path, line: None, path: String::new(), message: fault.message, hint: fault.hint }
+fn field_complaint(diagnostic: Diagnostic) -> Complaint {
+    Complaint {
+        field: diagnostic.path,
+        line: None,
+        path: String::new(),
+        message: diagnostic.message,
+        hint: diagnostic.hint,
+    }
 }
 
 /// Runs the checks that the schema cannot express.

@@ -1,8 +1,8 @@
 //! A template with the keys that the released [`Template`] has no field for.
 //!
 //! Earlier releases stored `with_terminal` and its siblings without acting on them, so a stored `false` means nothing.
-//! A feature is off only if the document has `without_terminal` or a sibling of that. Users never see those fields: in a
-//! [`Definition`], the `with_` fields tell the truth, and are true by default.
+//! A feature is off only if the document has `without_terminal` or a sibling of that. Users never see those fields: in
+//! a [`Definition`], the `with_` fields tell the truth, and are true by default.
 
 use std::ops::Deref;
 
@@ -19,7 +19,7 @@ pub const IDLE_FIELDS: [&str; 2] = ["idle_timeout", "idle_timeout_unit"];
 /// The platform of a template whose job is a Nomad job file.
 pub const NOMAD: &str = "nomad";
 
-/// The further fields of a template's document.
+/// The fields of a template's document that [`Template`] lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rules {

@@ -1,4 +1,7 @@
 //! Template import and export as TOML or YAML.
+//!
+//! Parsing and the schema yield `Diagnostic`s at bytes of the file, and the later checks yield `Complaint`s about
+//! fields. Both become `Mistake`s, which point into the file.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -14,7 +17,7 @@ use super::record::{
     unix_lines,
 };
 use super::schema::{Key, Kind, Reader, any};
-use super::tree::{self, Fault, Node};
+use super::tree::{self, Diagnostic, Node};
 use crate::auto_stop::minute_of_day;
 use crate::nearest::nearest;
 use crate::records;
@@ -138,12 +141,12 @@ impl<'a> TemplateFile<'a> {
             FileFormat::Toml => tree::toml(self.text()),
             FileFormat::Yaml => tree::yaml(self.text()),
         };
-        let root = root.map_err(|fault| vec![mistake(fault)])?;
+        let root = root.map_err(|diagnostic| vec![mistake(diagnostic)])?;
 
         let mut reader = Reader { is_handwritten: true, ..Reader::default() };
         let mut fields = reader.table(&root, &KEYS, "");
-        if !reader.faults.is_empty() {
-            return Err(reader.faults.into_iter().map(mistake).collect());
+        if !reader.diagnostics.is_empty() {
+            return Err(reader.diagnostics.into_iter().map(mistake).collect());
         }
 
         // Only files group the features in a table.
@@ -160,9 +163,13 @@ impl<'a> TemplateFile<'a> {
     }
 }
 
-fn mistake(fault: Fault) -> Mistake {
-    let message = if fault.path.is_empty() { fault.message } else { format!("{}: {}", fault.path, fault.message) };
-    Mistake { span: fault.span, message, hint: fault.hint }
+fn mistake(diagnostic: Diagnostic) -> Mistake {
+    let message = if diagnostic.path.is_empty() {
+        diagnostic.message
+    } else {
+        format!("{}: {}", diagnostic.path, diagnostic.message)
+    };
+    Mistake { span: diagnostic.span, message, hint: diagnostic.hint }
 }
 
 /// Finds the place of a complaint in the file: its line of a multi-line string, or else its field.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::ports::{LONG_FORM, PORTS_MAX, port_rules, shorten};
 use super::record::{Complaint, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use super::schema::{Key, Kind, Reader, any};
-use super::tree::{self, Fault, Node, Value};
+use super::tree::{self, Diagnostic, Node, Value};
 use super::user_values::Position;
 use super::values::{
     address, bind, capability, container_name, cpus, device, environment, extra_host, hostname, image, is_volume_name,
@@ -164,31 +164,31 @@ fn read_fields(
 ) -> Option<Fields> {
     let mut root = match tree::yaml(text) {
         Ok(root) => root,
-        Err(fault) => {
-            complaints.push(Complaint::in_text(field, text, fault));
+        Err(diagnostic) => {
+            complaints.push(Complaint::in_text(field, text, diagnostic));
             return None;
         }
     };
 
-    let faults = interpolate_root(&mut root, field, mode);
+    let diagnostics = interpolate_root(&mut root, field, mode);
     let is_unresolved = matches!(mode, Mode::Check(_));
-    let mut reader = Reader { faults, has_variables: is_unresolved, is_handwritten: is_unresolved };
+    let mut reader = Reader { diagnostics, has_variables: is_unresolved, is_handwritten: is_unresolved };
     // After a bad reference, the schema would report the same value again.
-    let fields = if reader.faults.is_empty() { reader.table(&root, keys, "") } else { Fields::new() };
-    if reader.faults.is_empty() {
+    let fields = if reader.diagnostics.is_empty() { reader.table(&root, keys, "") } else { Fields::new() };
+    if reader.diagnostics.is_empty() {
         return Some(fields);
     }
 
-    complaints.extend(reader.faults.into_iter().map(|fault| Complaint::in_text(field, text, fault)));
+    complaints.extend(reader.diagnostics.into_iter().map(|diagnostic| Complaint::in_text(field, text, diagnostic)));
     None
 }
 
 /// Checks or resolves all references. The top-level key above a reference decides which values a user may give it.
-fn interpolate_root(root: &mut Node, field: &str, mode: &Mode<'_>) -> Vec<Fault> {
+fn interpolate_root(root: &mut Node, field: &str, mode: &Mode<'_>) -> Vec<Diagnostic> {
     let has_login = tree::value(root, "auth").is_some();
     let Value::Map(entries) = &mut root.value else { return Vec::new() };
 
-    let mut faults = Vec::new();
+    let mut diagnostics = Vec::new();
     for (name, node) in entries {
         let position = match name.text.as_str() {
             "volumes" | "devices" if field == "job" => Position::Mount,
@@ -197,17 +197,17 @@ fn interpolate_root(root: &mut Node, field: &str, mode: &Mode<'_>) -> Vec<Fault>
             "image" if has_login => Position::PrivateImage,
             _ => Position::Text,
         };
-        interpolate(node, mode, position, &name.text, &mut faults);
+        interpolate(node, mode, position, &name.text, &mut diagnostics);
     }
-    faults
+    diagnostics
 }
 
 /// Checks or resolves references recursively.
-fn interpolate(node: &mut Node, mode: &Mode<'_>, position: Position, path: &str, faults: &mut Vec<Fault>) {
+fn interpolate(node: &mut Node, mode: &Mode<'_>, position: Position, path: &str, diagnostics: &mut Vec<Diagnostic>) {
     let span = node.span.clone();
     match &mut node.value {
         Value::Scalar { text, is_quoted } => {
-            if let Some(filled) = interpolate_text(text, &span, mode, position, path, faults) {
+            if let Some(filled) = interpolate_text(text, &span, mode, position, path, diagnostics) {
                 *text = filled;
                 // A reference in quotes may still give a flag or a number.
                 *is_quoted = false;
@@ -215,16 +215,16 @@ fn interpolate(node: &mut Node, mode: &Mode<'_>, position: Position, path: &str,
         }
         Value::List(items) => {
             for (at, item) in items.iter_mut().enumerate() {
-                interpolate(item, mode, position, &format!("{path}[{at}]"), faults);
+                interpolate(item, mode, position, &format!("{path}[{at}]"), diagnostics);
             }
         }
         Value::Map(entries) => {
             for (name, item) in entries {
                 let span = name.span.clone();
-                if let Some(filled) = interpolate_text(&name.text, &span, mode, position, path, faults) {
+                if let Some(filled) = interpolate_text(&name.text, &span, mode, position, path, diagnostics) {
                     name.text = filled;
                 }
-                interpolate(item, mode, position, &format!("{path}.{}", name.text), faults);
+                interpolate(item, mode, position, &format!("{path}.{}", name.text), diagnostics);
             }
         }
     }
@@ -237,21 +237,21 @@ fn interpolate_text(
     mode: &Mode<'_>,
     position: Position,
     path: &str,
-    faults: &mut Vec<Fault>,
+    diagnostics: &mut Vec<Diagnostic>,
 ) -> Option<String> {
-    let faults_max = COMPLAINTS_MAX.saturating_sub(faults.len());
-    if !variables::has_references(text) || faults_max == 0 {
+    let diagnostics_max = COMPLAINTS_MAX.saturating_sub(diagnostics.len());
+    if !variables::has_references(text) || diagnostics_max == 0 {
         return None;
     }
 
     let found = match mode {
-        Mode::Check(known) => variables::check(text, span, known, faults_max),
+        Mode::Check(known) => variables::check(text, span, known, diagnostics_max),
         Mode::Resolve(facts) => match variables::resolve(text, span, facts, position) {
             Ok(filled) => return Some(filled),
-            Err(fault) => vec![fault],
+            Err(diagnostic) => vec![diagnostic],
         },
     };
-    faults.extend(found.into_iter().map(|fault| Fault { path: path.to_owned(), ..fault }));
+    diagnostics.extend(found.into_iter().map(|diagnostic| Diagnostic { path: path.to_owned(), ..diagnostic }));
     None
 }
 
@@ -271,8 +271,8 @@ fn is_invalid_volume_name(name: &str) -> bool {
 fn check_consistency(text: &str, job: &Fields, declared: &[String], complaints: &mut Vec<Complaint>) {
     let mut complain = |path: &str, message: String, hint: &str| {
         let span = span_of(text, path);
-        let fault = Fault { path: path.to_owned(), ..Fault::new(span, message, Some(hint)) };
-        complaints.push(Complaint::in_text("job", text, fault));
+        let diagnostic = Diagnostic { path: path.to_owned(), ..Diagnostic::new(span, message, Some(hint)) };
+        complaints.push(Complaint::in_text("job", text, diagnostic));
     };
 
     if job.get("image").and_then(serde_json::Value::as_str).is_none_or(str::is_empty) {

@@ -50,8 +50,10 @@ pub(super) fn check(template: &Template, known: &Known) -> Vec<Complaint> {
 
     let mut offset = 0;
     for line in template.job.split_inclusive('\n') {
-        let faults = variables::check(line, &(offset..offset), known, COMPLAINTS_MAX.saturating_sub(complaints.len()));
-        complaints.extend(faults.into_iter().map(|fault| Complaint::in_text("job", &template.job, fault)));
+        let diagnostics =
+            variables::check(line, &(offset..offset), known, COMPLAINTS_MAX.saturating_sub(complaints.len()));
+        complaints
+            .extend(diagnostics.into_iter().map(|diagnostic| Complaint::in_text("job", &template.job, diagnostic)));
         offset += line.len();
     }
     complaints
@@ -81,7 +83,8 @@ impl JobFile {
             }
             value
         });
-        let text = text.map_err(|fault| vec![Complaint { line: None, ..Complaint::in_text("job", "", fault) }])?;
+        let text =
+            text.map_err(|diagnostic| vec![Complaint { line: None, ..Complaint::in_text("job", "", diagnostic) }])?;
 
         // Going backwards keeps the earlier offsets valid.
         let mut control_text = text.clone();

@@ -60,7 +60,7 @@ pub struct Template {
     /// The document's key; empty in a template that was read from a file.
     #[serde(rename = "template_id")]
     pub id: String,
-    /// The claimed name. After a conflict, the directory shows it with a suffix.
+    /// The name that the author has chosen. If two templates get one name concurrently, one is shown with a suffix.
     pub name: String,
     /// Free text for users who choose a template.
     #[serde(deserialize_with = "lines")]
@@ -319,15 +319,15 @@ impl Complaint {
         }
     }
 
-    /// A complaint about the line of `text`, the value of `field`, at which the fault begins.
-    pub(super) fn in_text(field: &str, text: &str, fault: tree::Fault) -> Self {
-        let before = text.get(..fault.span.start).unwrap_or(text);
+    /// A complaint about the line of `text`, the value of `field`, at which the diagnostic begins.
+    pub(super) fn in_text(field: &str, text: &str, diagnostic: tree::Diagnostic) -> Self {
+        let before = text.get(..diagnostic.span.start).unwrap_or(text);
         Self {
             field: field.to_owned(),
             line: Some(before.matches('\n').count() + 1),
-            path: fault.path,
-            message: fault.message,
-            hint: fault.hint,
+            path: diagnostic.path,
+            message: diagnostic.message,
+            hint: diagnostic.hint,
         }
     }
 }

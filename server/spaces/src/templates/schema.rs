@@ -1,13 +1,13 @@
 //! Validates a tree against a declarative schema and converts it to JSON.
 //!
-//! A schema is a list of [`Key`]s. The [`Reader`] goes on after an invalid value, so that a user sees all faults at
-//! once. A *path* such as `ports[2].name` tells where a fault is.
+//! A schema is a list of [`Key`]s. The [`Reader`] goes on after an invalid value, so that a user sees all diagnostics
+//! at once. A *path* such as `ports[2].name` tells where a diagnostic is.
 
 use std::ops::Range;
 
 use serde_json::Map;
 
-use super::tree::{Fault, Name, Node, Value};
+use super::tree::{Diagnostic, Name, Node, Value};
 use super::{lookalike, variables};
 use crate::nearest::nearest;
 
@@ -50,10 +50,10 @@ pub(crate) fn any(_: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Converts nodes to JSON, and collects a fault for each invalid one.
+/// Converts nodes to JSON, and collects a diagnostic for each invalid one.
 #[derive(Debug, Default)]
 pub(crate) struct Reader {
-    pub(crate) faults: Vec<Fault>,
+    pub(crate) diagnostics: Vec<Diagnostic>,
     /// Whether `${{` starts an unresolved reference.
     pub(crate) has_variables: bool,
     /// Whether values were typed by a user rather than interpolated.
@@ -66,7 +66,7 @@ impl Reader {
         let mut read = Map::new();
         let Value::Map(entries) = &node.value else {
             let message = "must be a table of names and values".to_owned();
-            self.fault(node.span.clone(), path, message, Some("write `name: value`".to_owned()));
+            self.diagnostic(node.span.clone(), path, message, Some("write `name: value`".to_owned()));
             return read;
         };
 
@@ -74,7 +74,7 @@ impl Reader {
             let inside = if path.is_empty() { name.text.clone() } else { format!("{path}.{}", name.text) };
             let Some(key) = keys.iter().find(|key| key.name == name.text) else {
                 let hint = unknown_key_hint(&name.text, keys);
-                self.fault(name.span.clone(), &inside, "unknown key".to_owned(), Some(hint));
+                self.diagnostic(name.span.clone(), &inside, "unknown key".to_owned(), Some(hint));
                 continue;
             };
             if !value.is_nothing()
@@ -196,9 +196,9 @@ impl Reader {
             return self.entry(item, bytes_max, rule, path);
         }
 
-        let faults_before = self.faults.len();
+        let diagnostics_before = self.diagnostics.len();
         let text = shorten(&self.table(item, keys, path));
-        if self.faults.len() > faults_before {
+        if self.diagnostics.len() > diagnostics_before {
             return None;
         }
         self.check_text(item, &text, bytes_max, rule, path).then_some(text)
@@ -209,13 +209,13 @@ impl Reader {
         let Value::Scalar { text, .. } = &item.value else {
             let hint = "write each string after a `-`, quoted if it contains `: `";
             let message = format!("must be a string, found {}", item.kind());
-            self.fault(item.span.clone(), path, message, Some(hint.to_owned()));
+            self.diagnostic(item.span.clone(), path, message, Some(hint.to_owned()));
             return None;
         };
         self.check_text(item, text, bytes_max, rule, path).then(|| text.clone())
     }
 
-    /// Returns whether a text is valid, and records a fault if it is not.
+    /// Returns whether a text is valid, and records a diagnostic if it is not.
     fn check_text(&mut self, node: &Node, text: &str, bytes_max: usize, rule: Rule, path: &str) -> bool {
         let checked = if text.len() > bytes_max {
             Err(format!("must have at most {bytes_max} bytes, not {}", text.len()))
@@ -243,7 +243,7 @@ impl Reader {
         } else if breaks_rule && let Some(found) = lookalike::hint(text) {
             hint = Some(found);
         }
-        self.fault(node.span.clone(), path, message, hint);
+        self.diagnostic(node.span.clone(), path, message, hint);
         false
     }
 
@@ -258,19 +258,19 @@ impl Reader {
         self.refuse(node, path, &format!("must have at most {count_max} entries, not {count}"), "remove some")
     }
 
-    /// Records a fault and returns `None`. A lookalike in the value replaces the `hint`.
+    /// Records a diagnostic and returns `None`. A lookalike in the value replaces the `hint`.
     fn refuse<T>(&mut self, node: &Node, path: &str, message: &str, hint: &str) -> Option<T> {
         let found = match &node.value {
             Value::Scalar { text, .. } => lookalike::hint(text),
             Value::List(_) | Value::Map(_) => None,
         };
         let hint = found.as_deref().unwrap_or(hint);
-        self.fault(node.span.clone(), path, message.to_owned(), Some(hint.to_owned()));
+        self.diagnostic(node.span.clone(), path, message.to_owned(), Some(hint.to_owned()));
         None
     }
 
-    fn fault(&mut self, span: Range<usize>, path: &str, message: String, hint: Option<String>) {
-        self.faults.push(Fault { span, path: path.to_owned(), message, hint });
+    fn diagnostic(&mut self, span: Range<usize>, path: &str, message: String, hint: Option<String>) {
+        self.diagnostics.push(Diagnostic { span, path: path.to_owned(), message, hint });
     }
 }
 

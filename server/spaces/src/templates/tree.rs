@@ -40,7 +40,7 @@ pub(crate) struct Name {
 
 /// An error at some bytes of the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct Diagnostic {
     pub(crate) span: Range<usize>,
     /// Such as `ports[2].name`; empty for the root.
     pub(crate) path: String,
@@ -48,7 +48,7 @@ pub(crate) struct Fault {
     pub(crate) hint: Option<String>,
 }
 
-impl Fault {
+impl Diagnostic {
     pub(crate) fn new(span: Range<usize>, message: impl Into<String>, hint: Option<&str>) -> Self {
         Self { span, path: String::new(), message: message.into(), hint: hint.map(str::to_owned) }
     }
@@ -82,12 +82,12 @@ struct Open {
 }
 
 /// Parses YAML. Empty input yields an empty map.
-pub(crate) fn yaml(text: &str) -> Result<Node, Fault> {
+pub(crate) fn yaml(text: &str) -> Result<Node, Diagnostic> {
     let offsets = Offsets::new(text);
     let mut builder = Builder::default();
     for event in Parser::new_from_str(text) {
         let (event, span) =
-            event.map_err(|error| syntax_fault(text, offsets.byte(error.marker().index()), error.info()))?;
+            event.map_err(|error| syntax_diagnostic(text, offsets.byte(error.marker().index()), error.info()))?;
         builder.handle_event(event, offsets.byte(span.start.index())..offsets.byte(span.end.index()))?;
     }
 
@@ -108,22 +108,22 @@ struct Builder {
 }
 
 impl Builder {
-    fn handle_event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), Fault> {
+    fn handle_event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), Diagnostic> {
         match event {
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Ok(()),
             Event::DocumentStart(_) if self.root.is_some() => {
-                Err(Fault::new(span, "only one document is allowed", Some("remove it and the `---`")))
+                Err(Diagnostic::new(span, "only one document is allowed", Some("remove it and the `---`")))
             }
             Event::DocumentStart(_) => Ok(()),
 
-            Event::Alias(_) => Err(alias_fault(span)),
+            Event::Alias(_) => Err(alias_diagnostic(span)),
             Event::Scalar(_, _, anchor, _) | Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _)
                 if anchor != 0 =>
             {
-                Err(alias_fault(span))
+                Err(alias_diagnostic(span))
             }
             Event::Scalar(_, _, _, Some(_)) | Event::SequenceStart(_, Some(_)) | Event::MappingStart(_, Some(_)) => {
-                Err(Fault::new(span, "tags are not supported", Some("remove the `!` and what belongs to it")))
+                Err(Diagnostic::new(span, "tags are not supported", Some("remove the `!` and what belongs to it")))
             }
 
             Event::Scalar(text, style, ..) => {
@@ -139,7 +139,7 @@ impl Builder {
     }
 
     /// Begins a node. A scalar is complete at once.
-    fn begin(&mut self, span: Range<usize>, value: Value) -> Result<(), Fault> {
+    fn begin(&mut self, span: Range<usize>, value: Value) -> Result<(), Diagnostic> {
         self.nodes += 1;
         if self.nodes > NODES_MAX || self.open.len() >= DEPTH_MAX {
             return Err(too_large(span));
@@ -154,7 +154,7 @@ impl Builder {
     }
 
     /// Adds a complete node to its parent, or makes it the root. In a map, keys and values alternate.
-    fn attach(&mut self, node: Node) -> Result<(), Fault> {
+    fn attach(&mut self, node: Node) -> Result<(), Diagnostic> {
         let Some(Open { node: parent, name }) = self.open.last_mut() else {
             self.root = Some(node);
             return Ok(());
@@ -167,11 +167,11 @@ impl Builder {
             (Value::Map(entries), None) => match node.value {
                 Value::Scalar { text, .. } if entries.iter().any(|(earlier, _)| earlier.text == text) => {
                     let message = format!("`{text}` is a duplicate");
-                    return Err(Fault::new(node.span, message, Some("remove one of the two")));
+                    return Err(Diagnostic::new(node.span, message, Some("remove one of the two")));
                 }
                 Value::Scalar { text, .. } => *name = Some(Name { span: node.span, text }),
                 Value::List(_) | Value::Map(_) => {
-                    return Err(Fault::new(node.span, "a name is a single word", Some("write `name: value`")));
+                    return Err(Diagnostic::new(node.span, "a name is a single word", Some("write `name: value`")));
                 }
             },
             (Value::Scalar { .. }, _) => unreachable!("a single value is never open"),
@@ -180,11 +180,11 @@ impl Builder {
     }
 }
 
-/// The fault for an error of the YAML parser at the byte `at`.
-fn syntax_fault(text: &str, at: usize, message: &str) -> Fault {
+/// The diagnostic for an error of the YAML parser at the byte `at`.
+fn syntax_diagnostic(text: &str, at: usize, message: &str) -> Diagnostic {
     let usual = "a value that contains `{`, `}`, `[`, `]`, `#` or `: ` has to be in quotes";
     let found = likely_cause(text, at);
-    Fault::new(at..at + 1, format!("invalid YAML: {message}"), Some(found.as_deref().unwrap_or(usual)))
+    Diagnostic::new(at..at + 1, format!("invalid YAML: {message}"), Some(found.as_deref().unwrap_or(usual)))
 }
 
 /// Looks for a lookalike or tab near a syntax error. Parsers often report an adjacent line.
@@ -198,13 +198,13 @@ fn likely_cause(text: &str, at: usize) -> Option<String> {
     [line, previous, next].into_iter().flatten().find_map(lookalike::line_hint)
 }
 
-fn alias_fault(span: Range<usize>) -> Fault {
-    Fault::new(span, "anchors and aliases are not supported", Some("write the value out wherever it is needed"))
+fn alias_diagnostic(span: Range<usize>) -> Diagnostic {
+    Diagnostic::new(span, "anchors and aliases are not supported", Some("write the value out wherever it is needed"))
 }
 
-fn too_large(span: Range<usize>) -> Fault {
+fn too_large(span: Range<usize>) -> Diagnostic {
     let message = format!("more than {NODES_MAX} values, or more than {DEPTH_MAX} levels of nesting");
-    Fault::new(span, message, Some("simplify the file"))
+    Diagnostic::new(span, message, Some("simplify the file"))
 }
 
 /// The span of a path such as `ports[2].name`: that of its last key or list entry.
@@ -256,17 +256,22 @@ pub(crate) fn json(value: &serde_json::Value) -> Node {
     Node { span: 0..0, value }
 }
 
-pub(crate) fn toml(text: &str) -> Result<Node, Fault> {
+pub(crate) fn toml(text: &str) -> Result<Node, Diagnostic> {
     let table = DeTable::parse(text).map_err(|error| {
         let span = error.span().unwrap_or(0..0);
         let found = likely_cause(text, span.start);
-        Fault::new(span, format!("invalid TOML: {}", error.message()), found.as_deref())
+        Diagnostic::new(span, format!("invalid TOML: {}", error.message()), found.as_deref())
     })?;
     let mut nodes = 0;
     from_toml_table(table.get_ref(), 0..text.len(), 0, &mut nodes)
 }
 
-fn from_toml_table(table: &DeTable<'_>, span: Range<usize>, depth: usize, nodes: &mut usize) -> Result<Node, Fault> {
+fn from_toml_table(
+    table: &DeTable<'_>,
+    span: Range<usize>,
+    depth: usize,
+    nodes: &mut usize,
+) -> Result<Node, Diagnostic> {
     let mut entries = Vec::new();
     for (name, value) in table.iter() {
         let name = Name { span: name.span(), text: name.get_ref().clone().into_owned() };
@@ -276,7 +281,7 @@ fn from_toml_table(table: &DeTable<'_>, span: Range<usize>, depth: usize, nodes:
     Ok(Node { span, value: Value::Map(entries) })
 }
 
-fn from_toml(value: &Spanned<DeValue<'_>>, depth: usize, nodes: &mut usize) -> Result<Node, Fault> {
+fn from_toml(value: &Spanned<DeValue<'_>>, depth: usize, nodes: &mut usize) -> Result<Node, Diagnostic> {
     let span = value.span();
     *nodes += 1;
     if *nodes > NODES_MAX || depth > DEPTH_MAX {
@@ -288,7 +293,7 @@ fn from_toml(value: &Spanned<DeValue<'_>>, depth: usize, nodes: &mut usize) -> R
         DeValue::String(text) => Value::Scalar { text: text.clone().into_owned(), is_quoted: true },
         DeValue::Integer(number) => {
             let number = i64::from_str_radix(&number.as_str().replace('_', ""), number.radix());
-            plain(number.map_err(|_| Fault::new(span.clone(), "this number is too large", None))?.to_string())
+            plain(number.map_err(|_| Diagnostic::new(span.clone(), "this number is too large", None))?.to_string())
         }
         DeValue::Float(number) => plain(number.as_str().to_owned()),
         DeValue::Boolean(flag) => plain(flag.to_string()),
@@ -366,9 +371,9 @@ mod tests {
             ("a: [1\n", "", "invalid YAML"),
             ("a: b: c\n", "", "invalid YAML"),
         ] {
-            let fault = yaml(text).unwrap_err();
-            assert!(fault.message.contains(wording), "{text}: {fault:?}");
-            assert!(place.is_empty() || text[fault.span.clone()].starts_with(place), "{text}: {fault:?}");
+            let diagnostic = yaml(text).unwrap_err();
+            assert!(diagnostic.message.contains(wording), "{text}: {diagnostic:?}");
+            assert!(place.is_empty() || text[diagnostic.span.clone()].starts_with(place), "{text}: {diagnostic:?}");
         }
         assert!(yaml(&"[".repeat(DEPTH_MAX + 2)).is_err());
         assert!(yaml(&"- 1\n".repeat(NODES_MAX + 1)).unwrap_err().message.contains("more than"));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::tree::Fault;
+use super::tree::Diagnostic;
 use super::user_values::{Placed, Position, Rejection, is_chosen_by_user};
 use crate::nearest::nearest;
 
@@ -149,14 +149,14 @@ pub(super) fn is_only_references(text: &str) -> bool {
     parts(text, &(0..0)).iter().all(is_reference)
 }
 
-/// Returns up to `faults_max` faults for malformed references and unknown names. Each gets the span `at`.
-pub(super) fn check(text: &str, at: &Range<usize>, known: &Known, faults_max: usize) -> Vec<Fault> {
-    let faulty = |reference: Result<Reference<'_>, Fault>| match reference {
+/// Returns up to `diagnostics_max` diagnostics for malformed references and unknown names. Each gets the span `at`.
+pub(super) fn check(text: &str, at: &Range<usize>, known: &Known, diagnostics_max: usize) -> Vec<Diagnostic> {
+    let diagnose = |reference: Result<Reference<'_>, Diagnostic>| match reference {
         Ok(reference) if known.has(reference.name) => None,
         Ok(reference) => Some(unknown_variable(reference.name, at, known)),
-        Err(fault) => Some(fault),
+        Err(diagnostic) => Some(diagnostic),
     };
-    parts(text, at).into_iter().filter_map(|part| faulty(part.reference?)).take(faults_max).collect()
+    parts(text, at).into_iter().filter_map(|part| diagnose(part.reference?)).take(diagnostics_max).collect()
 }
 
 /// The names that `text` refers to, without their leading dots. Malformed references are skipped.
@@ -166,7 +166,7 @@ pub fn names_in(text: &str) -> BTreeSet<&str> {
 }
 
 /// Fills in the references, and checks the values of users against their `position`.
-pub(super) fn resolve(text: &str, at: &Range<usize>, facts: &Facts, position: Position) -> Result<String, Fault> {
+pub(super) fn resolve(text: &str, at: &Range<usize>, facts: &Facts, position: Position) -> Result<String, Diagnostic> {
     let mut chosen = Vec::new();
     let resolved = substitute(text, at, facts, RESOLVED_BYTES_MAX, |name, value, offset| {
         if is_chosen_by_user(name) {
@@ -189,7 +189,7 @@ pub(super) fn resolve(text: &str, at: &Range<usize>, facts: &Facts, position: Po
             position.check(placed)
         };
         if let Err(Rejection { why, hint }) = checked {
-            return Err(Fault::new(at.clone(), format!("the value of .{name} {why}"), Some(hint)));
+            return Err(Diagnostic::new(at.clone(), format!("the value of .{name} {why}"), Some(hint)));
         }
     }
     Ok(resolved)
@@ -202,7 +202,7 @@ pub(super) fn substitute<'a>(
     facts: &Facts,
     bytes_max: usize,
     mut fill: impl FnMut(&'a str, String, usize) -> String,
-) -> Result<String, Fault> {
+) -> Result<String, Diagnostic> {
     let mut resolved = String::with_capacity(text.len());
     let mut bytes = 0;
     for part in parts(text, at) {
@@ -220,7 +220,7 @@ pub(super) fn substitute<'a>(
         bytes += part.before.len() + value.len();
         if bytes > bytes_max {
             let message = format!("with its variables filled in this is larger than {bytes_max} bytes");
-            return Err(Fault::new(at.clone(), message, Some("shorten the variables")));
+            return Err(Diagnostic::new(at.clone(), message, Some("shorten the variables")));
         }
         resolved.push_str(&fill(name, value, resolved.len()));
     }
@@ -243,7 +243,7 @@ struct Reference<'a> {
 /// Literal text, and the reference that follows it. Only the last part of a text can lack one.
 struct Part<'a> {
     before: &'a str,
-    reference: Option<Result<Reference<'a>, Fault>>,
+    reference: Option<Result<Reference<'a>, Diagnostic>>,
 }
 
 fn parts<'a>(text: &'a str, at: &Range<usize>) -> Vec<Part<'a>> {
@@ -253,8 +253,8 @@ fn parts<'a>(text: &'a str, at: &Range<usize>) -> Vec<Part<'a>> {
         let before = &rest[..open];
         let inside = &rest[open + OPEN.len()..];
         let Some(close) = inside.find(CLOSE) else {
-            let fault = Fault::new(at.clone(), "`${{` is not closed", Some("write `}}` after the name"));
-            parts.push(Part { before, reference: Some(Err(fault)) });
+            let diagnostic = Diagnostic::new(at.clone(), "`${{` is not closed", Some("write `}}` after the name"));
+            parts.push(Part { before, reference: Some(Err(diagnostic)) });
             return parts;
         };
         parts.push(Part { before, reference: Some(parse_reference(&inside[..close], at)) });
@@ -265,9 +265,13 @@ fn parts<'a>(text: &'a str, at: &Range<usize>) -> Vec<Part<'a>> {
 }
 
 /// Parses the text between `${{` and `}}`: one name, and functions before it or after a `|`.
-fn parse_reference<'a>(inside: &'a str, at: &Range<usize>) -> Result<Reference<'a>, Fault> {
+fn parse_reference<'a>(inside: &'a str, at: &Range<usize>) -> Result<Reference<'a>, Diagnostic> {
     let refuse = |message: String| {
-        Err(Fault::new(at.clone(), message, Some("write `${{ .name }}`, with toUpper or toLower in front if need be")))
+        Err(Diagnostic::new(
+            at.clone(),
+            message,
+            Some("write `${{ .name }}`, with toUpper or toLower in front if need be"),
+        ))
     };
     let shown = inside.trim();
 
@@ -299,14 +303,14 @@ pub(super) fn is_word(word: &str) -> bool {
     !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-')
 }
 
-fn unknown_variable(name: &str, at: &Range<usize>, known: &Known) -> Fault {
+fn unknown_variable(name: &str, at: &Range<usize>, known: &Known) -> Diagnostic {
     let hint = match (known.nearest(name), name.split_once('.')) {
         (Some(near), _) => format!("did you mean `.{near}`?"),
         (None, Some(("var", name))) => format!("create a template variable `{name}`, or allow it in this zone"),
         (None, Some(("custom", name))) => format!("add a custom field `{name}` to the template"),
         (None, _) => format!("expected .var.*, .custom.* and .{}", NAMES.join(", .")),
     };
-    Fault::new(at.clone(), format!("there is no variable `.{name}`"), Some(&hint))
+    Diagnostic::new(at.clone(), format!("there is no variable `.{name}`"), Some(&hint))
 }
 
 #[cfg(test)]
@@ -352,11 +356,11 @@ mod tests {
             ("${{ .space.name .user.id }}", "`.space.name .user.id` is not a valid name / write"),
             ("${{ .space..name }}", "`.space..name` is not a valid name / write"),
         ] {
-            let faults = check(text, &(3..9), &known, 9);
-            let [fault] = faults.as_slice() else { panic!("{text}: {faults:?}") };
-            let found = format!("{} / {}", fault.message, fault.hint.as_deref().unwrap_or_default());
+            let diagnostics = check(text, &(3..9), &known, 9);
+            let [diagnostic] = diagnostics.as_slice() else { panic!("{text}: {diagnostics:?}") };
+            let found = format!("{} / {}", diagnostic.message, diagnostic.hint.as_deref().unwrap_or_default());
             assert!(found.starts_with(wording), "{text}: {found}");
-            assert_eq!(fault.span, 3..9);
+            assert_eq!(diagnostic.span, 3..9);
         }
         assert_eq!(check("${{ .var.anything }}", &(0..1), &Known::default(), 9), []);
     }

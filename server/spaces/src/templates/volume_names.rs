@@ -144,8 +144,8 @@ fn assign_by_pattern<'a>(
         let Some(found) = free.find(|volume| is_match(&wanted.pattern, volume)) else { continue };
 
         let equally_precise = unmatched.iter().filter(|other| other.precision() == wanted.precision());
-        let claims = equally_precise.filter(|other| is_match(&other.pattern, found)).count();
-        if claims > 1 || wanted.has_free_value() {
+        let contenders = equally_precise.filter(|other| is_match(&other.pattern, found)).count();
+        if contenders > 1 || wanted.has_free_value() {
             return Err(found);
         }
         assigned.insert(wanted.name.clone(), found);

@@ -1,14 +1,14 @@
 //! Keeps the output of a command whole.
 //!
 //! Nomad's Docker driver closes the connection when a command exits, and drops the output that is still on its way. So
-//! `hold.sh` stays as the command's parent, and ends each output with a random *sign*:
+//! `hold.sh` stays as the command's parent, and ends each output with a random *sentinel*:
 //!
-//! 1. After the command, the script prints the sign, the exit code and two process ids on standard error.
-//! 2. The server starts a second command, which makes the script print the sign on standard output.
+//! 1. After the command, the script prints the sentinel, the exit code and two process ids on standard error.
+//! 2. The server starts a second command, which makes the script print the sentinel on standard output.
 //! 3. When that has arrived, the server closes the input of the second command, which then ends the script.
 //!
-//! A search for the sign must hold back bytes that might begin it. That would stall a protocol such as SSH, so standard
-//! output is searched only from step 2 on.
+//! A search for the sentinel must hold back bytes that might begin it. That would stall a protocol such as SSH, so
+//! standard output is searched only from step 2 on.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -35,7 +35,7 @@ pub(in crate::inside) async fn start(
     let wrapped = [&["/bin/sh", "-c", HOLD, "sh", &key], command].concat();
     let (exec, (input, output)) = Exec::start(task, &wrapped, environment, window).await?;
 
-    let search = SignSearch { sign: format!("\x1e{key}").into_bytes(), held: BytesMut::new() };
+    let search = SentinelSearch { sentinel: format!("\x1e{key}").into_bytes(), held: BytesMut::new() };
     let held = HeldOutput {
         task: task.clone(),
         exec: exec.clone(),
@@ -62,7 +62,7 @@ struct HeldOutput {
     exec: Exec,
     output: Output,
     has_terminal: bool,
-    search: SignSearch,
+    search: SentinelSearch,
     /// Set from step 2 on.
     release: Option<Release>,
 }
@@ -83,13 +83,13 @@ enum OutputPart {
 }
 
 impl HeldOutput {
-    /// Reads one chunk, and takes the next step if it completes a sign.
+    /// Reads one chunk, and takes the next step if it completes a sentinel.
     async fn next_part(&mut self) -> Result<OutputPart, InsideError> {
         // A terminal merges standard error into standard output.
-        let is_sign_on_stdout = self.has_terminal || self.release.is_some();
+        let is_sentinel_on_stdout = self.has_terminal || self.release.is_some();
         let (data, to_chunk): (_, fn(Bytes) -> Chunk) = match self.next_chunk().await? {
-            Some(Chunk::Stdout(data)) if is_sign_on_stdout => (data, Chunk::Stdout),
-            Some(Chunk::Stderr(data)) if !is_sign_on_stdout => (data, Chunk::Stderr),
+            Some(Chunk::Stdout(data)) if is_sentinel_on_stdout => (data, Chunk::Stdout),
+            Some(Chunk::Stderr(data)) if !is_sentinel_on_stdout => (data, Chunk::Stderr),
             Some(other) => return Ok(OutputPart::More(vec![other])),
             // The script was killed, as when the space stops.
             None if self.exec.exit_code() != Some(0) => return Ok(OutputPart::Last(Vec::new())),
@@ -100,7 +100,7 @@ impl HeldOutput {
         let chunks = text.chunks(CHUNK_BYTES_MAX).map(|piece| to_chunk(text.slice_ref(piece))).collect();
         let Some(words) = words else { return Ok(OutputPart::More(chunks)) };
 
-        // After the second sign, both outputs are complete.
+        // After the second sentinel, both outputs are complete.
         if let Some(release) = &self.release {
             self.exec.set_exit_code(release.exit_code);
             return Ok(OutputPart::Last(chunks));
@@ -131,7 +131,7 @@ impl HeldOutput {
 }
 
 impl Release {
-    /// Takes step 2. `words` is what the script printed after its first sign.
+    /// Takes step 2. `words` is what the script printed after its first sentinel.
     async fn start(task: &Task, words: &str) -> Result<Self, InsideError> {
         let unreadable = || truncation_error("the shell around the command reported no exit code");
         let [code, sleep_pid, script_pid] = words.split_whitespace().collect::<Vec<_>>()[..] else {
@@ -151,22 +151,23 @@ fn truncation_error(symptom: &str) -> InsideError {
     ))
 }
 
-/// Finds the sign in output that arrives in pieces.
-struct SignSearch {
-    sign: Vec<u8>,
-    /// The end of the output so far, from where it may be the sign.
+/// Finds the sentinel in output that arrives in pieces.
+struct SentinelSearch {
+    sentinel: Vec<u8>,
+    /// The end of the output so far, from where it may be the sentinel.
     held: BytesMut,
 }
 
-impl SignSearch {
-    /// The output to pass on, and the words between the sign and its `;` once those have arrived.
+impl SentinelSearch {
+    /// The output to pass on, and the words between the sentinel and its `;` once those have arrived.
     fn split(&mut self, data: &[u8]) -> (Bytes, Option<String>) {
         self.held.extend_from_slice(data);
-        let begins_sign = |at: &usize| self.held[*at..].iter().zip(&self.sign).all(|(found, wanted)| found == wanted);
-        let sign_start = (0..self.held.len()).find(begins_sign).unwrap_or(self.held.len());
-        let mut text = self.held.split_to(sign_start);
+        let begins_sentinel =
+            |at: &usize| self.held[*at..].iter().zip(&self.sentinel).all(|(found, wanted)| found == wanted);
+        let sentinel_start = (0..self.held.len()).find(begins_sentinel).unwrap_or(self.held.len());
+        let mut text = self.held.split_to(sentinel_start);
 
-        let rest = self.held.get(self.sign.len()..).unwrap_or_default();
+        let rest = self.held.get(self.sentinel.len()..).unwrap_or_default();
         let end = match rest.iter().position(|byte| *byte == b';') {
             Some(end) => end,
             // The script prints less than this. Giving up bounds what is held back.
@@ -186,10 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sign_may_be_cut_anywhere() {
+    fn the_sentinel_may_be_cut_anywhere() {
         let output = b"a\x1e\x1ekb\x1ekey 7 8 9;c";
         for size in 1..=output.len() {
-            let mut search = SignSearch { sign: b"\x1ekey".to_vec(), held: BytesMut::new() };
+            let mut search = SentinelSearch { sentinel: b"\x1ekey".to_vec(), held: BytesMut::new() };
             let (texts, words): (Vec<_>, Vec<_>) = output.chunks(size).map(|data| search.split(data)).unzip();
             assert_eq!(texts.concat(), b"a\x1e\x1ekbc");
             assert_eq!(words.into_iter().flatten().collect::<Vec<_>>(), [" 7 8 9"]);

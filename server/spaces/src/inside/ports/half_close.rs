@@ -1,6 +1,8 @@
 //! Lets a service end its output and go on reading, as `nc -l </dev/null >file` does.
 //!
 //! The output of such a connection has a [`Chunk::OutputEnded`], and lasts until the input has ended or failed too.
+//!
+//! A connection is *cut* if it ends abnormally, as when the user disconnects or loses access.
 
 use std::io;
 use std::pin::Pin;

@@ -33,6 +33,7 @@ pub const INDEXES_MAX: usize = 8;
 const FIELD_BYTES_MAX: usize = 256;
 /// The most collections that can have settings.
 const RECORDS_MAX: usize = 10_000;
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
@@ -217,7 +218,12 @@ impl Collections {
         // Damage can also have taken the record's name.
         let may_exist =
             self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
-        let record = if may_exist.await? { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
+        let mut record = if may_exist.await? { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
+        // A busy engine has said nothing about the record.
+        while matches!(record, Err(RecordError::Read(ReadError::Busy))) {
+            tokio::time::sleep(BUSY_PAUSE).await;
+            record = self.store.read(COLLECTION_SETTINGS, name).await;
+        }
 
         match record {
             Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),

@@ -45,10 +45,10 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// An action of the server itself. Entries with the same `when` and `mark` are one entry.
-    pub(crate) fn system(mark: &str, event: &str, when: i64, details: String, about: &[(&str, &str)]) -> Self {
+    /// An action of the server itself. Entries with the same `when` and `suffix` are one entry.
+    pub(crate) fn system(suffix: &str, event: &str, when: i64, details: String, about: &[(&str, &str)]) -> Self {
         Self {
-            id: key(when, mark),
+            id: key(when, suffix),
             zone: String::new(),
             actor: "knot".to_owned(),
             actor_type: "system".to_owned(),
@@ -227,11 +227,11 @@ fn properties(about: &[(&str, &str)]) -> Map<String, Value> {
     about.iter().map(|&(name, fact)| (name.to_owned(), fact.into())).collect()
 }
 
-/// Keys sort newest first; `mark` breaks ties.
-fn key(when: i64, mark: &str) -> String {
+/// Keys sort newest first; `suffix` breaks ties.
+fn key(when: i64, suffix: &str) -> String {
     const LAST: u64 = (1 << 48) - 1;
     let before_last = LAST.saturating_sub(u64::try_from(when).unwrap_or(0));
-    format!("{before_last:012x}-{mark}")
+    format!("{before_last:012x}-{suffix}")
 }
 
 #[cfg(test)]
@@ -261,7 +261,7 @@ mod tests {
         let fixture = Fixture::start();
         let audit = fixture.audit();
         for (event, when) in [("user.a", 1), ("role.b", 2), ("user.c", 3), ("user.c", 3)] {
-            audit.record_system(&AuditEntry::system("mark", event, when, String::new(), &[])).await.unwrap();
+            audit.record_system(&AuditEntry::system("suffix", event, when, String::new(), &[])).await.unwrap();
         }
         audit.record(&Caller::machine(), "user.d", String::new(), &[("user_id", "1")]).await;
         let filter = AuditFilter { event: Some("user.".to_owned()), ..AuditFilter::default() };

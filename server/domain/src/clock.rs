@@ -78,8 +78,9 @@ impl Clock {
         if is_own_wrong { agreed_ms } else { own_ms }
     }
 
-    /// The timestamp of a name claim. An implausibly early clock would win every conflict, so it claims last.
-    pub(crate) fn claim_time(&self) -> i64 {
+    /// The time to store with a new name. If two records get one name, the earlier time wins. An implausibly early
+    /// clock would win every such conflict, so it gets the latest time instead.
+    pub(crate) fn naming_time(&self) -> i64 {
         let now = self.now();
         if now >= FIRST_RELEASE_MS { now } else { NEVER_MS }
     }
@@ -177,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_never_set_claims_names_last() {
-        let claim = |shown| Clock::new(Arc::new(move || Wall(shown))).claim_time();
+        let claim = |shown| Clock::new(Arc::new(move || Wall(shown))).naming_time();
         assert_eq!([0, FIRST_RELEASE_MS].map(claim), [NEVER_MS, FIRST_RELEASE_MS]);
     }
 

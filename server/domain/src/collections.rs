@@ -1,6 +1,9 @@
 //! The settings of collections: their indexes, their schema, and the time to live of their documents.
 //!
 //! Settings belong to a collection's name, so they hold in the global scope and in every zone.
+//!
+//! Each collection with settings has a record in `knot.collections`. Writes look it up in the *directory*, the
+//! in-memory index of records, which a task called the *follower* keeps current.
 
 pub(crate) mod schemas;
 
@@ -215,7 +218,7 @@ impl Collections {
     /// Whether the record is damaged. This reads the record itself, because the directory lacks a damaged one.
     async fn find_damage(&self, name: &str) -> Result<bool, Stopped> {
         let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(false) };
-        // Damage can also have taken the record's name.
+        // A damaged document can lose its name, so any damaged document may be this record.
         let may_exist =
             self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
         let mut record = if may_exist.await? { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
@@ -228,7 +231,7 @@ impl Collections {
         match record {
             Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),
             Err(RecordError::Stopped) => return Err(Stopped),
-            // It may have healed just now.
+            // The record may have healed just now, so wait until the directory has it.
             Ok(Some(_)) if self.store.follower().has_loaded_all() => self.store.caught_up().await?,
             Ok(None) => self.remember_unset(name),
             Ok(Some(_)) | Err(_) => {}

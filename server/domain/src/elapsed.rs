@@ -2,6 +2,9 @@
 //!
 //! Each server measures it monotonically and stores it every six hours in `knot.elapsed/{node}`. Downtime counts if a
 //! majority of clocks confirms it.
+//!
+//! Irreversible decisions, such as the expiry of an unused token, use this time. The record also carries `ages`, a text
+//! in which maintenance stores how long documents have been unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +23,7 @@ use crate::records::store::RecordStore;
 pub const ELAPSED: &str = "knot.elapsed";
 
 /// Maximum downtime counted per restart of a standalone server.
-const RESTART_MS: i64 = 24 * 3_600_000;
+const STANDALONE_DOWNTIME_MS_MAX: i64 = 24 * 3_600_000;
 const SERVERS_MAX: usize = 16_384;
 
 /// A server's running time at one moment.
@@ -74,7 +77,7 @@ impl Elapsed {
             i64::MAX
         } else if last.is_from_earlier_run && self.store.handle().query(|engine, _| is_alone(engine)).await? {
             // A standalone server never has a majority.
-            RESTART_MS
+            STANDALONE_DOWNTIME_MS_MAX
         } else {
             0
         };
@@ -176,9 +179,9 @@ mod tests {
     fn a_clock_alone_adds_at_most_a_day_and_takes_nothing_away() {
         let hour = DAY / 24;
         assert_eq!(passed(hour, 15 * DAY, 0), hour);
-        assert_eq!(passed(hour, 15 * DAY, RESTART_MS), hour + DAY);
-        assert_eq!(passed(hour, 3 * hour, RESTART_MS), 3 * hour);
-        assert_eq!(passed(hour, -50 * 365 * DAY, RESTART_MS), hour);
+        assert_eq!(passed(hour, 15 * DAY, STANDALONE_DOWNTIME_MS_MAX), hour + DAY);
+        assert_eq!(passed(hour, 3 * hour, STANDALONE_DOWNTIME_MS_MAX), 3 * hour);
+        assert_eq!(passed(hour, -50 * 365 * DAY, STANDALONE_DOWNTIME_MS_MAX), hour);
         assert_eq!(passed(hour, 15 * DAY, i64::MAX), 15 * DAY);
     }
 

@@ -7,6 +7,9 @@
 //! A [`Caller`] alone never shows what a grant allows: its methods know only permissions, which cover whole
 //! collections, and the caller behind a token with grants has no scope at all. Code that does not ask an [`Access`]
 //! therefore denies.
+//!
+//! A [`Coverage`] is a set of documents. An [`Allowance`] is one right to write, together with the quota that limits
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +66,8 @@ impl Access {
         if self.caller.permissions.has(Permission::EditDocuments) { self } else { Self { allowances, ..self } }
     }
 
-    /// The quotas of which one must have room for a write of this document. Empty if a right without a quota covers it.
+    /// The quotas that apply to a write of this document. The write needs room under only one of them. The list is
+    /// empty if a right without a quota covers the document.
     pub(crate) fn quotas_of(&self, id: &DocumentId) -> Vec<(Area, Quota)> {
         let mut quotas = Vec::new();
         for allowance in self.allowances.iter().filter(|allowance| allowance.writable.contains(id)) {

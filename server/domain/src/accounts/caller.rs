@@ -1,4 +1,6 @@
-//! Authorization for requests, pages and feeds.
+//! The identity and the permissions behind a request, a page or a feed.
+//!
+//! The *machine* is the holder of the admin token. A caller's *limits* are the scopes of its API token.
 
 use knot_engine::documents::Editor;
 

@@ -14,6 +14,9 @@
 //!
 //! A session stores the *login mark*, and is valid only while that is current. The login mark is `{mark}+{factor id}`
 //! for a user with a factor, and `{mark}{removal}` for any other.
+//!
+//! A *step* is the period of 30 s to which a code of the authenticator app belongs. A [`Proof`] identifies an accepted
+//! code. The *portable* form is the part of the document that a restore carries into a running cluster.
 
 use serde_json::{Map, Value, json};
 

@@ -354,7 +354,7 @@ impl Directory {
     }
 
     /// Drops the ids of deleted roles and groups from a set that would otherwise exceed its limit.
-    pub(super) fn make_room(&self, ids: &mut BTreeSet<String>) {
+    pub(super) fn prune_memberships(&self, ids: &mut BTreeSet<String>) {
         if ids.len() > MEMBERSHIPS_MAX {
             ids.retain(|id| !self.deleted_memberships.contains(id));
         }

@@ -1,5 +1,9 @@
 //! Applies changed records to the [`Directory`] as their kinds declare, and tells open streams when rights may have
 //! changed.
+//!
+//! The directory is the in-memory index of records, and a [`Kind`] describes one system collection. A *stream* is a
+//! long-lived reader, such as a change feed or the session of a leaf. `rights().note` makes the streams of one user, or
+//! of all users, check their rights again.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -53,7 +57,7 @@ impl RecordIndex for Indexer {
 
         let shared_before = self.directory().shared_through(kind.collection, id.key());
         kind.apply(&mut self.directory_mut(), id.key(), value.as_ref());
-        self.note_rights(kind, id.key(), value.as_ref());
+        self.trigger_rights_check(kind, id.key(), value.as_ref());
 
         // A change of a share or of its giver also changes the rights of the receiver.
         let shared_after = self.directory().shared_through(kind.collection, id.key());
@@ -66,14 +70,14 @@ impl RecordIndex for Indexer {
         }
     }
 
-    fn note_unindexed(&self, id: &DocumentId) {
+    fn on_unindexed_change(&self, id: &DocumentId) {
         if id.collection() == PASSWORDS {
             self.changed_passwords().insert(id.key().to_owned());
         }
 
         // A record of an indexed kind arrives here if it is in a scope that the directory ignores.
         if let Some(kind) = self.kinds.get(id.collection()).filter(|kind| !kind.is_indexed()) {
-            self.note_rights(kind, id.key(), None);
+            self.trigger_rights_check(kind, id.key(), None);
         }
     }
 
@@ -117,7 +121,7 @@ impl Indexer {
     }
 
     /// Makes the open streams of the record's owner check their rights, or all streams if the owner is unknown.
-    fn note_rights(&self, kind: &Kind, key: &str, value: Option<&Value>) {
+    fn trigger_rights_check(&self, kind: &Kind, key: &str, value: Option<&Value>) {
         if !kind.affects_rights {
             return;
         }

@@ -1,4 +1,5 @@
-//! The record kinds of accounts.
+//! Declares the system collections of accounts. Each [`Kind`] says which permission reads the raw records, how the
+//! in-memory [`Directory`] indexes them, and which open pages refresh when one changes: those that follow a [`Topic`].
 
 use super::collections::{
     FAILURES, GROUPS, INVITATIONS, PASSWORDS, ROLES, SEALED, SESSIONS, SHARES, TOKENS, USERS, USES,

@@ -2,6 +2,9 @@
 //! [`hashes`] and runs [`expiry`].
 //!
 //! The live server with the lowest id does the work. The writes are idempotent, so partitions are harmless.
+//!
+//! *Running time* is how long a server has run, summed over its restarts. Tokens and records age by it, because wall
+//! clocks may be wrong.
 
 mod ages;
 mod expiry;

@@ -156,7 +156,8 @@ impl Directory {
     }
 }
 
-/// Whether the holder of `held` gives no more room than it has if it gives `wanted` to `user`, or to anybody for `None`.
+/// Whether `wanted` has the same area as `held`, and no larger quota. `holder` is the user with `held`, and `user`
+/// would receive `wanted`; `None` stands for any user.
 ///
 /// The areas must be equal. A part of an area would be counted by itself, so two parts would double the quota.
 pub(super) fn is_within_quota(wanted: &Grant, user: Option<&str>, held: &Grant, holder: &str) -> bool {

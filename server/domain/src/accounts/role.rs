@@ -1,4 +1,7 @@
-//! Roles and groups.
+//! Roles and groups, as `knot.roles` and `knot.groups` store them.
+//!
+//! Partitioned servers can give one name to two records, so a record only *claims* its name. The earlier `name_at`
+//! wins, and a record without one counts as the latest. The loser's *effective* name has a suffix.
 
 use std::collections::BTreeSet;
 

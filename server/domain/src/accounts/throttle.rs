@@ -3,6 +3,8 @@
 //! Each server allows only its share of [`TRIES_MAX`], so that the limit holds during partitions. Failures reported by
 //! peers count against the total. A client with a session of the account has its own counter, so guessing cannot lock
 //! the owner out.
+//!
+//! A *host* is an IPv4 address or an IPv6 /64.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -17,7 +19,7 @@ const FREE_TRIES: u32 = 5;
 /// The backoff doubles with each failure, up to this wait.
 const WAIT_S_MAX: u64 = 60;
 /// A server allows at least this many failures an hour, however large the cluster is.
-const SHARE_MIN: u32 = FREE_TRIES;
+const TRIES_PER_SERVER_MIN: u32 = FREE_TRIES;
 /// Attempts per host and minute, including successful ones.
 pub const HOST_TRIES_MAX: u32 = 120;
 /// Counters per map; the oldest is evicted.
@@ -68,7 +70,7 @@ impl Tries {
         let mut accounts = self.counts(account).lock().unwrap_or_else(PoisonError::into_inner);
         let known = accounts.get(&key).filter(|window| window.period == hour(now)).copied().unwrap_or_default();
 
-        let allowed = share(servers).min(TRIES_MAX.saturating_sub(elsewhere));
+        let allowed = tries_per_server(servers).min(TRIES_MAX.saturating_sub(elsewhere));
         if known.count >= allowed {
             return Err(refuse_until_next_period(HOUR_MS, now));
         }
@@ -115,9 +117,9 @@ fn hashed(account: &str) -> [u8; 16] {
 }
 
 /// This server's part of [`TRIES_MAX`].
-fn share(servers: usize) -> u32 {
+fn tries_per_server(servers: usize) -> u32 {
     let servers = u32::try_from(servers.max(1)).unwrap_or(u32::MAX);
-    (TRIES_MAX / servers).max(SHARE_MIN)
+    (TRIES_MAX / servers).max(TRIES_PER_SERVER_MIN)
 }
 
 /// How long the next attempt must wait after this many failures, or `None` if it is still free.

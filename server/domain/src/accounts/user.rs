@@ -34,7 +34,7 @@ pub(super) const CONFIRMED_UNTIL: &str = "confirmed_until";
 
 /// Marks a role or group that the single sign-on provider has granted: `{"id": "claim"}` instead of `{"id": true}`.
 /// The entry and its source are one value, so no merge can separate them.
-pub(super) const CLAIMED: &str = "claim";
+pub(super) const FROM_PROVIDER: &str = "claim";
 
 /// A user's profile, memberships and quotas. Times are Unix milliseconds. A quota of zero is unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,8 +94,8 @@ impl User {
             email: text(value, "email"),
             email_at: time(value, "email_at").unwrap_or(i64::MAX),
             active: flag(value, "active") || is_active_by_sign_on,
-            roles: &set(value, "roles") | &claimed(value, "roles"),
-            groups: &set(value, "groups") | &claimed(value, "groups"),
+            roles: &set(value, "roles") | &given_by_provider(value, "roles"),
+            groups: &set(value, "groups") | &given_by_provider(value, "groups"),
             max_spaces: number(value, "max_spaces"),
             compute_units: number(value, "compute_units"),
             storage_units: number(value, "storage_units"),
@@ -222,10 +222,10 @@ impl User {
     }
 }
 
-/// The [`CLAIMED`] entries of a set.
-pub(super) fn claimed(user: &Value, field: &str) -> BTreeSet<String> {
+/// The [`FROM_PROVIDER`] entries of a set.
+pub(super) fn given_by_provider(user: &Value, field: &str) -> BTreeSet<String> {
     let entries = user[field].as_object().into_iter().flatten();
-    entries.filter(|(_, source)| *source == CLAIMED).map(|(id, _)| id.clone()).collect()
+    entries.filter(|(_, source)| *source == FROM_PROVIDER).map(|(id, _)| id.clone()).collect()
 }
 
 /// Actor names and types in the audit log.

@@ -2,6 +2,9 @@
 //!
 //! A record's key is `certificate.HASH.KEY_ID`. For certificate files, `.NODE_ID` follows, so that the server that
 //! published them can withdraw them.
+//!
+//! A *bundle* is a TLS certificate chain with its private key. Each copy is encrypted under a secret that derives from
+//! one cluster key.
 
 use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};

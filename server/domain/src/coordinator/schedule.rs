@@ -1,4 +1,7 @@
 //! Runs each task while this server is its coordinator.
+//!
+//! Each server publishes an *offer*, which names the tasks in its configuration. A task's coordinator is the live
+//! server with the lowest id that offers it and is allowed to coordinate.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! Which server coordinates, and what ran.
+//! Reports the coordinator and the last run of each scheduled task.
+//!
+//! Each server publishes an *offer*, which names the tasks in its configuration and says whether it may coordinate.
 
 use std::collections::{BTreeMap, BTreeSet};
 

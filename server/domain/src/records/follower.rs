@@ -44,7 +44,7 @@ pub(crate) trait RecordIndex {
     fn apply(&self, id: &DocumentId, value: Option<Value>);
 
     /// Learns that a document which is not indexed has changed.
-    fn note_unindexed(&self, id: &DocumentId);
+    fn on_unindexed_change(&self, id: &DocumentId);
 
     /// The indexed documents that the engine may purge. A lagging follower can miss their deletion.
     fn purgeable(&self) -> Vec<DocumentId>;
@@ -58,8 +58,8 @@ pub(crate) trait RecordIndex {
 pub(crate) struct Follower {
     handle: Handle,
     progress: ordered::Sender<Progress>,
-    /// Forces a read of the engine's index, because the stream skips other collections, and updates of damaged
-    /// documents send no event.
+    /// Tells the task that an operation waits, so that it asks the engine for the latest sequence number. The live
+    /// stream alone may never reach that number: it skips the collections of applications, and damaged documents.
     is_awaited: Notify,
 }
 
@@ -215,7 +215,7 @@ impl Follower {
 
         for summary in summaries {
             if !index.is_indexed(&summary.id) {
-                index.note_unindexed(&summary.id);
+                index.on_unindexed_change(&summary.id);
             }
         }
         Ok(())
@@ -280,7 +280,7 @@ mod tests {
             self.0.lock().unwrap().insert(id.key().to_owned(), value);
         }
 
-        fn note_unindexed(&self, _: &DocumentId) {}
+        fn on_unindexed_change(&self, _: &DocumentId) {}
 
         fn purgeable(&self) -> Vec<DocumentId> {
             Vec::new()

@@ -1,4 +1,7 @@
-//! Reads and writes the records of all kinds.
+//! Reads and writes records, which are the documents of system collections.
+//!
+//! Higher layers validate against an in-memory *index* of the records. The [`Follower`] updates it after each write, so
+//! an operation takes the write lock and then waits until the index has caught up.
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! The record kinds of templates.
+//! Declares the system collections of templates and variables: which permission reads the raw records, how the
+//! in-memory [`Directory`] indexes them, and which open pages refresh when one changes.
 
 use knot_spaces::templates::definition::Rules;
 use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable};

@@ -1,4 +1,8 @@
 //! Access rules and operations for templates and template variables.
+//!
+//! A [`Definition`] is a whole template as users see it. It consists of the released type [`Template`] and of
+//! [`Rules`], which has the remaining keys. A *complaint* is a validation error. A template's *effective* name has a
+//! suffix if a partitioned server gave the same name to another template first.
 
 use std::sync::Arc;
 
@@ -144,7 +148,7 @@ impl Library {
             if let Some(fields) = patch.as_object_mut()
                 && fields.contains_key("name")
             {
-                fields.insert("name_at".to_owned(), self.clock.claim_time().into());
+                fields.insert("name_at".to_owned(), self.clock.naming_time().into());
             }
             self.store.merge(TEMPLATES, &template.id, patch).await?;
         }

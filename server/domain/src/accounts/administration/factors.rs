@@ -2,11 +2,14 @@
 //!
 //! An enrolment takes the password instead of a session, because a user whose role requires a factor gets no session
 //! without one.
+//!
+//! A *login mark* identifies the password and the second factor of a user, and changes with either. A session is valid
+//! only while the mark of its login is current.
 
 use std::sync::Arc;
 
 use super::users::Users;
-use crate::accounts::authentication::codes::Claimant;
+use crate::accounts::authentication::codes::VerifiedUser;
 use crate::accounts::authentication::credentials::Credentials;
 use crate::accounts::authentication::logins::{LoginAttempt, Logins};
 use crate::accounts::authentication::sessions::{LoginFrom, Sessions};
@@ -100,7 +103,7 @@ impl Factors {
 
         // Check the new code first, so that a typo in it does not spend a code of the present factor.
         let proof = factor.check(&wanted.code, self.clock.now()).ok_or(Refusal::WrongCode)?;
-        let Claimant { user, credential } = self.logins.prove(&wanted.login, from).await?;
+        let VerifiedUser { user, credential } = self.logins.prove(&wanted.login, from).await?;
 
         // The user has proved nothing about a password or factor that has arrived since.
         let lock = self.store.lock().await;
@@ -149,15 +152,15 @@ impl Factors {
             return Err(Refusal::FactorRequired.into());
         }
 
-        let claimant = self.logins.confirm(id, password, from).await?;
-        self.logins.codes().check(&claimant, Some(code)).await?;
+        let verified = self.logins.confirm(id, password, from).await?;
+        self.logins.codes().check(&verified, Some(code)).await?;
 
         let _lock = self.store.lock().await;
         // The caller has proved nothing about a factor that has arrived since.
-        if self.credentials.login_mark(id).await? != claimant.credential.login_mark() {
+        if self.credentials.login_mark(id).await? != verified.credential.login_mark() {
             return Err(Refusal::LoginOver.into());
         }
-        self.remove(by, id, &claimant.user.username).await
+        self.remove(by, id, &verified.user.username).await
     }
 
     /// Removes another user's factor. It needs the same rights as setting that user's password.

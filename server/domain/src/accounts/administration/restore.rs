@@ -1,4 +1,7 @@
-//! Writes saved values to a running cluster.
+//! Writes values from a backup or a state file into a running cluster, as new changes.
+//!
+//! A document is *portable* if such a restore may write it. Sessions and the records of servers, for example, are not.
+//! A restore marks a record as deleted or revoked instead of deleting it, and never undoes a revocation.
 
 use std::sync::Arc;
 
@@ -111,7 +114,7 @@ impl Restorer {
             return Ok(Restored::Unchanged);
         }
 
-        // A revocation may arrive after the read.
+        // A peer may deliver a revocation after the read, and the write must then fail.
         let precondition = view.as_ref().map(|view| if_unchanged(view.summary.etag)).unwrap_or_default();
         let edit = if id.collection() == PASSWORDS {
             let stored = Credential(view.map(|view| view.value).unwrap_or_default());

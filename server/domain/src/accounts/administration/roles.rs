@@ -1,4 +1,8 @@
-//! Operations on roles and groups.
+//! Creates, changes and deletes roles and groups.
+//!
+//! A caller *holds* a permission or a grant if its own roles give it that much. It can neither give nor remove a right
+//! that it does not hold. `name_at` dates a name: if partitioned servers give one name to two records, the earlier
+//! keeps it. The *starter role* is the role Developer, with which a new installation begins.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -43,7 +47,7 @@ impl Roles {
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let old_grants = self.store.directory().role_grants(&id).clone();
         let (role, grants) = change(old.clone().unwrap_or_default(), old_grants.clone())?;
-        let role = Role { id, name: tidy(&role.name), name_at: self.clock.claim_time(), ..role };
+        let role = Role { id, name: tidy(&role.name), name_at: self.clock.naming_time(), ..role };
 
         // A new role may replace the starter role of the same name. That needs the same rights as an update of it.
         let replaced =
@@ -103,7 +107,7 @@ impl Roles {
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let group = change(old.clone().unwrap_or_default())?;
-        let group = Group { id, name: tidy(&group.name), name_at: self.clock.claim_time(), ..group };
+        let group = Group { id, name: tidy(&group.name), name_at: self.clock.naming_time(), ..group };
 
         self.store.directory().check_group(&group)?;
         if old.as_ref().is_some_and(|old| old.name != group.name) {

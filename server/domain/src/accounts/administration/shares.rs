@@ -2,6 +2,9 @@
 //!
 //! A share's id is a hash of its giver, receiver and documents, followed by a counter. So a request that is repeated on
 //! a second server creates the same record, and one revocation ends both. The counter rises after each revocation.
+//!
+//! The *giver* is the user who shares the documents. A share is *in effect* while its giver is active and may share
+//! them.
 
 use std::sync::Arc;
 
@@ -30,7 +33,7 @@ const SHARES_MAX: usize = 1_024;
 const PAIR_SHARES_MAX: usize = 64;
 const HASH_DIGITS: usize = 24;
 /// Concurrent revocations share an fsync.
-const BATCH: usize = 16;
+const REVOCATIONS_AT_ONCE: usize = 16;
 
 /// A user or group, by name or id.
 #[derive(Clone, Copy, Debug)]
@@ -107,8 +110,8 @@ impl Shares {
         let directory = self.store.directory();
         let user = directory.user(user).ok_or(Refusal::Unknown("user"))?;
         Ok(ListedShares {
-            given: listed(&directory, directory.shares().given_by(&user.id)),
-            received: listed(&directory, directory.shares_to(user)),
+            given: describe_all(&directory, directory.shares().given_by(&user.id)),
+            received: describe_all(&directory, directory.shares_to(user)),
         })
     }
 
@@ -140,7 +143,7 @@ impl Shares {
     }
 
     async fn mark_revoked(&self, shares: &[DocumentShare]) -> Result<(), AccountError> {
-        for batch in shares.chunks(BATCH) {
+        for batch in shares.chunks(REVOCATIONS_AT_ONCE) {
             let mark = |share| self.mark_one(share);
             try_join_all(batch.iter().map(mark).collect::<Vec<_>>()).await?;
         }
@@ -241,8 +244,8 @@ fn copies_of(directory: &Directory, share: &DocumentShare) -> Vec<DocumentShare>
 
 /// Fails if one more share would exceed a limit of its giver or its receiver.
 fn check_room(directory: &Directory, share: &DocumentShare) -> Result<(), Refusal> {
-    let given = listed(directory, directory.shares().given_by(&share.giver));
-    let received = listed(directory, directory.shares().received_by(&share.receiver));
+    let given = describe_all(directory, directory.shares().given_by(&share.giver));
+    let received = describe_all(directory, directory.shares().received_by(&share.receiver));
     let to_receiver = given.iter().filter(|other| other.share.receiver == share.receiver).count();
 
     let counts = [
@@ -259,7 +262,7 @@ fn check_room(directory: &Directory, share: &DocumentShare) -> Result<(), Refusa
 }
 
 /// Describes the shares, oldest first. Omits those of deleted users and groups.
-fn listed<'a>(directory: &Directory, shares: impl Iterator<Item = &'a DocumentShare>) -> Vec<ListedShare> {
+fn describe_all<'a>(directory: &Directory, shares: impl Iterator<Item = &'a DocumentShare>) -> Vec<ListedShare> {
     let describe = |share: &DocumentShare| {
         Some(ListedShare {
             giver_name: directory.username(directory.user(&share.giver)?).into_owned(),

@@ -8,6 +8,9 @@
 //!
 //! The client is a browser with a cookie, a command or an application. No server stores a login in progress. The secret
 //! holds the PKCE verifier, and the provider accepts a code only once and only with that verifier.
+//!
+//! *Claims* are what the provider states about a user, such as their groups. The settings map the values of one claim
+//! to roles and groups. The *state* is a text that the provider passes to the callback unchanged.
 
 mod destination;
 mod identity;
@@ -32,7 +35,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::user::{CLAIMED, CONFIRMED_UNTIL, User, claimed};
+use crate::accounts::user::{CONFIRMED_UNTIL, FROM_PROVIDER, User, given_by_provider};
 use crate::audit::AuditLog;
 use crate::clock::{Clock, millis};
 use crate::defects::planted;
@@ -234,18 +237,18 @@ impl SignOn {
 
 /// The ids of the roles and groups that earlier claims have given to a stored user.
 fn claimed_memberships(user: &Value) -> BTreeSet<String> {
-    &claimed(user, "roles") | &claimed(user, "groups")
+    &given_by_provider(user, "roles") | &given_by_provider(user, "groups")
 }
 
-/// The merge patch that a login writes. It marks the added roles and groups as [`CLAIMED`], so that a later login can
-/// remove them.
+/// The merge patch that a login writes. It marks the added roles and groups as [`FROM_PROVIDER`], so that a later login
+/// can remove them.
 fn login_patch(changes: Option<Value>, confirmed_until: Option<i64>) -> Value {
     let mut patch = changes.unwrap_or_else(|| json!({}));
     for field in ["roles", "groups"] {
         let Some(entries) = patch.get_mut(field).and_then(Value::as_object_mut) else { continue };
         for source in entries.values_mut() {
             if *source == true {
-                *source = CLAIMED.into();
+                *source = FROM_PROVIDER.into();
             }
         }
     }

@@ -1,4 +1,7 @@
 //! Lets visitors create their own accounts, with an [invitation](super::invitations) or into a configured role.
+//!
+//! A *visitor* is a person without an account. Sign-ups without an invitation are limited for each hour, in total and
+//! for each *host*, which is an IPv4 address or an IPv6 /64.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,8 +26,8 @@ use crate::accounts::user::User;
 use crate::audit::AuditLog;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// One host gets this fraction of a server's sign-ups.
-const HOST_SHARE: u32 = 10;
+/// One host may use the server's hourly sign-ups divided by this.
+const HOST_DIVISOR: u32 = 10;
 /// A role with any other permission takes no visitors, because it would let them manage or watch the cluster.
 const FOR_VISITORS: [Permission; 6] = [
     Permission::UseTokens,
@@ -220,7 +223,7 @@ impl RecentSignUps {
         };
 
         let from_host = self.by_host.get(&host).copied().unwrap_or(0);
-        if self.total < per_hour && from_host < per_hour.div_ceil(HOST_SHARE) {
+        if self.total < per_hour && from_host < per_hour.div_ceil(HOST_DIVISOR) {
             return Ok(());
         }
         Err(Refusal::TooManySignUps { wait_s: (since + HOUR - now).as_secs() + 1 })

@@ -1,4 +1,10 @@
-//! Operations on users.
+//! Creates, changes and deletes users.
+//!
+//! Users may edit their own profiles. All else needs a *manager*, which is a caller with `ManageUsers`. A manager must
+//! itself have every permission and grant that the user has before and after the change, so that it cannot gain rights
+//! through another account.
+//!
+//! A record only *claims* its name and address: if partitioned servers give one to two users, the earlier claim wins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -138,16 +144,16 @@ impl UserChange {
         })
     }
 
-    /// Returns the changed user. `since` is the time of its new name claims.
-    fn apply(self, user: &User, now: i64, since: i64) -> User {
+    /// Returns the changed user. `claimed_at` is the time of its new name claims.
+    fn apply(self, user: &User, now: i64, claimed_at: i64) -> User {
         let mut new = user.clone();
         if let Some(username) = self.username.filter(|name| *name != user.username) {
             new.username = username;
-            new.username_at = since;
+            new.username_at = claimed_at;
         }
         if let Some(email) = self.email.filter(|email| *email != user.email) {
             new.email = email;
-            new.email_at = since;
+            new.email_at = claimed_at;
         }
 
         User {
@@ -245,7 +251,7 @@ impl Users {
     /// Checks all but the password, and returns the record to store.
     pub(super) fn plan(&self, by: &Caller, id: String, new: NewUser) -> Result<User, Refusal> {
         let now = self.clock.now();
-        let since = self.clock.claim_time();
+        let claimed_at = self.clock.naming_time();
 
         // A new user is a change of a blank one.
         let NewUser { username, email, roles, active, rest, password: _ } = new;
@@ -258,7 +264,7 @@ impl Users {
             ..rest
         };
         let change = change.normalized(&blank)?;
-        let user = User { email_at: since, ..change.apply(&blank, now, since) };
+        let user = User { email_at: claimed_at, ..change.apply(&blank, now, claimed_at) };
 
         let directory = self.store.directory();
         directory.check_new_user(by.permissions, &user)?;
@@ -361,9 +367,9 @@ impl Users {
         }
 
         let password = change.password.clone();
-        let mut new = change.apply(&old, self.clock.now(), self.clock.claim_time());
-        directory.make_room(&mut new.roles);
-        directory.make_room(&mut new.groups);
+        let mut new = change.apply(&old, self.clock.now(), self.clock.naming_time());
+        directory.prune_memberships(&mut new.roles);
+        directory.prune_memberships(&mut new.groups);
         Ok(PlannedChange { old, new, password, needs_manager })
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A login that lacks its code is refused with a *ticket*, `{user}.{expiry}.{signature}`. The ticket proves that the
 //! password was right, so the client can send it to any server together with the code.
+//!
+//! A code works once, and is then *spent*. The *login mark* of a credential changes with its password and its factor.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ use crate::clock::Clock;
 const TICKET_MS: i64 = 300_000;
 
 /// A user whose password was right, and the credential that it was checked against.
-pub(crate) struct Claimant {
+pub(crate) struct VerifiedUser {
     pub(crate) user: User,
     pub(crate) credential: Credential,
 }
@@ -55,15 +57,17 @@ impl Codes {
     }
 
     /// Checks and spends the code. Passes without one only if the user has no factor.
-    pub(crate) async fn check(&self, claimant: &Claimant, code: Option<&Secret>) -> Result<(), AccountError> {
-        let Claimant { user, credential } = claimant;
+    pub(crate) async fn check(&self, verified: &VerifiedUser, code: Option<&Secret>) -> Result<(), AccountError> {
+        let VerifiedUser { user, credential } = verified;
         let Some(factor) = credential.factor() else { return Ok(()) };
         let now = self.clock.now();
         let Some(code) = code.filter(|code| !code.is_empty()) else {
-            return Err(Refusal::NeedsCode(ticket(claimant, now.saturating_add(TICKET_MS))).into());
+            return Err(Refusal::NeedsCode(ticket(verified, now.saturating_add(TICKET_MS))).into());
         };
 
-        let failures = self.tries.begin(&user.id, 0, self.store.expected_servers().await?, now)?;
+        // Servers do not share their counts of wrong codes.
+        let failures_elsewhere = 0;
+        let failures = self.tries.begin(&user.id, failures_elsewhere, self.store.expected_servers().await?, now)?;
         let by = self.store.directory().caller(user, None, None);
         let Some(proof) = factor.check(code, now) else {
             if throttle::should_replicate(failures) {
@@ -89,19 +93,19 @@ impl Codes {
     }
 
     /// The user to whom [`Codes::check`] has given this ticket, on any server.
-    pub(crate) async fn claimant_of(&self, shown: &Secret) -> Result<Claimant, AccountError> {
+    pub(crate) async fn verify_ticket(&self, shown: &Secret) -> Result<VerifiedUser, AccountError> {
         self.store.ready().await?;
 
         let mut parts = shown.reveal().split('.');
         let user = parts.next().and_then(|id| self.store.directory().user(id).filter(|user| user.active).cloned());
         let until = parts.next().and_then(|until| until.parse().ok()).filter(|until| self.clock.now() < *until);
         let (user, until) = user.zip(until).ok_or(Refusal::LoginOver)?;
-        let claimant = Claimant { credential: self.credentials.read(&user.id).await?, user };
+        let verified = VerifiedUser { credential: self.credentials.read(&user.id).await?, user };
 
         // Without both a factor and a hash, the ticket's key would be no secret.
-        let is_keyed = claimant.credential.factor().is_some() && claimant.credential.hash().is_some();
-        if is_keyed && ticket(&claimant, until).digest() == shown.digest() {
-            return Ok(claimant);
+        let is_keyed = verified.credential.factor().is_some() && verified.credential.hash().is_some();
+        if is_keyed && ticket(&verified, until).digest() == shown.digest() {
+            return Ok(verified);
         }
         Err(Refusal::LoginOver.into())
     }
@@ -109,8 +113,8 @@ impl Codes {
 
 /// Signs a ticket. Its key derives from the credential, which only servers know, so a new password or factor
 /// invalidates it.
-fn ticket(claimant: &Claimant, until: i64) -> Secret {
-    let Claimant { user, credential } = claimant;
+fn ticket(verified: &VerifiedUser, until: i64) -> Secret {
+    let VerifiedUser { user, credential } = verified;
     let material = format!("{} {}", credential.hash().unwrap_or_default(), credential.login_mark());
     let key = blake3::derive_key("knot 2026 login ticket", material.as_bytes());
 

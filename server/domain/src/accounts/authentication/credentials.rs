@@ -1,4 +1,8 @@
-//! Reads and writes the [`Credential`] of each user.
+//! Reads and writes the [`Credential`] of each user: the hash of the password, and the second factor.
+//!
+//! A *login mark* identifies the password and the second factor of a user, and changes with either. A session is valid
+//! only while the mark of its login is current. It derives from the *password mark*, a random id that is new with each
+//! password.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -93,7 +97,7 @@ impl Credentials {
         Ok(true)
     }
 
-    /// Gives the session the new login mark, so that it stays valid.
+    /// Gives the session the new login mark, so that it stays valid. A session stores that in its field `password`.
     async fn keep_session(&self, user: &str, session: Option<&str>, mark: String) -> Result<(), AccountError> {
         let Some(session) = session else { return Ok(()) };
         Ok(self.store.merge(SESSIONS, &format!("{user}.{session}"), json!({"password": mark})).await?)

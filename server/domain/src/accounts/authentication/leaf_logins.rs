@@ -19,7 +19,7 @@ use knot_node::net::BoxedFuture;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::codes::Claimant;
+use super::codes::VerifiedUser;
 use super::credentials::Credentials;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::PASSWORDS;
@@ -103,7 +103,7 @@ impl LeafLogins {
 
     /// Asks the cluster to check the password. Returns `None` if the local hash decides instead: on a cluster server,
     /// and on an offline leaf with a recent verifier.
-    pub(crate) async fn verify(&self, name: &str, password: &Secret) -> Result<Option<Claimant>, AccountError> {
+    pub(crate) async fn verify(&self, name: &str, password: &Secret) -> Result<Option<VerifiedUser>, AccountError> {
         let Some(leaf) = self.leaf.get() else { return Ok(None) };
         let Some(owner) = leaf.cluster.verify(name, password).await? else {
             return if self.allows_offline_login(leaf).await? { Ok(None) } else { Err(Refusal::NeedsCluster.into()) };
@@ -127,7 +127,7 @@ impl LeafLogins {
     }
 
     /// Consumes the login link, if `code` is its code and it has not expired.
-    pub(crate) async fn redeem_link(&self, code: &Secret) -> Result<Claimant, AccountError> {
+    pub(crate) async fn redeem_link(&self, code: &Secret) -> Result<VerifiedUser, AccountError> {
         let owner = self.owner()?;
         let is_valid = |link: &mut LoginLink| link.code_digest == code.digest() && Instant::now() < link.until;
         self.link().take_if(is_valid).ok_or(Refusal::LoginOver)?;
@@ -148,7 +148,7 @@ impl LeafLogins {
         id: &str,
         cluster_mark: &str,
         mut verifier: Value,
-    ) -> Result<Claimant, AccountError> {
+    ) -> Result<VerifiedUser, AccountError> {
         let user = self.store.directory().user(id).cloned().ok_or(Refusal::WrongPassword)?;
         let _lock = self.store.lock().await;
         let known = self.store.read_intact(PASSWORDS, id).await?.filter(|known| known[CLUSTER_MARK] == cluster_mark);
@@ -162,7 +162,7 @@ impl LeafLogins {
         verifier["mark"] = known.map_or_else(|| self.store.fresh_id(), |known| text(&known, "mark")).into();
         verifier[CLUSTER_MARK] = cluster_mark.into();
         self.store.merge(PASSWORDS, id, verifier.clone()).await?;
-        Ok(Claimant { user, credential: Credential(verifier) })
+        Ok(VerifiedUser { user, credential: Credential(verifier) })
     }
 
     /// Erases the verifiers whose cluster mark is not `mark`, with their history, and ends their sessions.

@@ -1,4 +1,4 @@
-//! Authenticates the token of a leaf.
+//! Authenticates the API token with which a leaf connects to this cluster server, and finds what the leaf may sync.
 
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ pub(crate) struct LeafAccess {
     pub(crate) documents: Access,
     pub(crate) token: Token,
     pub(crate) token_grants: Option<Grants>,
+    /// See [`LeafTokens::password_mark`]. When it changes, the leaf ends its own login sessions.
     pub(crate) password_mark: String,
     /// When the token expires or the provider's confirmation of its user lapses, in Unix milliseconds.
     pub(crate) expires_at: Option<i64>,

@@ -1,12 +1,17 @@
 //! Checks passwords, and [throttles](crate::accounts::throttle) the attempts. Servers share their counts of failures in
 //! `knot.failures/{user}`, as `{hour: {server id: count}}`.
+//!
+//! An attempt counts against its account, and against its *host*, which is an IPv4 address or an IPv6 /64.
+//!
+//! A *login mark* identifies the password and the second factor of a user, and changes with either. A session is valid
+//! only while the mark of its login is current.
 
 use std::sync::Arc;
 
 use knot_node::hosts::{self, Host};
 use serde_json::{Map, Value, json};
 
-use super::codes::{Claimant, Codes};
+use super::codes::{Codes, VerifiedUser};
 use super::credentials::Credentials;
 use super::leaf_logins::LeafLogins;
 use super::sessions::{LoginFrom, Sessions};
@@ -85,7 +90,7 @@ impl Logins {
         attempt: &LoginAttempt,
         from: &LoginFrom,
     ) -> Result<SessionKey, AccountError> {
-        let Claimant { user, credential } = self.prove(attempt, from).await?;
+        let VerifiedUser { user, credential } = self.prove(attempt, from).await?;
         self.sessions.begin(&user, credential.login_mark(), from).await
     }
 
@@ -98,15 +103,15 @@ impl Logins {
     ) -> Result<SessionKey, AccountError> {
         self.credentials.check_enabled()?;
         self.count_attempt(from)?;
-        let claimant = self.codes.claimant_of(ticket).await?;
-        self.codes.check(&claimant, Some(code)).await?;
-        self.sessions.begin(&claimant.user, claimant.credential.login_mark(), from).await
+        let verified = self.codes.verify_ticket(ticket).await?;
+        self.codes.check(&verified, Some(code)).await?;
+        self.sessions.begin(&verified.user, verified.credential.login_mark(), from).await
     }
 
     /// On a leaf, starts a session for the code of a login link.
     pub(crate) async fn redeem_link(&self, code: &Secret, from: &LoginFrom) -> Result<SessionKey, AccountError> {
         self.store.ready().await?;
-        let Claimant { user, credential } = self.leaf_logins.redeem_link(code).await?;
+        let VerifiedUser { user, credential } = self.leaf_logins.redeem_link(code).await?;
         self.sessions.begin(&user, credential.login_mark(), from).await
     }
 
@@ -117,7 +122,7 @@ impl Logins {
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<User, AccountError> {
-        let Claimant { user, .. } = self.prove(&LoginAttempt::new(name, password), from).await?;
+        let VerifiedUser { user, .. } = self.prove(&LoginAttempt::new(name, password), from).await?;
         if self.store.needs_factor(&user.id) { Err(Refusal::NeedsEnrolment.into()) } else { Ok(user) }
     }
 
@@ -126,10 +131,10 @@ impl Logins {
         self: &Arc<Self>,
         attempt: &LoginAttempt,
         from: &LoginFrom,
-    ) -> Result<Claimant, AccountError> {
-        let claimant = self.verify_from(hosts::host(from.address), &attempt.name, &attempt.password, from).await?;
-        self.codes.check(&claimant, attempt.code.as_ref()).await?;
-        Ok(claimant)
+    ) -> Result<VerifiedUser, AccountError> {
+        let verified = self.verify_from(hosts::host(from.address), &attempt.name, &attempt.password, from).await?;
+        self.codes.check(&verified, attempt.code.as_ref()).await?;
+        Ok(verified)
     }
 
     /// Checks the password of a user who is logged in. The attempt counts against that user instead of the host, which
@@ -139,17 +144,17 @@ impl Logins {
         user: &str,
         password: &Secret,
         from: &LoginFrom,
-    ) -> Result<Claimant, AccountError> {
+    ) -> Result<VerifiedUser, AccountError> {
         let name = {
             let directory = self.store.directory();
             directory.username(directory.user(user).ok_or(Refusal::WrongPassword)?).into_owned()
         };
 
         let user_as_host = blake3::hash(user.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default();
-        let claimant = self.verify_from(user_as_host, &name, password, from).await?;
+        let verified = self.verify_from(user_as_host, &name, password, from).await?;
 
         // The name may have passed to another user meanwhile.
-        if claimant.user.id == user { Ok(claimant) } else { Err(Refusal::WrongPassword.into()) }
+        if verified.user.id == user { Ok(verified) } else { Err(Refusal::WrongPassword.into()) }
     }
 
     /// Checks a name and a password, and counts the attempt against `host` and against the account.
@@ -159,7 +164,7 @@ impl Logins {
         name: &str,
         password: &Secret,
         from: &LoginFrom,
-    ) -> Result<Claimant, AccountError> {
+    ) -> Result<VerifiedUser, AccountError> {
         self.credentials.check_enabled()?;
         self.store.ready().await?;
         let now = self.clock.now();
@@ -200,7 +205,7 @@ impl Logins {
             Verdict::RightButStale => self.credentials.rehash(&user.id, password, checked).await?,
             Verdict::Right | Verdict::Wrong => checked.credential,
         };
-        Ok(Claimant { user, credential })
+        Ok(VerifiedUser { user, credential })
     }
 
     /// A user of single sign-on never logs in with a password, even if a hash is stored.

@@ -3,6 +3,9 @@
 //! The secret is encrypted with ChaCha20-Poly1305 under an argon2id key derived from the owner's password. The key is
 //! never stored, so neither administrators nor a stolen disk can reveal the token. After a password change the owner
 //! cannot either.
+//!
+//! The *password mark* is a random id that is new with each password. It shows without the password whether a token can
+//! still be revealed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

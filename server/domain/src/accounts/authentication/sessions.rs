@@ -1,7 +1,8 @@
 //! Login sessions: documents `knot.sessions/{user}.{digest}`.
 //!
-//! A session stores the [login mark](crate::accounts::credential) that its user proved. Each request compares it with
-//! the current one, so a new password or factor ends the user's sessions without a write to any of them.
+//! A *login mark* identifies the password and the second factor of a user. A session stores the mark of its login in
+//! the field `password`. Each request compares that with the current mark, so a new password or factor ends the user's
+//! sessions without a write to any of them. A login at the *provider* of single sign-on has a fixed mark instead.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ const SIGNED_ON: &str = "sso";
 const FRESH_MS: i64 = 300_000;
 const SESSIONS_PAGE: usize = 500;
 /// Up to this count, sessions are read regardless of their modification time.
-const SESSIONS_READ: usize = 100;
+const FEW_SESSIONS_MAX: usize = 100;
 
 /// Where a login attempt comes from.
 #[derive(Clone, Debug)]
@@ -179,7 +180,7 @@ impl Sessions {
 
         loop {
             let page = self.store.list(SESSIONS, &format!("{user}."), after.take(), SESSIONS_PAGE).await?;
-            let are_few = sessions.is_empty() && page.len() <= SESSIONS_READ;
+            let are_few = sessions.is_empty() && page.len() <= FEW_SESSIONS_MAX;
             for summary in &page {
                 // Among many sessions, skip those that have been unchanged for longer than any session lasts.
                 if !are_few && summary.modified < Wall(now.saturating_sub(SESSION_MS)) {

@@ -1,4 +1,7 @@
-//! API tokens: documents `knot.tokens/{digest}`.
+//! Authenticates, creates, changes and revokes API tokens: documents `knot.tokens/{digest}`.
+//!
+//! A token's id is the digest of its secret. It acts with its user's rights, which its scopes and grants can narrow. A
+//! *revealable* token also has a *sealed* copy of its secret, encrypted under the user's password.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

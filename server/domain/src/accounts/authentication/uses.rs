@@ -1,7 +1,8 @@
-//! Records the use of tokens, and removes them after two weeks without use.
+//! Records the use of API tokens, and removes them after two weeks without use.
 //!
-//! `knot.uses/{token}` holds the last use and a [`Watch`]. The watch is a stopwatch on one server: the two weeks are
-//! measured in that server's running time, because wall clocks may be wrong.
+//! Wall clocks may be wrong, so the two weeks are measured in the *running time* of one server: how long it has run,
+//! summed over its restarts. `knot.uses/{token}` holds the last use, and a [`Stopwatch`] that names this server and its
+//! running time at the use. That server is said to *watch* the token.
 //!
 //! A removal records the last known use. If a partitioned server later delivers a newer use, the token is restored.
 
@@ -56,20 +57,20 @@ impl RecentUses {
 
 /// A server's running time at a use. Stored as one string, so that concurrent edits cannot mix two.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Watch {
+struct Stopwatch {
     node: String,
     elapsed_ms: i64,
-    /// The [`LastUse::at`] to which this watch belongs.
+    /// The [`LastUse::at`] to which this stopwatch belongs.
     used_at: Option<i64>,
 }
 
-impl fmt::Display for Watch {
+impl fmt::Display for Stopwatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.node, self.elapsed_ms, self.used_at.unwrap_or_default())
     }
 }
 
-impl FromStr for Watch {
+impl FromStr for Stopwatch {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -91,15 +92,15 @@ impl FromStr for Watch {
 struct LastUse {
     /// Unix milliseconds, rounded down to the hour.
     at: Option<i64>,
-    watch: Option<Watch>,
+    watch: Option<Stopwatch>,
 }
 
 impl LastUse {
     fn read(value: Option<&Value>) -> Self {
         let Some(value) = value else { return Self::default() };
         let at = time(value, "at").filter(|at| *at != 0);
-        // Older versions update `at` alone, which leaves the watch of an earlier use behind.
-        let watch = text(value, "watch").parse().ok().filter(|watch: &Watch| watch.used_at == at);
+        // Older versions update `at` alone, which leaves the stopwatch of an earlier use behind.
+        let watch = text(value, "watch").parse().ok().filter(|watch: &Stopwatch| watch.used_at == at);
         Self { at, watch }
     }
 
@@ -186,7 +187,7 @@ impl TokenUses {
 
         let at = now.div_euclid(HOUR_MS) * HOUR_MS;
         let Some(running) = self.elapsed.now() else {
-            // Running time is not loaded yet. A later sweep adds the watch.
+            // Running time is not loaded yet. A later sweep adds the stopwatch.
             if last.at != Some(at) {
                 self.store.merge(USES, id, json!({"at": at})).await?;
             }
@@ -196,7 +197,7 @@ impl TokenUses {
         if last.covers(&running, now) || !self.recent.is_first(id, running.ms.div_euclid(HOUR_MS)) {
             return Ok(());
         }
-        let watch = Watch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: Some(at) };
+        let watch = Stopwatch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: Some(at) };
         Ok(self.store.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await?)
     }
 
@@ -242,7 +243,7 @@ impl TokenUses {
             if unused_ms.is_some() {
                 self.remove(&id, &last).await?;
             } else {
-                self.start_watch(&id, &last, &running).await?;
+                self.start_stopwatch(&id, &last, &running).await?;
                 scheduled.insert(id, running.ms.saturating_add(UNUSED_MS));
             }
         }
@@ -252,8 +253,8 @@ impl TokenUses {
     }
 
     /// Starts the two weeks of a token that no member watches.
-    async fn start_watch(&self, id: &str, last: &LastUse, running: &RunningTime) -> Result<(), RecordError> {
-        let watch = Watch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: last.at };
+    async fn start_stopwatch(&self, id: &str, last: &LastUse, running: &RunningTime) -> Result<(), RecordError> {
+        let watch = Stopwatch { node: running.node.to_string(), elapsed_ms: running.ms, used_at: last.at };
         self.store.merge(USES, id, json!({"watch": watch.to_string()})).await
     }
 
@@ -312,7 +313,7 @@ mod tests {
         for odd in ["", "n1", "n1 x 0", "n1 1 2 3"] {
             assert_eq!(used(AT, odd).watch, None, "{odd}");
         }
-        let watch = Watch { node: "n1".to_owned(), elapsed_ms: 7, used_at: None };
+        let watch = Stopwatch { node: "n1".to_owned(), elapsed_ms: 7, used_at: None };
         assert_eq!(watch.to_string().parse(), Ok(watch));
     }
 

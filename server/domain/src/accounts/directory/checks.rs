@@ -2,6 +2,8 @@
 //!
 //! The main rule is that a caller must *hold* every permission and document that it gives or takes away. The other
 //! rules keep names unique, counts within their limits, and one administrator active.
+//!
+//! A caller *holds* a permission or a grant if its own roles give it that much.
 
 use std::collections::BTreeSet;
 
@@ -126,7 +128,7 @@ impl Directory {
         self.check_holds(by, self.shared_grants(user), None)
     }
 
-    /// Fails unless `by` holds every document that the grants of its roles give to `user`.
+    /// Fails unless `by` holds every document that `user` gets through roles.
     pub(in crate::accounts) fn check_holds_grants_of(&self, by: &Caller, user: &User) -> Result<(), Refusal> {
         self.check_holds(by, self.user_grants(user), Some(&user.id))
     }
@@ -148,7 +150,7 @@ impl Directory {
         without_quota.extend(&read_only);
         let unlimited_access = Access::new(by.clone(), &without_quota, Coverage::default());
 
-        // The holder may also give the same grant with no more room. Every other grant needs a right without a quota.
+        // It may also give the same grant with an equal or smaller quota. Any other needs a right without a quota.
         let holder = by.user().unwrap_or_default();
         let others = grants
             .into_iter()

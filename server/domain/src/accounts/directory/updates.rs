@@ -41,6 +41,7 @@ impl Directory {
 
         if let Some(value) = value.filter(|value| !is_deleted(value)) {
             let template = Template { id: id.to_owned(), ..Template::read(value) };
+            // A name without a time loses every conflict.
             let since = time(value, "name_at").unwrap_or(i64::MAX);
             self.template_names.insert(&template.name, since, id);
             self.templates.insert(id.to_owned(), (template, since));

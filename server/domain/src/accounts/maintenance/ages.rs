@@ -1,31 +1,32 @@
-//! Document ages in running time, independent of the wall clock.
+//! Tells how long documents have been unchanged, without trusting the wall clock.
 //!
-//! The server periodically marks its last sequence number. A document at or below a mark is at least as old as the
-//! mark. Old marks are thinned, so a few hundred cover decades.
+//! Each update of a document gets the server's next sequence number. The server periodically *samples* the last number,
+//! and ages the samples while it runs. With the samples (60 s, 4) and (0 s, 9), every document up to number 4 is at
+//! least a minute old. Old samples are thinned, so a few hundred cover decades.
 
 use std::fmt::Write;
 use std::time::Duration;
 
 use knot_node::handle::{Position, Runs};
 
-/// Thinning leaves gaps of at most a mark's age divided by this.
+/// Thinning leaves gaps of at most a sample's age divided by this.
 const PRECISION: u32 = 8;
-/// Stored marks are coarser, to save space.
+/// Stored samples are coarser, to save space.
 const STORED_GAP: Duration = Duration::from_secs(3_600);
 const STORED_MAX: usize = 1_000;
 
-/// The marks, oldest first.
+/// The samples, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ages(Vec<Mark>);
+pub(super) struct Ages(Vec<Sample>);
 
 /// Says that the store had reached `sequence` at least `age` ago.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Sample {
     age: Duration,
     sequence: u64,
 }
 
-impl Mark {
+impl Sample {
     /// Reads `{seconds}:{sequence}`.
     fn parse(word: &str) -> Option<Self> {
         let (seconds, sequence) = word.split_once(':')?;
@@ -34,45 +35,45 @@ impl Mark {
 }
 
 impl Ages {
-    /// Ages all marks by the time that has `passed`, and marks `sequence` if it is new.
+    /// Ages all samples by the time that has `passed`, and samples `sequence` if it is new.
     pub(super) fn advance(&mut self, passed: Duration, sequence: u64) {
-        for mark in &mut self.0 {
-            mark.age = mark.age.saturating_add(passed);
+        for sample in &mut self.0 {
+            sample.age = sample.age.saturating_add(passed);
         }
 
         if self.0.last().is_none_or(|last| last.sequence < sequence) {
-            self.0.push(Mark { age: Duration::ZERO, sequence });
+            self.0.push(Sample { age: Duration::ZERO, sequence });
             self.thin(Duration::ZERO);
         }
     }
 
     /// The highest sequence number known to be at least this old.
     pub(super) fn older_than(&self, age: Duration) -> u64 {
-        self.0.iter().rfind(|mark| mark.age >= age).map_or(0, |mark| mark.sequence)
+        self.0.iter().rfind(|sample| sample.age >= age).map_or(0, |sample| sample.sequence)
     }
 
-    /// The stored form: the feed position of the last mark, then `{seconds}:{sequence}` for each.
+    /// The stored form: the feed position of the last sample, then `{seconds}:{sequence}` for each.
     pub(super) fn encode(&self, runs: &Runs) -> String {
         let mut stored = self.clone();
         stored.thin(STORED_GAP);
 
         let mut text = runs.position(self.older_than(Duration::ZERO)).to_string();
-        for Mark { age, sequence } in stored.0 {
+        for Sample { age, sequence } in stored.0 {
             let _ = write!(text, " {}:{sequence}", age.as_secs());
         }
         text
     }
 
     /// Reads the stored form. Returns `None` unless `is_held` accepts its position: a restored server uses sequence
-    /// numbers a second time, so later marks would make new documents look old.
+    /// numbers a second time, so later samples would make new documents look old.
     pub(super) fn decode(text: &str, is_held: impl FnOnce(Position) -> bool) -> Option<Self> {
         let mut words = text.split(' ');
         let position = words.next()?.parse().ok()?;
-        let marks = words.take(STORED_MAX).map(Mark::parse).collect::<Option<_>>()?;
-        is_held(position).then_some(Self(marks))
+        let samples = words.take(STORED_MAX).map(Sample::parse).collect::<Option<_>>()?;
+        is_held(position).then_some(Self(samples))
     }
 
-    /// Removes marks whose neighbours are close together. That only makes documents look younger.
+    /// Removes samples whose neighbours are close together. That only makes documents look younger.
     fn thin(&mut self, gap: Duration) {
         let mut at = 0;
         while let Some([older, _, younger]) = self.0.get(at..at + 3) {

@@ -1,7 +1,10 @@
 //! Deletes ended sessions and invitations, revoked tokens and shares, old logins and edits of the audit log and the
 //! records of retired servers, so that the engine can purge them.
 //!
-//! Only [`Ages`] decide; dates in documents do not. An expired token cannot be used, so it is removed as
+//! Wall clocks may be wrong, so dates in documents do not count. [`Ages`] tells instead up to which sequence number the
+//! records have been unchanged for a given time.
+//!
+//! An expired token cannot be used, so it is removed as
 //! [unused](crate::accounts::authentication::uses), then revoked and deleted here.
 //!
 //! A delete does not undo a revocation. A concurrent edit revives the document with its `revoked_at`, and an edit after

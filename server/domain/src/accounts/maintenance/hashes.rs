@@ -1,5 +1,7 @@
 //! Keeps the password hashes of users with a second factor [hidden](crate::accounts::credential) from earlier releases.
 //!
+//! A hidden hash is in a field that those releases do not read. They would accept the password without a code.
+//!
 //! An enrolment and a password change hide the hash themselves. This covers the other cases: a role begins to require a
 //! factor, a user gets such a role, or a password arrives from a server that knew nothing of the factor.
 

@@ -1,4 +1,4 @@
-//! Turns the claims of a login into a user.
+//! Turns the *claims* of a login, which are what the OpenID Connect provider states about a person, into a user.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,7 @@ impl<'a> Identity<'a> {
             && email != user.email
         {
             user.email = email.to_owned();
-            user.email_at = clock.claim_time();
+            user.email_at = clock.naming_time();
         }
 
         let roles = self.mapped(&self.settings.roles, |name| Some(directory.find_role(name)?.id.clone()));
@@ -111,12 +111,12 @@ impl<'a> Identity<'a> {
     fn new_user(&self, directory: &Directory, clock: &Clock) -> Result<User, Refusal> {
         let id = self.user_id();
         let username = self.free_name(directory, &id);
-        let since = clock.claim_time();
+        let named_at = clock.naming_time();
         let user = User {
             id,
             username,
-            username_at: since,
-            email_at: since,
+            username_at: named_at,
+            email_at: named_at,
             active: true,
             created_at: clock.now(),
             ..User::default()

@@ -133,11 +133,12 @@ pub struct Engine<D> {
     config: Config,
     faults: Faults,
     node: NodeId,
+    /// The random id of this run.
     boot: Boot,
     /// The scopes that this node replicates: the global one, then that of its zone.
     scopes: [Scope; 2],
     record: NodeRecord,
-    /// Whether the new start count is durable. Until then the node sends nothing.
+    /// Whether the new start count, which numbers the runs of this node, is durable. Until then the node sends nothing.
     started: bool,
     /// Whether the next batch is the first after a crash. See [`Output::Persist`].
     rewrite_tail: bool,
@@ -167,7 +168,7 @@ pub struct Engine<D> {
     sweep_at: Option<Instant>,
     /// When to take the next step of the scrub. `None` if that is left to the driver.
     scrub_at: Option<Instant>,
-    /// Save `record` with the next member table.
+    /// Whether to save `record` with the next member table.
     save_node: bool,
     /// Whether the node has left the cluster or is fenced.
     left: bool,
@@ -477,7 +478,8 @@ impl<D: Document> Engine<D> {
         self.run_retention(retention::InEvent::CancelHandover, now);
     }
 
-    /// Leaves the cluster; [`Event::LeaveDone`] follows. `retire` also leaves the expected members.
+    /// Leaves the cluster; [`Event::LeaveDone`] follows. With `retire`, the cluster no longer expects this node to
+    /// return.
     #[inline(never)]
     pub fn leave(&mut self, retire: bool, now: Instant) {
         self.left = true;
@@ -519,6 +521,7 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn edit_with(&mut self, request: EditRequest, options: EditOptions, wall: Wall, now: Instant) -> EditId {
         let id = EditId(self.next_request());
+        assert!(!Expirer::owns(id), "the ids of clients and of expiry never meet");
         self.stats.edits += 1;
 
         // Finding the agreed time visits every member, so an edit that cannot involve a deadline skips it.

@@ -2,7 +2,7 @@
 //!
 //! That is an ordinary force-leave, so a member that returns joins again. Three rules keep it from doing harm:
 //!
-//! 1. Only time counts in which this node ran, and saw more than half of the expected members alive. So the smaller side
+//! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
 //! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it, and only one
 //!    that has fetched those documents.
@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::Context;
+use super::context::{Context, ZONE_SCOPE};
 use super::retention::expected_members;
 use super::witnesses::unfetched;
 use crate::documents::{Document, Scope};
@@ -64,7 +64,7 @@ impl Absences {
             return Vec::new();
         }
 
-        let unfetched: BTreeSet<NodeId> = unfetched(cx.membership, cx.replica, &cx.scopes[1]).collect();
+        let unfetched: BTreeSet<NodeId> = unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]).collect();
         for missing in departures.missing() {
             let record = &missing.record;
             let holds_its_documents = record.zone == cx.config.zone && !unfetched.contains(&record.node);

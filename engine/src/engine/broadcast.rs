@@ -10,6 +10,9 @@
 //!
 //! Spans are id ranges, so nodes with different member lists still agree on which head covers a member. A span lies
 //! within its parent and excludes the sender, which rules out cycles. Repair delivers whatever times out.
+//!
+//! A *full mesh* is a cluster so small that all members keep sessions to each other. The head of a span is a server,
+//! and has nothing to do with the heads of a document.
 
 mod heads;
 mod spans;
@@ -50,6 +53,7 @@ pub(super) enum InEvent<'a> {
         span: Span,
         changes: &'a [DocumentChanges],
     },
+    /// A peer has acknowledged the frame `seq`.
     Held {
         peer: NodeId,
         seq: u64,
@@ -150,7 +154,7 @@ impl BroadcastTree {
 
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
         let Broadcast { scope, seq, acks_needed, zones: only, changes } = broadcast;
-        let whole = Span { from: cx.node, to: cx.node };
+        let whole_ring = Span { from: cx.node, to: cx.node };
         let ack = acks_needed > 0;
 
         let mut zones = Vec::new();
@@ -169,15 +173,15 @@ impl BroadcastTree {
             let is_held = scope.is_held_in(&zone);
             planted!(cx.faults, ScopeIgnored, let is_held = true);
             let spans = if zone == cx.config.zone && ack {
-                spans::evenly(cx, whole, &zone, FANOUT.max(recipients))
+                spans::evenly(cx, whole_ring, &zone, FANOUT.max(recipients))
             } else if zone == cx.config.zone {
-                spans::along_tree(cx, whole)
+                spans::along_tree(cx, whole_ring)
             } else if !is_held {
                 Vec::new()
             } else if remote_fanout > 1 {
-                spans::evenly(cx, whole, &zone, remote_fanout)
+                spans::evenly(cx, whole_ring, &zone, remote_fanout)
             } else {
-                vec![Subspan { span: whole, is_shared: members > 1, relative: None }]
+                vec![Subspan { span: whole_ring, is_shared: members > 1, relative: None }]
             };
             self.send_to_spans(cx, &push, &zone, spans, now);
         }
@@ -285,7 +289,7 @@ impl BroadcastTree {
         cx.membership.is_alive(&node) && self.heads.failed_at(node, now).is_none()
     }
 
-    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `SharedContent`.
+    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `Push`.
     fn send_relay(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -341,6 +345,7 @@ impl BroadcastTree {
     fn take_queued(&mut self, peer: NodeId) -> Vec<SpanSend> {
         let sends = self.queued.remove(&peer).unwrap_or_default();
         self.queued_count -= sends.len();
+        assert!(self.queued.is_empty() == (self.queued_count == 0), "only queued sends are counted");
         sends
     }
 
@@ -351,6 +356,7 @@ impl BroadcastTree {
             !sends.is_empty()
         });
         self.queued_count -= late.len();
+        assert!(self.queued.is_empty() == (self.queued_count == 0), "only queued sends are counted");
         late
     }
 }

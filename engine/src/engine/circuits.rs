@@ -9,6 +9,9 @@
 //!
 //! Circuits never nest, which rules out loops. A circuit ends with either underlying session, because frames on a
 //! replacement session could overtake those still in flight.
+//!
+//! Flow control uses credit. An end may have only a window of bytes in flight, and the other end returns credit with
+//! `Step::Room` as it reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -263,7 +266,8 @@ impl Circuits {
     fn open_end(&mut self, cx: &mut Context<'_, impl Document>, via: SessionId, carrier: NodeId, id: CircuitId) {
         let opens = id.opener == cx.node;
         let session = cx.sessions.add_circuit(if opens { id.target } else { id.opener }, opens);
-        self.sessions.insert((via, id), session);
+        let is_new = self.sessions.insert((via, id), session).is_none();
+        assert!(is_new, "a frame of an open circuit never opens it again");
         self.ends.insert(session, End { id, via, in_flight: 0, unread: 0, consumed: 0 });
         sometimes!("circuit");
         cx.outputs.push_back(Output::OpenCircuit { session, carrier, opens });
@@ -420,7 +424,8 @@ impl Circuits {
 
     fn remove_end(&mut self, session: SessionId) -> Option<End> {
         let end = self.ends.remove(&session)?;
-        self.sessions.remove(&(end.via, end.id));
+        let indexed = self.sessions.remove(&(end.via, end.id));
+        assert!(indexed == Some(session), "each end is indexed by its circuit");
         Some(end)
     }
 

@@ -107,12 +107,15 @@ impl<D: Document> Context<'_, D> {
     }
 }
 
+/// The position of the zone's scope in [`Context::scopes`].
+pub(super) const ZONE_SCOPE: usize = 1;
+
 /// The position of a local scope in [`Context::scopes`], and in the arrays that have an item for each scope.
 pub(super) fn scope_index(scope: &Scope) -> usize {
     usize::from(*scope != Scope::Global)
 }
 
-/// Those of `scopes` that `peer` replicates. A peer whose zone is not known yet shares only the global scope.
+/// Selects the scopes that `peer` replicates. A peer whose zone is not known yet shares only the global scope.
 pub(super) fn shared_scopes<'a>(
     scopes: &'a [Scope],
     membership: &'a Membership,

@@ -15,6 +15,9 @@
 //!
 //! Frequent edits would make every such delete fail. So an edit that keeps a deadline which has passed is *held* until
 //! the document is deleted or renewed.
+//!
+//! A deadline is measured in this node's *uptime*, the running time of all its runs. Downtime does not count there, so
+//! a node can be configured to go by the wall clock too, as far as most members agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,12 +41,13 @@ const STAGGER: Duration = Duration::from_millis(300);
 const STAGGERED_MAX: u32 = 3;
 /// Beyond a full mesh, the nth replica waits n² times this long.
 const STAGGER_WIDE: Duration = Duration::from_secs(1);
-/// These releases would not show the editor of a change that says that it keeps the deadline.
+/// A change can record that it keeps the deadline. These releases would not show the editor of such a change.
 const EARLIER_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
 const VERSIONS_POLL: Duration = Duration::from_secs(1);
 /// Author and reader may each differ from most clocks by the tolerance of `agreed_wall`, and those may have drifted.
 const CLOCK_MARGIN_MS: i64 = 60_000;
-/// After a start, the clock counts only from then on. Wrong clocks can be corrected meanwhile, and clients can renew.
+/// The wall clock is ignored for this long after a start. Wrong clocks can be corrected meanwhile, and clients can
+/// renew.
 const CLOCK_SETTLES: Duration = Duration::from_secs(60);
 /// A crash loses the uptime since it was last saved: this part of the time to the first deadline, within bounds.
 const SAVES_PER_WAIT: u32 = 8;
@@ -52,8 +56,8 @@ const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// How often a deadline by the clock is looked at, because the clock can jump or gain a majority.
 const CLOCK_POLL: Duration = Duration::from_secs(1);
 /// Sessions that checks open at once, and how often.
-const CALLS_MAX: usize = 128;
-const CALL_INTERVAL: Duration = Duration::from_millis(500);
+const DIALS_MAX: usize = 128;
+const DIAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The most documents that one check covers.
 const CHECKED_MAX: usize = 2_048;
 /// Deletes in flight for each scope. Other requests share their commits.
@@ -65,9 +69,9 @@ const RETRY: Duration = Duration::from_millis(250);
 /// An edit is held no longer, and no more edits are held. Otherwise a stalled expiry would block writes.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 const HELD_MAX: usize = 256;
-/// Marks the ids of the engine's own deletes.
+/// This bit is set in the ids of the engine's own deletes.
 const OWN_EDIT: u64 = 1 << 63;
-/// Marks those in the zone's scope.
+/// This bit is also set if such a delete is in the zone's scope.
 const ZONE_EDIT: u64 = 1 << 62;
 
 pub(super) enum InEvent {
@@ -110,9 +114,9 @@ pub(super) struct Expirer {
     /// When to look at the held edits.
     release_at: Option<Instant>,
     /// The replicas to open a session to.
-    calls: Vec<NodeId>,
-    /// No further calls are due earlier.
-    call_at: Instant,
+    dials: Vec<NodeId>,
+    /// The earliest time for further dials.
+    dial_at: Instant,
     /// The last number given to a check or a delete.
     last_number: u64,
     expired: u64,
@@ -122,7 +126,7 @@ pub(super) struct Expirer {
 struct ScopeExpiry {
     phase: ExpiryPhase,
     wake_at: Option<Instant>,
-    /// No check begins earlier.
+    /// The earliest time for the next check.
     paused_until: Instant,
 }
 
@@ -198,8 +202,8 @@ impl Expirer {
     }
 
     /// A member to which the engine should open a session.
-    pub(super) fn poll_call(&mut self) -> Option<NodeId> {
-        self.calls.pop()
+    pub(super) fn poll_dial(&mut self) -> Option<NodeId> {
+        self.dials.pop()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -286,7 +290,7 @@ impl Expirer {
         self.met.insert(peer);
 
         if cx.membership.record(&peer).is_some_and(|record| is_earlier_release(&record.version)) {
-            cx.replica.mark_kept_deadlines(false);
+            cx.replica.record_kept_deadlines(false);
         }
     }
 
@@ -332,7 +336,7 @@ impl Expirer {
 
     /// Lets changes say that they keep a deadline, unless a member runs one of the [`EARLIER_VERSIONS`].
     fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        cx.replica.mark_kept_deadlines(!has_earlier_member(cx.membership));
+        cx.replica.record_kept_deadlines(!has_earlier_member(cx.membership));
         self.versions_at = Some(now);
     }
 
@@ -431,7 +435,7 @@ impl Expirer {
             return self.delete(cx, scope, check.documents, false, now);
         }
 
-        self.call_unconnected(cx, &awaited, now);
+        self.dial_unconnected(cx, &awaited, now);
         for peer in awaited {
             let documents = &mut check.documents.keys();
             repair.handle(cx, repair::InEvent::Check { peer, scope, check: check.number, documents }, now);
@@ -440,14 +444,14 @@ impl Expirer {
     }
 
     /// Asks for sessions to the awaited replicas. Membership dials this node's neighbours by itself.
-    fn call_unconnected(&mut self, cx: &Context<'_, impl Document>, awaited: &[NodeId], now: Instant) {
-        if now < self.call_at {
+    fn dial_unconnected(&mut self, cx: &Context<'_, impl Document>, awaited: &[NodeId], now: Instant) {
+        if now < self.dial_at {
             return;
         }
 
-        let needs_call = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
-        self.calls = awaited.iter().filter(needs_call).take(CALLS_MAX).copied().collect();
-        self.call_at = if self.calls.is_empty() { now } else { now + CALL_INTERVAL };
+        let needs_dial = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
+        self.dials = awaited.iter().filter(needs_dial).take(DIALS_MAX).copied().collect();
+        self.dial_at = if self.dials.is_empty() { now } else { now + DIAL_INTERVAL };
     }
 
     /// Deletes the next documents of `left`. A delete fails if its document has changed since the check began.

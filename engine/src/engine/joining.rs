@@ -1,12 +1,12 @@
 //! A server that has not met its peers is not the cluster.
 //!
 //! A new or restored server knows no members, so it looks like a cluster of one. If it acted as one, it would purge
-//! documents that the cluster has created again, and its bases would outrank the cluster's. So it stays in
+//! documents that the cluster has created again, and its bases would replace the cluster's. So it stays in
 //! [round](crate::replication::Report) 0, where nothing expires, until one of these holds:
 //!
 //! - It has synced with a member that has left round 0. That member vouches for the list of members.
-//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A replacement knows that the
-//!   cluster exists already, so it must meet them all.
+//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A *replacement* (a restored
+//!   member) knows that the cluster exists already, so it must meet them all.
 //!
 //! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
 //!
@@ -111,8 +111,8 @@ impl Joining {
         }
 
         // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
-        let awaits_call = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
-        awaits_call || !self.has_met_seeds(membership, replica.newcomer())
+        let awaits_dial = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
+        awaits_dial || !self.has_met_seeds(membership, replica.newcomer())
     }
 
     /// Whether the node has left round 0, and can trust its list of members.
@@ -205,6 +205,8 @@ impl Joining {
 
     /// Sets the phase, and stores the beginning and the end of [`JoinPhase::Fetching`].
     fn enter(&mut self, cx: &mut Context<'_, impl Document>, phase: JoinPhase) {
+        assert!(self.phase != JoinPhase::Done, "a first sync that has ended does not resume");
+
         let was_fetching = self.phase == JoinPhase::Fetching;
         let is_fetching = phase == JoinPhase::Fetching;
         self.phase = phase;

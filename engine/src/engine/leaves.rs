@@ -1,4 +1,7 @@
 //! The engine's interface for leaves: replicas that are not members. See `docs/decisions/leaves.md`.
+//!
+//! A *transfer* is one step of a sync between a leaf and its server, such as storing the other side's changes of a
+//! document. The driver carries the data, and the engine applies it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -58,7 +61,8 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();
-        self.transfers.pending.insert(ticket);
+        let is_new = self.transfers.pending.insert(ticket);
+        assert!(is_new, "each transfer has its own ticket");
         self.replica.transfer(ticket, document, transfer, now, &mut self.stats);
         self.settle(now);
         ticket.0
@@ -81,7 +85,8 @@ impl<D: Document> Engine<D> {
         self.replica.confirm(stored);
     }
 
-    /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents, and ends their healing.
+    /// On a leaf: reports that it holds all that the cluster has of `documents`. The engine ends their healing, and
+    /// replays their pending [unplaced](Engine::unplaced) edits.
     #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
         for id in documents {

@@ -68,7 +68,7 @@ pub(super) enum InEvent<'a> {
         complete: bool,
     },
     /// Late edits of this document will not be replayed.
-    Listed(&'a DocumentId),
+    EditsUnplaced(&'a DocumentId),
     Timeout,
     /// Completes all pending edits with their current counts.
     Leave,
@@ -110,7 +110,7 @@ impl Push {
                 }
             }
             InEvent::Delivered { ticket, complete } => self.acknowledge(cx, ticket, complete),
-            InEvent::Listed(document) => self.pending.handle_listed(document),
+            InEvent::EditsUnplaced(document) => self.pending.handle_unplaced(document),
             InEvent::Timeout => {
                 for (id, edited) in self.pending.expire(now) {
                     planted!(cx.faults, TimeoutCountsAsHeld, let edited = Edited { replicated: true, ..edited });

@@ -6,13 +6,16 @@
 //! 1. Peers exchange each scope's *root*: the sum of its documents' fingerprints.
 //! 2. A peer that reports a recent local root is merely behind. Any other root is a mismatch.
 //! 3. Several consecutive mismatches start a *pull*, from the [nearest](sources) peer first. It asks for [`hints`]. A
-//!    pull from another zone waits for the [`head`] of this one.
+//!    pull from another zone waits for this zone's [`head`], a member with a lower id that fetches for the others.
 //! 4. Unless those explain the mismatch, the pull sends the sums of 256 key ranges in `Compare`.
 //! 5. For each differing range, the peer lists the documents, offers the whole range, or suggests another split.
 //! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
 //!    durable.
 //!
 //! Each side pulls for itself. Pulls that fetch nothing back off exponentially.
+//!
+//! Other protocols start pulls too. Retention asks for a *full sync*, which always compares sums and leaves no document
+//! out. Expiry asks for a *check*, which fetches named documents.
 
 mod head;
 mod hints;
@@ -316,8 +319,8 @@ impl Repair {
     }
 
     /// Whether the peer's root is a current or recent local root.
-    pub(super) fn is_behind(&self, peer: NodeId, scope: &Scope) -> bool {
-        self.peers.get(peer, scope).is_some_and(|state| state.is_behind)
+    pub(super) fn has_nothing_new(&self, peer: NodeId, scope: &Scope) -> bool {
+        self.peers.get(peer, scope).is_some_and(|state| state.has_nothing_new)
     }
 
     pub(super) fn catch_up(&self, peer: NodeId, scope: &Scope) -> CatchUp {
@@ -337,12 +340,11 @@ impl Repair {
     /// When the local scope last had a root that `peer` reported in this session.
     pub(super) fn agreed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
         let state = self.peers.get(peer, scope)?;
-        match state.theirs? {
-            theirs if theirs == ours => Some(now),
-            // The root history matches an empty root at any time.
-            theirs if theirs.count == 0 => None,
-            theirs => self.history.held_until(scope, &theirs, now).max(state.agreed_at),
-        }
+        let theirs = state.theirs?;
+        let held_until = self.last_held(scope, theirs, ours, now);
+
+        // Earlier reports add nothing to an equal root, and no longer hold for a peer that is empty now.
+        if theirs == ours || theirs.count == 0 { held_until } else { held_until.max(state.agreed_at) }
     }
 
     /// Like [`Repair::agreed_at`], but no later than the question that the peer has answered with that root. This node
@@ -350,21 +352,25 @@ impl Repair {
     pub(super) fn confirmed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
         let state = self.peers.get(peer, scope)?;
         let (theirs, asked_at) = state.answered?;
-        let held_until = if theirs == ours {
+        let held_until = self.last_held(scope, theirs, ours, now);
+        held_until.map(|until| until.min(asked_at)).max(state.confirmed_at)
+    }
+
+    /// When the local scope, whose root is now `ours`, last had the root `theirs`.
+    fn last_held(&self, scope: &Scope, theirs: Sum, ours: Sum, now: Instant) -> Option<Instant> {
+        if theirs == ours {
             Some(now)
         } else if theirs.count == 0 {
             // The root history matches an empty root at any time.
             None
         } else {
             self.history.held_until(scope, &theirs, now)
-        };
-
-        held_until.map(|until| until.min(asked_at)).max(state.confirmed_at)
+        }
     }
 
     /// The repair with the most documents left. `held` counts the local documents of a scope.
     pub(super) fn catch_up_status(&self, held: impl Fn(&Scope) -> u64, now: Instant) -> Option<CatchUpStatus> {
-        let repairs = self.pulls.iter().filter(|pull| pull.compares() && pull.is_fetching());
+        let repairs = self.pulls.iter().filter(|pull| pull.seeks_all_differences() && pull.is_fetching());
         let statuses = repairs.filter_map(|pull| self.status_of(pull, held(&pull.scope), now));
         statuses.max_by_key(|status| status.documents_left)
     }
@@ -509,7 +515,7 @@ impl Repair {
         cx.send(session, &Frame::Roots(announced));
     }
 
-    /// Counts a mismatch if the peer's last root is none that the local scope has had.
+    /// Counts a mismatch if the peer's last root is not in the local root history.
     fn compare_root(
         &mut self,
         cx: &Context<'_, impl Document>,
@@ -603,13 +609,16 @@ impl Repair {
             Trigger::Report(_) if has_enough_mismatches && state.announced.is_none() => true,
             // Neither does the report of a head to which this node has deferred a pull.
             Trigger::Report(_) => {
-                state.may_have_more() && *scope == Scope::Global && head::is_head(cx, peer) && self.awaits_head()
+                state.may_have_more()
+                    && *scope == Scope::Global
+                    && head::is_zone_head(cx, peer)
+                    && self.awaits_zone_head()
             }
         }
     }
 
     /// Whether the first pull from some peer is deferred to the head of this zone.
-    fn awaits_head(&self) -> bool {
+    fn awaits_zone_head(&self) -> bool {
         self.peers.range(..).any(|(.., state)| state.deferred_since.is_some() && !state.is_fetched)
     }
 
@@ -679,7 +688,7 @@ impl Repair {
         sync: FullSync,
         now: Instant,
     ) {
-        if self.pulls.repairs() >= PULLS_MAX || self.pulls.blocks(cx, peer, scope, Pull::compares, now) {
+        if self.pulls.repairs() >= PULLS_MAX || self.pulls.blocks(cx, peer, scope, Pull::seeks_all_differences, now) {
             return;
         }
         let Some(session) = cx.sessions.of(peer) else { return };
@@ -708,7 +717,7 @@ impl Repair {
         };
 
         for pull in self.pulls.drive(cx, needs_comparison, now) {
-            if pull.compares() && pull.has_fetched() && sources::is_far(cx, pull.peer) {
+            if pull.seeks_all_differences() && pull.has_fetched() && sources::is_far(cx, pull.peer) {
                 head::tell_zone(cx);
             }
             self.finish_pull(pull, now);
@@ -719,7 +728,7 @@ impl Repair {
     fn finish_pull(&mut self, pull: Pull, now: Instant) {
         let is_complete = pull.is_complete && pull.is_done();
         if let Some(state) = self.peers.get_mut(pull.peer, &pull.scope) {
-            state.is_fetched |= is_complete && pull.is_exact;
+            state.is_fetched |= is_complete && pull.has_compared_sums;
         }
 
         // Hints alone cost too little for a backoff.
@@ -809,7 +818,7 @@ impl Repair {
                 let theirs = self.peers.get(peer, scope).and_then(|state| state.theirs);
                 if let Some(root) = theirs
                     && *scope == Scope::Global
-                    && head::is_head(cx, peer)
+                    && head::is_zone_head(cx, peer)
                 {
                     self.head.on_busy(root, now);
                 }

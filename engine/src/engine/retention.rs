@@ -1,9 +1,16 @@
 //! Bounded history between peers: reports of [rounds](crate::replication::Report), purged actors, diverged documents.
 //!
+//! Members pass through numbered *stability rounds*. A node enters the next round once it holds all that every member
+//! held on entering this one. Its *report* says, for each member, the last round for which that is so.
+//!
 //! A node may count a peer's report only once it holds everything that the peer held. Equal roots prove that. In a busy cluster
 //! roots are seldom equal, so the node runs a *full sync*: a repair that leaves no document out and counts only if it is complete.
 //!
 //! A report is *news* if counting it is worth such a sync. A peer whose data this node has fetched is a *source*.
+//!
+//! The replica also asks for full syncs, by number, before it replays late edits or ends the healing of damaged
+//! documents. A document has *diverged* if a peer's change does not follow the local base. The base with the higher
+//! *rank* then wins.
 //!
 //! In a cluster that is too large for a full mesh, reports travel along a [`tree`].
 
@@ -13,10 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::tree::{LISTS_AFTER, SpanningTree};
-use super::context::{Context, scope_index};
+use super::context::{Context, ZONE_SCOPE, scope_index};
 use super::handover::Handover;
 use super::repair::{self, CatchUp, FullSync, Repair};
-use super::witnesses::{Claims, Witnesses, has_unfetched};
+use super::witnesses::{SenderFlags, Witnesses, has_unfetched};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
@@ -27,12 +34,14 @@ use crate::time::{Instant, take_due};
 use crate::wire::history::{Branch, HistoryMessage};
 use crate::wire::{Frame, Root};
 
+/// The pause between two steps of the *sweep*, the search for history to drop.
 const SWEEP_STEP: Duration = Duration::from_millis(5);
 /// The pause before another attempt at a full sync. It doubles after each failed one.
 const SYNC_RETRY: Duration = Duration::from_millis(125);
 const SYNC_DOUBLINGS_MAX: u32 = 5;
-/// The pause between two attempts to place edits or conclude healing.
-const PLACE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two attempts to replay late edits or conclude healing.
+const REPLAY_INTERVAL: Duration = Duration::from_secs(1);
+/// A change whose dependencies have not arrived expires no sooner than this.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(10);
 /// Lets reports cross a partial mesh within one round.
 const REPORTS_PER_ROUND: u32 = 8;
@@ -42,10 +51,14 @@ const ROOTS_AWAITED_FOR: Duration = Duration::from_secs(3);
 const TREE_DELAY: Duration = Duration::from_millis(20);
 /// While a tree carries the rounds, the other neighbours get a report no more often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// A report entry that says that the sender's bases keep the notes of changes. Release 4847fd2 ignores it.
+/// A report entry that says that the sender's bases keep the *notes* of changes, which record what an author meant.
+/// Release 4847fd2 ignores it.
 ///
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
+
+/// A peer, and the session on which to reach it.
+type PeerSession = (NodeId, SessionId);
 
 pub(super) enum InEvent {
     Enable(Retention),
@@ -105,7 +118,7 @@ pub(super) struct Retainer {
     members_version: Option<MembersVersion>,
     sweep_at: Option<Instant>,
     sync_at: Option<Instant>,
-    place_after: Instant,
+    replay_after: Instant,
     expire_orphans_after: Instant,
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), PeerProgress>,
@@ -138,14 +151,16 @@ struct Audience {
     /// The peer's reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
     /// This node has never fetched the peer's data.
-    is_stranger: bool,
+    has_never_fetched: bool,
 }
 
 /// A peer's report, as it has arrived.
 struct ReceivedReport {
     root: Root,
     list: RoundList,
+    /// The digest of the peer's purged actors.
     purged: u64,
+    /// The peer's position in the tree, and its tallies.
     branch: Branch,
 }
 
@@ -233,7 +248,7 @@ impl Retainer {
         }
 
         self.send_first_zone_reports(cx, now);
-        if self.witnesses.take_changed_claims(cx) {
+        if self.witnesses.take_changed_flags(cx) {
             self.report_at = Some(now);
             self.refresh_after = now;
         }
@@ -315,7 +330,7 @@ impl Retainer {
                 continue;
             };
             if record.zone == cx.config.zone {
-                self.send_progress(cx, &cx.scopes[1], &[(peer, session)], now);
+                self.send_progress(cx, &cx.scopes[ZONE_SCOPE], &[(peer, session)], now);
             }
         }
     }
@@ -383,7 +398,7 @@ impl Retainer {
 
         let entered_ms = replica.scope_state(scope).map_or(0, |state| state.rounds().entered_ms());
         let waited = replica.uptime(now).saturating_sub(Duration::from_millis(entered_ms));
-        let grace = if tree.has_way() { LISTS_AFTER } else { Duration::ZERO };
+        let grace = if tree.has_route_to_top() { LISTS_AFTER } else { Duration::ZERO };
         if waited <= 2 * round.interval + grace {
             return false;
         }
@@ -506,7 +521,7 @@ impl Retainer {
         self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
 
         cx.replica.advance_rounds(is_joining, now);
-        cx.replica.review_listed(now, cx.stats);
+        cx.replica.review_unplaced(now, cx.stats);
         self.report_at = Some(now);
         self.schedule_tree_update(now);
 
@@ -546,7 +561,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
-        from: (NodeId, SessionId),
+        from: PeerSession,
         scope: Scope,
         message: HistoryMessage,
         now: Instant,
@@ -622,7 +637,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
-        from: (NodeId, SessionId),
+        from: PeerSession,
         progress: ReceivedReport,
         now: Instant,
     ) {
@@ -632,7 +647,7 @@ impl Retainer {
         // The list ends with entries that describe its sender.
         let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
         self.witnesses.handle_report(peer, &scope, &mut list);
-        self.note_release(cx, from, &scope, keeps_notes, now);
+        self.record_peer_release(cx, from, &scope, keeps_notes, now);
         if self.witnesses.is_witness(peer, &scope) {
             cx.replica.on_witness(&scope);
         }
@@ -662,10 +677,10 @@ impl Retainer {
 
     /// Records whether the peer's release keeps notes. When that first shows, the peer gets the rounds, which the
     /// earlier reports have left out.
-    fn note_release(
+    fn record_peer_release(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        from: (NodeId, SessionId),
+        from: PeerSession,
         scope: &Scope,
         keeps_notes: bool,
         now: Instant,
@@ -720,7 +735,7 @@ impl Retainer {
     /// Starts due full syncs and reports completed ones to the replica.
     fn sync(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
         let has_queued_rebuilds = cx.replica.salvage_all(now, cx.stats);
-        let may_place = !has_queued_rebuilds && self.place_after <= now;
+        let may_replay = !has_queued_rebuilds && self.replay_after <= now;
 
         for scope in cx.scopes {
             let wanted = syncs_wanted(cx, scope).unwrap_or(0);
@@ -733,8 +748,8 @@ impl Retainer {
 
             // A node that has not met its cluster cannot tell that no peer has its damaged documents.
             let is_unsure = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
-            if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
-                self.place_after = now + PLACE_INTERVAL;
+            if wanted > 0 && may_replay && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
+                self.replay_after = now + REPLAY_INTERVAL;
                 let has_witness = self.witnesses.has_witness(cx, scope);
                 cx.replica.on_synced(scope, Synced { wanted, has_witness }, now, cx.stats);
             }
@@ -792,7 +807,7 @@ impl Retainer {
     fn is_synced(&self, cx: &Context<'_, impl Document>, repair: &Repair, scope: &Scope, wanted: u64) -> bool {
         let Some(state) = cx.replica.scope_state(scope) else { return false };
         let root = cx.replica.index().root(scope);
-        let is_synced = |(node, _): &(NodeId, SessionId)| match self.peers.get(&(scope.clone(), *node)) {
+        let is_synced = |(node, _): &PeerSession| match self.peers.get(&(scope.clone(), *node)) {
             Some(peer) => peer.synced >= wanted && !state.is_comparing(*node),
             // An earlier version runs no full sync.
             None => repair.in_sync(scope, root).any(|peer| peer == *node),
@@ -831,7 +846,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        peers: &[(NodeId, SessionId)],
+        peers: &[PeerSession],
         now: Instant,
     ) {
         if peers.is_empty() {
@@ -848,18 +863,19 @@ impl Retainer {
         };
         let root = cx.replica.index().root(scope);
         let purged = state.purged().digest();
-        let lacks_zone = *scope == Scope::Global && has_unfetched(cx.membership, cx.replica, &cx.scopes[1]);
+        let lacks_zone = *scope == Scope::Global && has_unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]);
 
         let mut groups: BTreeMap<Audience, Vec<_>> = BTreeMap::new();
         for (node, session) in peers.iter().copied() {
             let keeps_notes = self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
-            let is_stranger = !state.sources().contains(&node);
-            groups.entry(Audience { keeps_notes, is_stranger }).or_default().push((node, session));
+            let has_never_fetched = !state.sources().contains(&node);
+            groups.entry(Audience { keeps_notes, has_never_fetched }).or_default().push((node, session));
         }
 
-        for (Audience { keeps_notes, is_stranger }, peers) in groups.into_iter().rev() {
+        for (Audience { keeps_notes, has_never_fetched }, peers) in groups.into_iter().rev() {
             let mut list = if keeps_notes { rounds.clone() } else { RoundList::new() };
-            Claims { is_stranger, has_doubts: cx.replica.has_doubts(scope), lacks_zone }.append_to(&mut list);
+            SenderFlags { has_never_fetched, has_doubts: cx.replica.has_doubts(scope), lacks_zone }
+                .append_to(&mut list);
             list.push(KEEPS_NOTES);
             self.send_list(cx, scope, peers, root, list, purged);
         }
@@ -870,7 +886,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        peers: Vec<(NodeId, SessionId)>,
+        peers: Vec<PeerSession>,
         root: Sum,
         list: RoundList,
         purged: u64,
@@ -901,12 +917,7 @@ impl Retainer {
     }
 }
 
-fn send_history(
-    cx: &mut Context<'_, impl Document>,
-    peers: &[(NodeId, SessionId)],
-    scope: &Scope,
-    message: &HistoryMessage,
-) {
+fn send_history(cx: &mut Context<'_, impl Document>, peers: &[PeerSession], scope: &Scope, message: &HistoryMessage) {
     let bytes = message.encode(scope);
     for (_, session) in peers {
         if cx.is_congested(*session) {
@@ -943,7 +954,7 @@ fn send_diverged(cx: &mut Context<'_, impl Document>, document: DocumentId, peer
 }
 
 /// Asks for the peer's purged actors if its digest differs from the local one. Zero means that it has none.
-fn compare_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), scope: &Scope, digest: u64) {
+fn compare_purged(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, digest: u64) {
     let (peer, _) = from;
     let may_lack_some =
         digest != 0 && cx.replica.scope_state(scope).is_some_and(|state| state.purged().digest() != digest);
@@ -954,7 +965,7 @@ fn compare_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId)
     }
 }
 
-fn want_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), scope: &Scope, after: Option<u128>) {
+fn want_purged(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, after: Option<u128>) {
     let is_connected = |peer| cx.sessions.of(peer).is_some();
     let Some(sums) = cx.replica.begin_comparing_purged(scope, from.0, is_connected) else { return };
     send_history(cx, &[from], scope, &HistoryMessage::WantPurged { sums, after });

@@ -54,7 +54,7 @@ impl<D: Document> Engine<D> {
 
     pub(super) fn run_expiry(&mut self, event: expiry::InEvent, now: Instant) {
         self.expirer.handle(&mut context!(self), &mut self.repair, event, now);
-        while let Some(peer) = self.expirer.poll_call() {
+        while let Some(peer) = self.expirer.poll_dial() {
             self.membership.call(peer, now);
         }
         self.route_repair_events(now);
@@ -261,7 +261,7 @@ impl<D: Document> Engine<D> {
             Effect::Purged { to, scope, ranges, documents } => {
                 self.run_retention(retention::InEvent::Purged { to, scope, ranges, documents }, now);
             }
-            Effect::Listed(document) => self.run_push(push::InEvent::Listed(&document), now),
+            Effect::EditsUnplaced(document) => self.run_push(push::InEvent::EditsUnplaced(&document), now),
             Effect::Shrunk(scope) => self.run_repair(repair::InEvent::ScopeShrunk(&scope), now),
             Effect::Window { session, request, changes, next } => {
                 self.send(session, &Frame::Window { request, changes, next });

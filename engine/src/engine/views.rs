@@ -437,7 +437,7 @@ impl<D: Document> Engine<D> {
         let me = self.me().record.node;
         self.membership.members().filter(|member| member.is_expected() && member.record.node != me).all(|member| {
             let node = member.record.node;
-            let has_nothing_new = self.repair.is_behind(node, &Scope::Global);
+            let has_nothing_new = self.repair.has_nothing_new(node, &Scope::Global);
             has_nothing_new || (member.status == Status::Alive && !self.membership.is_neighbour(&node))
         })
     }

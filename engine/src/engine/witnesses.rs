@@ -1,15 +1,16 @@
 //! Decides which peers can confirm doubtful documents, and which must not receive them.
 //!
 //! A store that has lost commits holds *doubtful* documents: they look intact, but a lost commit may have changed them.
-//! Each [retention](super::retention) report says whether its sender has such documents, and whether it is a
-//! *stranger*, which has never fetched the receiver's data. A peer that says neither is a *witness*, and a full sync
-//! with it ends the doubts.
+//! Each [retention](super::retention) report says whether its sender has such documents, and whether it has never
+//! fetched the receiver's data. A peer that says neither is a *witness*, and a full sync with it ends the doubts.
 //!
 //! A report also says whether its sender may lack documents of its zone, as an empty replacement does.
+//!
+//! A report is a list of members and their rounds. These flags travel as extra entries with reserved node ids.
 
 use std::collections::BTreeMap;
 
-use super::context::Context;
+use super::context::{Context, ZONE_SCOPE};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::membership::Membership;
@@ -17,7 +18,7 @@ use crate::replication::{Replica, RoundList};
 use crate::wire::Wanted;
 
 /// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
-const IS_STRANGER: (NodeId, u64) = (NodeId([0xff; 16]), 0);
+const HAS_NEVER_FETCHED: (NodeId, u64) = (NodeId([0xff; 16]), 0);
 /// A report entry: the sender has doubtful documents in this scope.
 const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
 /// A report entry of the global scope: the sender's zone has [unfetched] members.
@@ -26,7 +27,7 @@ const LACKS_ZONE: (NodeId, u64) = (NodeId([0xfd; 16]), 0);
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
     /// Peers that have reported in their current session.
-    peers: BTreeMap<(Scope, NodeId), Claims>,
+    peers: BTreeMap<(Scope, NodeId), SenderFlags>,
     /// What this node lacked after the last event.
     own_gaps: Gaps,
 }
@@ -41,14 +42,14 @@ struct Gaps {
 
 /// What a report says about its sender.
 #[derive(Debug)]
-pub(super) struct Claims {
-    pub(super) is_stranger: bool,
+pub(super) struct SenderFlags {
+    pub(super) has_never_fetched: bool,
     pub(super) has_doubts: bool,
     pub(super) lacks_zone: bool,
 }
 
-impl Claims {
-    /// Adds the claims to a report. [`Witnesses::handle_report`] takes them off in the reverse order.
+impl SenderFlags {
+    /// Adds the flags to a report. [`Witnesses::handle_report`] takes them off in the reverse order.
     pub(super) fn append_to(self, report: &mut RoundList) {
         if self.lacks_zone {
             report.push(LACKS_ZONE);
@@ -56,19 +57,19 @@ impl Claims {
         if self.has_doubts {
             report.push(HAS_DOUBTS);
         }
-        if self.is_stranger {
-            report.push(IS_STRANGER);
+        if self.has_never_fetched {
+            report.push(HAS_NEVER_FETCHED);
         }
     }
 }
 
 impl Witnesses {
-    /// Takes the peer's [`Claims`] from the end of its report.
+    /// Takes the peer's [`SenderFlags`] from the end of its report.
     pub(super) fn handle_report(&mut self, peer: NodeId, scope: &Scope, report: &mut RoundList) {
-        let is_stranger = report.pop_if(|last| *last == IS_STRANGER).is_some();
+        let has_never_fetched = report.pop_if(|last| *last == HAS_NEVER_FETCHED).is_some();
         let has_doubts = report.pop_if(|last| *last == HAS_DOUBTS).is_some();
         let lacks_zone = report.pop_if(|last| *last == LACKS_ZONE).is_some();
-        self.peers.insert((scope.clone(), peer), Claims { is_stranger, has_doubts, lacks_zone });
+        self.peers.insert((scope.clone(), peer), SenderFlags { has_never_fetched, has_doubts, lacks_zone });
     }
 
     /// Whether the peer has reported, and has not said that it may lack documents of its zone.
@@ -84,19 +85,20 @@ impl Witnesses {
         self.peers.retain(|(_, peer), _| is_connected(*peer));
     }
 
-    /// Whether what this node claims about itself has changed since the last call.
-    pub(super) fn take_changed_claims(&mut self, cx: &Context<'_, impl Document>) -> bool {
+    /// Whether what this node reports about itself has changed since the last call.
+    pub(super) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>) -> bool {
         let gaps = Gaps {
             has_doubts: cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope)),
             has_lost_commits: cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope)),
-            lacks_zone: has_unfetched(cx.membership, cx.replica, &cx.scopes[1]),
+            lacks_zone: has_unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]),
         };
         std::mem::replace(&mut self.own_gaps, gaps) != gaps
     }
 
-    /// Whether to ignore a request. A doubt does not replicate, so a stranger would serve doubtful documents.
+    /// Whether to ignore a request. A doubt does not replicate, so a peer on its first fetch would serve doubtful
+    /// documents as if they were certain.
     pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
-        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_stranger(peer, scope);
+        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.has_never_fetched(peer, scope);
         match wanted {
             Wanted::Range { scope, .. } => is_withheld(scope),
             Wanted::Documents { documents, .. } => {
@@ -116,9 +118,9 @@ impl Witnesses {
     }
 
     /// Whether the peer may never have fetched this node's data of the scope.
-    fn is_stranger(&self, peer: NodeId, scope: &Scope) -> bool {
+    fn has_never_fetched(&self, peer: NodeId, scope: &Scope) -> bool {
         match self.peers.get(&(scope.clone(), peer)) {
-            Some(claims) => claims.is_stranger,
+            Some(flags) => flags.has_never_fetched,
             // The report of a zone follows the global one, so it is still to come. Release 4524b05 sends neither.
             None => self.peers.contains_key(&(Scope::Global, peer)),
         }
@@ -126,11 +128,13 @@ impl Witnesses {
 
     /// Whether the peer can confirm this node's doubtful documents.
     pub(super) fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
-        !self.is_stranger(peer, scope) && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
+        !self.has_never_fetched(peer, scope)
+            && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
     }
 
     pub(super) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
-        // A node that has lost its id with its data is a stranger to all. The peers of its first sync hold what is left.
+        // If a node has lost its id with its data, no peer has fetched from the new id. The peers of its first sync
+        // hold what is left.
         let is_first_run = cx.membership.me().record.incarnation.starts == 1;
         let is_starting_over = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
         cx.holders(scope).iter().any(|(peer, _)| is_starting_over || self.is_witness(*peer, scope))

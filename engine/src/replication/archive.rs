@@ -1,6 +1,9 @@
 //! Converts a store's rows to entries that do not depend on the node or cluster, and back.
 //!
 //! Members and trimming rounds are left out. A restored store starts its retention period again.
+//!
+//! A *row* is a key and its value in the store. A document has one row for its *record*, which summarises it, and one
+//! for each change.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

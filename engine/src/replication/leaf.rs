@@ -2,6 +2,8 @@
 //!
 //! A *leaf* is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in
 //! push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
+//!
+//! Each transfer has a *ticket*, under which the outbox reports whether it has become durable.
 
 pub(crate) mod export;
 
@@ -173,10 +175,10 @@ impl Leaf {
     ) {
         // With another etag, the document has changes that the caller has not decided to drop.
         if cx.store.index().heads(&key).map(etag) != expected {
-            return cx.store.outbox.delivered(Some(ticket), 1, false);
+            return cx.store.outbox.fail_part(Some(ticket));
         }
         let Some(open) = cx.open.get(&key) else {
-            return cx.store.outbox.delivered(Some(ticket), 1, false);
+            return cx.store.outbox.fail_part(Some(ticket));
         };
 
         self.set_unsent(cx.store, key, open.id().clone(), None);
@@ -201,7 +203,7 @@ pub(crate) fn recreate(
     if others.remove(creator) {
         recovery.start_rebuild(cx, key, Cause::Purged(others, Some(ticket)));
     } else {
-        cx.store.outbox.delivered(Some(ticket), 1, false);
+        cx.store.outbox.fail_part(Some(ticket));
     }
 }
 
@@ -209,10 +211,10 @@ pub(crate) fn recreate(
 pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, ticket: Ticket, creator: &Actor) {
     // A damaged log cannot prove that the actor is unused.
     if cx.store.index().is_hidden(&key) {
-        return cx.store.outbox.delivered(Some(ticket), 1, false);
+        return cx.store.outbox.fail_part(Some(ticket));
     }
     let Some((scope, log)) = cx.open.get(&key).and_then(|open| Some((open.id().scope(), open.log()?))) else {
-        return cx.store.outbox.delivered(Some(ticket), 1, false);
+        return cx.store.outbox.fail_part(Some(ticket));
     };
 
     // Purging an actor of this log would drop its changes on every server.
@@ -220,7 +222,7 @@ pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: Do
     planted!(cx.store.faults(), CreatorKept, let is_unused = false);
     let number = match number_of(creator) {
         Some(number) if is_unused => number,
-        Some(_) | None => return cx.store.outbox.delivered(Some(ticket), 1, true),
+        Some(_) | None => return cx.store.outbox.complete_part(Some(ticket)),
     };
 
     cx.retained.purge_actors(cx.store, scope, vec![number], None);

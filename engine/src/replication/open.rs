@@ -17,13 +17,17 @@
 //!   longer true          `----------- verdict -------------'
 //! ```
 //!
+//! A *job* is work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the job
+//! that first applies a peer's changes, and so verifies them.
+//!
 //! A new document goes from `Absent` straight to `Ready`. Content is dropped, also while it is in a job, if a change in
-//! it is displaced or the disk refuses its batch. A [`Task`] starts only while the document is quiet: `Absent` or
-//! `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
+//! it is quarantined in favour of a rival, or the disk refuses its batch. A [`Task`] starts only while the document is
+//! quiet: `Absent` or `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
 //!
 //! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests. A queued
-//! request is a *waiter*. A review overtakes incoming changes, and so does a request that has waited for two trials.
-//! The end of healing waits for them. [`Documents::next_step`] says which may go on.
+//! request is a *waiter*. An operator's review of quarantined changes overtakes incoming changes, and so does a request
+//! that has waited for two trials. The task that ends healing waits for incoming changes. [`Documents::next_step`] says
+//! which may go on.
 
 pub(crate) mod admit;
 pub(crate) mod append;
@@ -207,7 +211,7 @@ impl<D: Document> Documents<D> {
         let Some(open) = self.cache.get_mut(key) else { return };
         for change in std::mem::take(&mut open.incoming) {
             self.incoming_bytes -= change.chunk.len();
-            store.outbox.delivered(change.ticket, 1, false);
+            store.outbox.fail_part(change.ticket);
         }
     }
 
@@ -294,6 +298,8 @@ impl<D: Document> Documents<D> {
     /// Takes the first waiter of a document whose content is current, unless a job must prepare it.
     fn prepare_or_serve(&mut self, store: &mut Store, key: DocKey) -> RequestStep<D> {
         let Some(open) = self.cache.get_mut(&key) else { return RequestStep::Blocked };
+        assert!(open.is_ready() && open.unapplied.is_empty(), "a request sees only current content");
+
         if open.needs_preparation(store) {
             // Incoming changes must wait for the job, or they would outdate its result.
             open.trials_awaited = TRIALS_AWAITED_MAX;

@@ -1,4 +1,5 @@
-//! Routes between the parts. Requests and changes go in, and [`Effect`]s and [`Job`]s come out.
+//! One node's copy of the documents. It routes between the *parts* that the parent module lists, such as the store and
+//! the open documents. Requests and changes go in, and [`Effect`]s and [`Job`]s come out.
 //!
 //! | Module | Routes |
 //! |---|---|
@@ -62,7 +63,7 @@ pub(crate) struct Replica<D> {
     /// The counter value after each increment, kept until the driver fetches it.
     totals: BTreeMap<EditId, i64>,
     /// Whether a change that keeps the deadline says so. Earlier releases would not show the editor of such a change.
-    marks_kept_deadlines: bool,
+    records_kept_deadlines: bool,
     /// On a leaf, whether its cluster may have a member of an earlier release.
     is_cluster_earlier: bool,
     /// The jobs, each after the effects that were in the outbox before it.
@@ -98,7 +99,7 @@ impl<D: Document> Replica<D> {
             store,
             awaited: AwaitedDots::default(),
             totals: BTreeMap::new(),
-            marks_kept_deadlines: false,
+            records_kept_deadlines: false,
             is_cluster_earlier: false,
             outgoing: VecDeque::new(),
             is_closed: false,
@@ -179,7 +180,7 @@ impl<D: Document> Replica<D> {
         self.store.forget_recent(now);
     }
 
-    /// The rank of the document's base, or the default if it has none.
+    /// The rank of the document's base, or the default if it has none. Of two bases, the higher rank wins.
     pub(crate) fn rank(&self, document: &DocumentId) -> Rank {
         self.index().record(&self.index().key(document)).map(|record| record.base).unwrap_or_default()
     }

@@ -7,6 +7,10 @@
 //!    [`actors`].
 //!
 //! This part never keeps an edit. What builds on dropped history belongs to the recovery part.
+//!
+//! An *index position* is the sequence number that this node gives to each update of a document. A *mark* records how
+//! many changes a document had at a position. A *full sync* is a repair after which this node holds all that the peer
+//! held.
 
 pub(crate) mod actors;
 mod expiry;
@@ -68,7 +72,8 @@ pub(crate) struct Retained<D> {
     renewed_at: Option<Instant>,
     /// Collection patterns that keep the full retention, even for documents with a TTL.
     kept_whole: BTreeSet<String>,
-    /// See [`JUMPED`]. [`u64::MAX`] for the rest of a run in which a clock has jumped.
+    /// Deadlines stored before this uptime ignore the wall clock, because a clock has jumped. It is [`u64::MAX`] for
+    /// the rest of a run in which a clock has jumped.
     jumped_ms: Option<u64>,
     trimmed_changes: u64,
     purged_documents: u64,

@@ -6,6 +6,9 @@
 //! Each update of a document gets the next *sequence number* of this node, also called its *index position*. The change
 //! feed lists documents in that order.
 //!
+//! A *row* is a key and its value on disk. A document's *record* is the row that summarises it. A *hidden* document is
+//! damaged, and only repair sees it.
+//!
 //! The disk is in one of three states:
 //!
 //! ```text
@@ -22,10 +25,10 @@ pub(crate) mod countdowns;
 pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
+mod possible_conflicts;
 mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
-mod tangled;
 pub(crate) mod tree;
 pub(crate) mod value;
 
@@ -39,9 +42,9 @@ use self::batch::{Batches, Completion, Flush, Origin, RecordRemoval};
 use self::index::{DocumentRecords, Index, summary};
 use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
+use self::possible_conflicts::PossibleConflicts;
 use self::recent::RecentPushes;
 use self::records::{DocKey, DocumentRecord, change_key};
-use self::tangled::Tangled;
 use crate::RecentExpiries;
 use crate::api::{BatchId, Event, Summary};
 use crate::config::Limits;
@@ -74,7 +77,7 @@ pub(crate) struct Store {
     /// Recently pushed documents, which repair skips.
     recent: RecentPushes,
     expiries: RecentExpiries,
-    tangled: Tangled,
+    possible_conflicts: PossibleConflicts,
 }
 
 /// Whether the data that was read at the start is known to be durable.
@@ -142,7 +145,7 @@ impl Store {
             replacing: BTreeSet::new(),
             recent: RecentPushes::default(),
             expiries: RecentExpiries::default(),
-            tangled: Tangled::after(sequence),
+            possible_conflicts: PossibleConflicts::after(sequence),
         }
     }
 
@@ -340,13 +343,13 @@ impl Store {
     }
 
     /// Call when a record is staged that may give the document a conflict.
-    pub(crate) fn note_tangled(&mut self, key: DocKey, record: &DocumentRecord) {
-        self.tangled.insert(key, record.sequence);
+    pub(crate) fn note_possible_conflict(&mut self, key: DocKey, record: &DocumentRecord) {
+        self.possible_conflicts.insert(key, record.sequence);
     }
 
-    /// Whether no update after `sequence` can have given the document a conflict. See [`tangled`].
+    /// Whether no update after `sequence` can have given the document a conflict. See [`possible_conflicts`].
     pub(crate) fn is_plain_after(&self, id: &DocumentId, sequence: u64) -> bool {
-        self.tangled.is_plain_after(&self.index.key(id), sequence)
+        self.possible_conflicts.is_plain_after(&self.index.key(id), sequence)
     }
 
     /// Whether the update is an expiry. It must be the document's latest update, or a recent one.
@@ -437,7 +440,12 @@ impl Store {
         self.index.remove(key);
     }
 
-    /// Notes that history was dropped. `sequence` is the removed document's, or zero for a trim.
+    /// Notes that a trim has dropped history. The change feed loses no position by that.
+    pub(crate) fn note_trim(&mut self) {
+        self.note_removal(0);
+    }
+
+    /// Notes that the change feed loses the position `sequence`.
     pub(crate) fn note_removal(&mut self, sequence: u64) {
         self.removed = Removed { sequence: self.removed.sequence.max(Some(sequence)), is_saved: false };
     }

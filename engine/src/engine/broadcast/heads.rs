@@ -1,7 +1,10 @@
-//! Finds the heads of spans that are slow or silent.
+//! Finds the members that are slow to forward pushes.
+//!
+//! A *relay* is a push that its receiver, the *head*, must forward to a *span*: a range of node ids.
 //!
 //! A member can be alive and still forward nothing, for example behind a stream that has stalled. So the sender asks for
-//! an acknowledgement of some relays. A head that misses one is replaced, and repair delivers what it has held back.
+//! an acknowledgement of some relays, the *probes*. A head that misses one is replaced, and repair delivers what it has
+//! held back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Splits a span of a zone's ring into the spans that a node hands on.
 //!
+//! The *ring* is all node ids in order, wrapping around, and a *span* is a range of it. A push goes to one member of
+//! each span, the *head*, which forwards it to the others.
+//!
 //! A small zone gets one span for each member. In a large zone, the cuts follow a tree that depends only on the ids of the
 //! members. So the writes of all authors use the same few sessions of each node, and a join moves only a few edges.
 //!

@@ -5,7 +5,7 @@
 //! and edits that changed nothing.
 //!
 //! An equal root proves only that the peer holds what this node holds now. If the cluster refuses an edit as late, this
-//! node drops it too. So roots do not count for a document while it awaits a replay, nor after its edits were listed.
+//! node drops it too. So roots do not count for a document while it awaits a replay, nor once it has unplaced edits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,7 @@ struct PendingEdit {
     /// The peers that have reported an equal root while this node held the edit or its replay.
     equal: BTreeSet<NodeId>,
     /// Edits of the document were listed as unplaced, so an equal root no longer proves anything.
-    may_be_listed: bool,
+    may_be_unplaced: bool,
 }
 
 /// The sessions that carried a frame.
@@ -65,11 +65,14 @@ impl PendingAcks {
     pub(super) fn add(&mut self, scope: &Scope, frames: BTreeMap<u64, Sent>, edits: Vec<DurableEdit>, now: Instant) {
         let Some((&group, _)) = frames.first_key_value() else { return };
         self.frames.extend(frames.keys().map(|seq| (*seq, group)));
+        assert!(!edits.is_empty(), "only the answer to its last edit removes a group");
         self.count += edits.len();
 
         let waiting: Vec<PendingEdit> = edits.into_iter().map(|edit| PendingEdit::new(edit, now)).collect();
         self.deadlines.extend(waiting.iter().map(|wait| (wait.deadline, group)));
-        self.groups.insert(group, Group { scope: scope.clone(), frames, held: BTreeMap::new(), waiting });
+        let replaced =
+            self.groups.insert(group, Group { scope: scope.clone(), frames, held: BTreeMap::new(), waiting });
+        assert!(replaced.is_none(), "the number of a frame never repeats");
     }
 
     /// Records peers that already hold a new frame.
@@ -120,9 +123,9 @@ impl PendingAcks {
         answers
     }
 
-    pub(super) fn handle_listed(&mut self, document: &DocumentId) {
+    pub(super) fn handle_unplaced(&mut self, document: &DocumentId) {
         for wait in self.groups.values_mut().flat_map(|group| &mut group.waiting) {
-            wait.may_be_listed |= wait.document == *document;
+            wait.may_be_unplaced |= wait.document == *document;
         }
     }
 
@@ -179,6 +182,8 @@ impl PendingAcks {
                 self.frames.remove(frame);
             }
             self.groups.remove(&number);
+            assert!(self.groups.is_empty() == (self.count == 0), "each group has a waiting edit");
+            assert!(self.groups.is_empty() == self.frames.is_empty(), "frames leave with their group");
         } else {
             let remaining = group.waiting.as_slice();
             planted!(self.faults, SharedDeadlineLost, let remaining = &[]);
@@ -211,7 +216,7 @@ impl Group {
 
         let mut has_gained = false;
         for wait in &mut self.waiting {
-            let is_covered = !wait.may_be_listed && !awaiting_replay.contains(&wait.document);
+            let is_covered = !wait.may_be_unplaced && !awaiting_replay.contains(&wait.document);
             if is_covered {
                 has_gained |= wait.equal.insert(peer);
             }
@@ -234,7 +239,7 @@ impl PendingEdit {
             needed: edit.replicas,
             deadline: now + edit.timeout,
             equal: BTreeSet::new(),
-            may_be_listed: false,
+            may_be_unplaced: false,
         }
     }
 

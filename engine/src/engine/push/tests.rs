@@ -59,7 +59,7 @@ fn timeout_reports_the_peers_with_equal_roots() {
 fn an_equal_root_does_not_count_for_a_listed_edit() {
     let (mut push, mut local, repair) = setup(&["a"]);
     let (listed, roots) = (document(Scope::Global), &[Root { scope: Scope::Global, sum: Sum::default() }]);
-    for event in [edit(Scope::Global, 1), InEvent::Listed(&listed), InEvent::Roots { peer: node(1), roots }] {
+    for event in [edit(Scope::Global, 1), InEvent::EditsUnplaced(&listed), InEvent::Roots { peer: node(1), roots }] {
         push.handle(&mut local.cx(), &repair, event, NOW);
     }
     push.handle(&mut local.cx(), &repair, InEvent::Timeout, NOW + TIMEOUT);

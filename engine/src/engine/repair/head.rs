@@ -43,7 +43,7 @@ impl HeadProgress {
         state: &mut PeerScope,
         now: Instant,
     ) -> bool {
-        if !is_far(cx, peer) || !cx.sessions.peers().any(|(other, _)| is_head(cx, other)) {
+        if !is_far(cx, peer) || !cx.sessions.peers().any(|(other, _)| is_zone_head(cx, other)) {
             return false;
         }
 
@@ -52,7 +52,7 @@ impl HeadProgress {
     }
 }
 
-pub(super) fn is_head(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
+pub(super) fn is_zone_head(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
     peer < cx.node && cx.sessions.of(peer).is_some_and(|session| takes_part(cx, peer, session))
 }
 

@@ -11,6 +11,9 @@
 //!
 //! News proves nothing: the asker may have been restored since, and the peer forgets positions when it restarts. Unless
 //! the roots are equal afterwards, this pull or the next one compares sums.
+//!
+//! A *pull* is one repair of a scope from a peer. A *position* is a sequence number in the answering node's change
+//! feed.
 
 use std::time::Duration;
 
@@ -50,7 +53,7 @@ pub(super) fn question(
     let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
     let settled = if is_steady { settled_root(cx, scope, now) } else { None };
 
-    let may_wait = (state.is_fetched || state.shortcuts > 0) && state.shortcuts < WAITS_MAX;
+    let may_wait = (state.is_fetched || state.postponed_comparisons > 0) && state.postponed_comparisons < WAITS_MAX;
     PullTask::Ask { settled, may_wait }
 }
 
@@ -121,10 +124,12 @@ pub(super) fn needs_comparison(
     hinted: Hinted,
     now: Instant,
 ) -> bool {
+    assert!(pull.is_done(), "roots can agree only after the pull has stored what it fetched");
+
     state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
-    let has_caught_up = state.is_behind || (hinted == Hinted::Same && state.is_fetched);
+    let has_caught_up = state.has_nothing_new || (hinted == Hinted::Same && state.is_fetched);
     if has_caught_up {
-        state.shortcuts = 0;
+        state.postponed_comparisons = 0;
         return false;
     }
 
@@ -132,11 +137,11 @@ pub(super) fn needs_comparison(
     let may_agree_soon =
         if state.is_fetched { pull.has_fetched() } else { history.has_news_for(&pull.scope, pull.peer) };
     let may_postpone = match hinted {
-        Hinted::Busy => state.shortcuts < WAITS_MAX,
-        Hinted::News => state.shortcuts == 0 && may_agree_soon,
+        Hinted::Busy => state.postponed_comparisons < WAITS_MAX,
+        Hinted::News => state.postponed_comparisons == 0 && may_agree_soon,
         Hinted::Same => false,
     };
 
-    state.shortcuts = if may_postpone { state.shortcuts + 1 } else { 0 };
+    state.postponed_comparisons = if may_postpone { state.postponed_comparisons + 1 } else { 0 };
     !may_postpone
 }

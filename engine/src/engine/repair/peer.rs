@@ -1,4 +1,8 @@
 //! What a node knows about the scopes of its connected peers, and when that calls for a pull.
+//!
+//! A peer reports its root. If the local scope has or once had that root, the peer has nothing new. Otherwise each
+//! *tick*, the periodic comparison of roots, counts a *mismatch*. Enough of them in a row start a *pull*, which fetches
+//! the differences.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -24,15 +28,15 @@ pub(super) struct PeerScope {
     /// The last root that came on the stream, which keeps the order and reports every lasting change.
     pub(super) streamed: Option<Sum>,
     pub(super) reported_at: Instant,
-    /// `theirs` is in the local root history.
-    pub(super) is_behind: bool,
-    /// The peer has been behind, or a complete comparison has ended.
+    /// Whether `theirs` is the current local root or an earlier one.
+    pub(super) has_nothing_new: bool,
+    /// Whether this node has caught up once in this session: the peer had nothing new, or a complete comparison ended.
     pub(super) is_fetched: bool,
     /// When the local scope last had a root that the peer has reported, other than the empty one.
     pub(super) agreed_at: Option<Instant>,
     /// The root with which the peer last answered a question, and when that question was sent.
     pub(super) answered: Option<(Sum, Instant)>,
-    /// What the answers before that one have shown.
+    /// The latest time at which both nodes held the same data, by the answers before `answered`.
     pub(super) confirmed_at: Option<Instant>,
     /// The last root that a tick has sent to the peer. `None` until the first tick or pull.
     pub(super) announced: Option<Sum>,
@@ -42,8 +46,8 @@ pub(super) struct PeerScope {
     pub(super) mismatches: u32,
     /// Consecutive mismatches that start a pull.
     pub(super) threshold: u32,
-    /// Consecutive pulls that hints have ended without equal sums.
-    pub(super) shortcuts: u32,
+    /// How many pulls in a row have put off comparing sums, although the roots still differed.
+    pub(super) postponed_comparisons: u32,
     /// Since when a pull has waited for the [head](super::head) of this zone.
     pub(super) deferred_since: Option<Instant>,
 }
@@ -85,7 +89,7 @@ impl Default for PeerScope {
             theirs: None,
             streamed: None,
             reported_at: Instant::default(),
-            is_behind: false,
+            has_nothing_new: false,
             is_fetched: false,
             agreed_at: None,
             answered: None,
@@ -95,7 +99,7 @@ impl Default for PeerScope {
             // A new session pulls on its first mismatch.
             mismatches: ROOT_MISMATCHES,
             threshold: ROOT_MISMATCHES,
-            shortcuts: 0,
+            postponed_comparisons: 0,
             deferred_since: None,
         }
     }
@@ -118,36 +122,36 @@ impl PeerScope {
         if theirs.count > 0 {
             self.agreed_at = self.agreed_at.max(held);
         }
-        self.set_behind(held.is_some());
+        self.set_nothing_new(held.is_some());
     }
 
     /// Looks the peer's root up again, and counts a mismatch if it is still unknown. A report from before `since` does
     /// not count.
     pub(super) fn compare(&mut self, has_held: impl FnOnce(Sum) -> bool, since: Instant) {
         let Some(theirs) = self.theirs else { return };
-        if self.is_behind {
+        if self.has_nothing_new {
             return;
         }
 
         if has_held(theirs) {
             self.differs_since = None;
-            self.set_behind(true);
+            self.set_nothing_new(true);
         } else if self.reported_at >= since {
             self.mismatches = self.mismatches.saturating_add(1);
         }
     }
 
     pub(super) fn may_have_more(&self) -> bool {
-        self.theirs.is_some() && !self.is_behind
+        self.theirs.is_some() && !self.has_nothing_new
     }
 
-    fn set_behind(&mut self, is_behind: bool) {
-        self.is_behind = is_behind;
-        if is_behind {
+    fn set_nothing_new(&mut self, has_nothing_new: bool) {
+        self.has_nothing_new = has_nothing_new;
+        if has_nothing_new {
             self.is_fetched = true;
             self.mismatches = 0;
             self.threshold = ROOT_MISMATCHES;
-            self.shortcuts = 0;
+            self.postponed_comparisons = 0;
             self.deferred_since = None;
         }
     }

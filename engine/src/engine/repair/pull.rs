@@ -8,6 +8,10 @@
 //!                    ^                                |
 //!                    '------- the peer has more ------'
 //! ```
+//!
+//! *Hints* are the peer's cheap guess at what differs, such as its *news*: the documents that it has updated lately.
+//! *Sums* are digests of the documents under a key prefix, and find every difference. A *search* reads a local log to
+//! learn whether the peer's heads are already in it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -117,9 +121,9 @@ pub(super) enum Hinted {
 /// A pull that must fetch all of the peer's data.
 #[derive(Debug)]
 pub(in crate::engine) struct FullSync {
-    /// The peer's report when the repair began.
+    /// The peer's report on its stability rounds when the pull began.
     pub(in crate::engine) report: Report,
-    /// `syncs_wanted` at that time.
+    /// The number of the full sync that the replica was waiting for then, or zero.
     pub(in crate::engine) wanted: u64,
 }
 
@@ -169,14 +173,14 @@ pub(super) struct Pull {
     fetched: u64,
     pub(super) purpose: Purpose,
     /// Whether it has compared sums. Only then does its end prove anything.
-    pub(super) is_exact: bool,
-    /// Present from the answer until the pull has fetched what that named.
+    pub(super) has_compared_sums: bool,
+    /// The peer's answer to the request for hints, until the pull has fetched the documents in it.
     pub(super) hinted: Option<Hinted>,
-    /// Whether it has counted as a repair. It does not while hints show nothing to fetch.
+    /// Whether the statistics count it as a repair. Asking for hints alone does not count.
     pub(super) is_counted: bool,
     /// False once a task was dropped or a change was not stored.
     pub(super) is_complete: bool,
-    /// From then on it blocks no other pull. Only new documents move that time.
+    /// Other pulls of the scope wait for this one until then at most. Only new documents extend the time.
     blocks_until: Instant,
     /// The local documents of the scope when `blocks_until` last moved.
     documents_held: u64,
@@ -196,7 +200,7 @@ impl Pull {
             session,
             scope,
             purpose,
-            is_exact: false,
+            has_compared_sums: false,
             hinted: None,
             is_counted: false,
             comparisons: VecDeque::new(),
@@ -219,7 +223,7 @@ impl Pull {
     }
 
     /// Whether the pull looks for all differences, unlike one that fetches named documents.
-    pub(super) const fn compares(&self) -> bool {
+    pub(super) const fn seeks_all_differences(&self) -> bool {
         matches!(self.purpose, Purpose::Repair | Purpose::FullSync(_))
     }
 
@@ -254,7 +258,7 @@ impl Pull {
 
     /// Whether another pull of the scope would fetch the same. That one skips the rest of a single long document.
     pub(super) fn blocks_others(&self) -> bool {
-        if !self.compares() {
+        if !self.seeks_all_differences() {
             return false;
         }
         !self.tasks().all(PullTask::continues_one_document) || self.persisting.values().any(Option::is_none)
@@ -331,7 +335,7 @@ impl Pull {
     }
 
     pub(super) fn add(&mut self, task: PullTask) {
-        self.is_exact |= matches!(task, PullTask::Compare(_));
+        self.has_compared_sums |= matches!(task, PullTask::Compare(_));
         let queue = if task.is_comparison() { &mut self.comparisons } else { &mut self.fetches };
         if queue.len() < TASKS_MAX {
             queue.push_back(task);
@@ -423,6 +427,7 @@ impl Pull {
     /// Sets the documents aside until the replica has reported this many searches under `ticket`.
     pub(super) fn search(&mut self, ticket: Ticket, documents: Vec<DocumentHeads>, searches: usize) {
         let task = PullTask::Documents { documents, after: None, searched: Some(Landmarks::new()) };
+        assert!(searches > 0, "only the result of a search queues the task again");
         self.searching.insert(ticket, (task, searches));
     }
 
@@ -479,7 +484,8 @@ impl Pull {
         self.fetches_max = fetches_max.clamp(1, FETCHES_MAX);
 
         let continuation = next.and_then(|cursor| task.continue_after(changes, cursor));
-        self.persisting.insert(ticket, continuation);
+        let is_new = self.persisting.insert(ticket, continuation).is_none();
+        assert!(is_new, "each window has its own ticket");
     }
 
     pub(super) fn is_persisting(&self, ticket: Ticket) -> bool {

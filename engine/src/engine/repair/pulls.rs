@@ -1,5 +1,8 @@
 //! The running pulls, and the limits that they share.
 //!
+//! A *pull* fetches changes of one scope from one peer, in responses of limited size, the *windows*. A *check* is a
+//! pull of the documents that are about to expire. Two pulls are *rivals* if they may fetch the same changes.
+//!
 //! A pull is *paced* if the node has a [`Budget`] for catch-up traffic and the pull must keep to it.
 
 use std::collections::BTreeSet;
@@ -25,6 +28,8 @@ use crate::wire::{DocumentChanges, changes_bytes};
 pub(super) const PULLS_MAX: usize = 3;
 /// The expiry checks that may run beside the other pulls. A check asks every live replica, and most answers are empty.
 const CHECKS_MAX: usize = 32;
+/// The windows of one session may fill a quarter of the queues for incoming changes and for writes.
+const QUEUE_SHARE: usize = 4;
 
 /// Call [`Pulls::drive`] after each method that changes a pull.
 #[derive(Debug, Default)]
@@ -71,7 +76,9 @@ impl Pulls {
 
     /// Whether a repair of the scope has found something to fetch, and is making progress.
     pub(super) fn is_catching_up(&self, scope: &Scope, now: Instant) -> bool {
-        self.iter().any(|pull| pull.scope == *scope && pull.compares() && pull.is_fetching() && !pull.is_stalled(now))
+        self.iter().any(|pull| {
+            pull.scope == *scope && pull.seeks_all_differences() && pull.is_fetching() && !pull.is_stalled(now)
+        })
     }
 
     pub(super) fn awaiting(&mut self, peer: NodeId, request: u32) -> Option<&mut Pull> {
@@ -93,6 +100,8 @@ impl Pulls {
 
     /// Adds a pull that looks for all differences.
     pub(super) fn begin(&mut self, cx: &mut Context<'_, impl Document>, pull: Pull) {
+        assert!(pull.seeks_all_differences(), "fetches and checks start by their own limits");
+
         if let Some(budget) = &self.budget
             && is_capped(cx, &pull)
             && cx.sessions.takes_hints(pull.session)
@@ -175,7 +184,7 @@ impl Pulls {
         now: Instant,
     ) {
         let Some(pull) = self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request)) else {
-            // The pull has probably expired. Taking the changes is safe, because they pass the same gate as a push.
+            // The pull has probably expired. Taking the changes is safe, because they are validated like a push.
             sometimes!("late window");
             cx.stats.dropped("window of a repair that is over");
             cx.replica.receive(peer, Origin::Repair, changes, None, now, cx.stats);
@@ -317,7 +326,7 @@ impl Pulls {
     /// The fetches that the peer can serve and this node can take at once. It assumes equal limits on both.
     fn fetches_max(&self, cx: &Context<'_, impl Document>, index: usize) -> usize {
         let limits = &cx.config.limits;
-        let fitting = limits.incoming_bytes.min(limits.persist_bytes) / limits.window_bytes.max(1) / 4;
+        let fitting = limits.incoming_bytes.min(limits.persist_bytes) / limits.window_bytes.max(1) / QUEUE_SHARE;
         let per_session = limits.serves_per_peer.min(fitting);
 
         let pull = &self.pulls[index];
@@ -362,5 +371,5 @@ fn count_repair_once(cx: &mut Context<'_, impl Document>, pull: &mut Pull, sent:
 
 /// Whether the cap, if there is one, applies to the pull. The dependencies of a push are not catch-up traffic.
 fn is_capped(cx: &Context<'_, impl Document>, pull: &Pull) -> bool {
-    pull.compares() && sources::is_far(cx, pull.peer)
+    pull.seeks_all_differences() && sources::is_far(cx, pull.peer)
 }

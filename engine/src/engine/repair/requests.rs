@@ -1,4 +1,8 @@
 //! Turns the tasks of a pull into frames.
+//!
+//! A *pull* is the requesting side of a repair. A peer's heads can differ from the local ones just because the peer is
+//! behind. So before it requests a document, the pull *searches* the stored log for those heads. If one is missing, the
+//! request names *landmarks*: earlier local changes, from which the peer can tell the common history.
 
 use super::pull::{Landmarks, Pull, PullTask};
 use crate::documents::{Document, DocumentId};
@@ -90,7 +94,7 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
 
 /// The changes that a request names as present here, so that the peer sends only what follows them.
 fn known_changes(cx: &Context<'_, impl Document>, id: &DocumentId, searched: Option<&Landmarks>) -> Vec<ChangeHash> {
-    // Only a request for the whole document brings the peer's base.
+    // A peer's base is to replace the local one. Only a request for the whole document brings it.
     if cx.replica.is_outranked(id) {
         return Vec::new();
     }

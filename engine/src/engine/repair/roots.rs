@@ -1,4 +1,7 @@
 //! The earlier roots of each local scope: the recent ones, and the last that each peer has shared.
+//!
+//! A peer that reports an earlier local root is only behind, so this node need not fetch from it. The report also gives
+//! the peer's *position*: the sequence number of the local change feed up to which it has every update.
 
 use std::collections::{BTreeMap, VecDeque};
 

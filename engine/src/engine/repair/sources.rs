@@ -1,4 +1,7 @@
 //! Chooses where a pull fetches from, and paces what it fetches from other zones.
+//!
+//! A *pull* is a repair from one peer, which answers in *windows* of limited size. A peer is *near* if it is in this
+//! node's zone, and *far* otherwise.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -12,10 +15,12 @@ use crate::time::Instant;
 const ROUND_TRIP_STEP: Duration = Duration::from_millis(10);
 /// A peer with this many documents more has a bulk to offer, which is worth a short wait for a nearer peer.
 const BULK_DOCUMENTS: u64 = 256;
-/// The age of a session by which its peer has sent the list of members, and by which one of those has answered.
+/// By this age of a session, its peer should have sent the list of members.
 const MEMBERS_KNOWN_AFTER: Duration = Duration::from_secs(1);
+/// From this age of a session on, a pull no longer waits for a near peer.
 const NEARER_AWAITED_FOR: Duration = Duration::from_secs(4);
-const NEARER_CALLED: usize = 2;
+/// How many members of this zone a waiting pull dials.
+const NEARER_DIALED: usize = 2;
 /// Under a cap, a window takes a quarter of a second, so that a push waits no longer behind it.
 const WINDOWS_PER_SECOND: u64 = 4;
 /// A request for documents is repeated for each window, so smaller windows would waste the link.
@@ -67,7 +72,7 @@ pub(super) fn choose_source(cx: &Context<'_, impl Document>, offers: &Offers, ag
 
     // No member of this zone has reported. Early in the session, this node may not even know them.
     let members = cx.membership.live_in_span(&Span { from: cx.node, to: cx.node }, &cx.config.zone);
-    let dial: Vec<NodeId> = members.take(NEARER_CALLED).collect();
+    let dial: Vec<NodeId> = members.take(NEARER_DIALED).collect();
     if dial.is_empty() && age >= MEMBERS_KNOWN_AFTER { FetchSource::Far } else { FetchSource::Near { dial } }
 }
 

@@ -19,6 +19,9 @@
 //! A node counts a tally only once it holds the sender's data. Safety does not depend on the tree: a broken one gives a
 //! wrong sum, which nobody accepts. The nodes go back to lists if an earlier release takes part, or if a round is
 //! overdue although no member is down.
+//!
+//! A *tally* is the sum of some members' ids, with the lowest stability round among them. A *branch* is what a node
+//! tells one neighbour: its route to the top, and the tally that goes in that direction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,7 +90,7 @@ impl SpanningTree {
         self.borders_earlier_release_below() || above.is_some_and(|branch| branch.borders_earlier_release)
     }
 
-    pub(super) const fn has_way(&self) -> bool {
+    pub(super) const fn has_route_to_top(&self) -> bool {
         self.route_to_top.is_some()
     }
 

@@ -1,4 +1,7 @@
 //! The table of sessions: their peers, routes and queues, and which one is active for each peer.
+//!
+//! A peer can have several sessions. The protocols send only on the *active* one, and another may *stand by* to replace
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +21,7 @@ pub(super) struct SessionEntry {
     pub(super) expected_peer: Option<NodeId>,
     /// The peer and its run. `None` until the handshake has ended.
     pub(super) peer: Option<(NodeId, Boot)>,
-    /// The peer has another cluster id, and adoption is pending.
+    /// The peer has another cluster id, and neither side has adopted the other's yet.
     pub(super) foreign: bool,
     /// Both ends know [hints](crate::wire::hint::Hint).
     pub(super) takes_hints: bool,
@@ -155,7 +158,7 @@ impl Sessions {
         self.add(SessionEntry { route: Route::To(address), outbound: true, ..SessionEntry::default() })
     }
 
-    /// Adds a session under the next even id.
+    /// Adds a session under the next even id. The driver uses the odd ids, for the sessions that it accepts.
     fn add(&mut self, session: SessionEntry) -> SessionId {
         self.opened += 1;
         let id = SessionId(self.opened * 2);
@@ -189,7 +192,8 @@ impl Sessions {
     }
 
     pub(super) fn clear_active(&mut self, peer: NodeId) {
-        self.by_peer.remove(&peer);
+        let was_active = self.by_peer.remove(&peer).is_some();
+        assert!(was_active, "the protocols hear only once that a session has ended");
     }
 
     /// Whether a dial of `address` has yet to finish its handshake.

@@ -3,6 +3,9 @@
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest. A server does not trust a leaf, so it [checks](StoredDocument::check) the leaf's changes before it
 //! stores them.
+//!
+//! That check has two steps: the *gate* validates the metadata of each change, and the *trial* applies the changes to a
+//! copy of the document. A change's `order` is its index in the log.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

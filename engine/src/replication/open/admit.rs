@@ -4,6 +4,10 @@
 //! snapshot, and so lack some of them. A change therefore takes one of several [routes](AdmissionRoute).
 //!
 //! A change that is refused or dropped here is not acknowledged. Its sender still has it, and repair offers it again.
+//!
+//! An *orphan* is a change whose dependencies have not arrived. A *delivery* is a group of changes that arrived
+//! together, and is acknowledged as a whole under its *ticket*. A log's *cut* is the point up to which a snapshot
+//! replaces it.
 
 use super::Documents;
 use super::document::OpenDocument;
@@ -189,7 +193,7 @@ impl<D: Document> Documents<D> {
         match (batch, incoming.ticket) {
             (None, _) => {
                 sometimes!("change came again");
-                store.outbox.delivered(incoming.ticket, 1, true);
+                store.outbox.complete_part(incoming.ticket);
             }
             (Some(batch), Some(ticket)) => {
                 planted!(store.faults(), HeldWhenKnown, return store.outbox.delivered(Some(ticket), 1, true));
@@ -210,25 +214,25 @@ impl<D: Document> Documents<D> {
 
     /// Drops a change, and with it the rest of its delivery and the document's orphans, which may depend on it.
     pub(crate) fn refuse(&mut self, store: &mut Store, key: DocKey, incoming: &Incoming) {
-        store.outbox.delivered(incoming.ticket, 1, false);
+        store.outbox.fail_part(incoming.ticket);
         let is_same_delivery = |next: &mut Incoming| next.from == incoming.from && next.ticket == incoming.ticket;
         while let Some(next) = self.cache.get_mut(&key).and_then(|open| open.incoming.pop_front_if(is_same_delivery)) {
             self.incoming_bytes -= next.chunk.len();
-            store.outbox.delivered(next.ticket, 1, false);
+            store.outbox.fail_part(next.ticket);
         }
         self.drop_orphans(store, &key);
     }
 
     pub(crate) fn drop_orphans(&mut self, store: &mut Store, key: &DocKey) {
         for (_, ticket) in self.orphans.take(key) {
-            store.outbox.delivered(ticket, 1, false);
+            store.outbox.fail_part(ticket);
         }
     }
 
     /// Drops old orphans, whose dependencies may be trimmed or purged. Repair refetches them otherwise.
     pub(crate) fn expire_orphans(&mut self, store: &mut Store) {
         for ticket in self.orphans.expire() {
-            store.outbox.delivered(Some(ticket), 1, false);
+            store.outbox.fail_part(Some(ticket));
         }
     }
 
@@ -272,7 +276,7 @@ impl<D: Document> Documents<D> {
             stats.dropped("orphans without room");
         }
         for ticket in evicted.tickets {
-            store.outbox.delivered(Some(ticket), 1, false);
+            store.outbox.fail_part(Some(ticket));
         }
 
         if !may_wait {

@@ -2,6 +2,10 @@
 //!
 //! To *stage* a record is to add it to the open batch. The open document shows it at once, and the index once that
 //! batch is durable.
+//!
+//! A *record* is the stored summary of a log: its heads, its counts and the *countdowns* of its time to live. The
+//! *gate* is the validation of a change's metadata. Of two changes with the same actor and sequence number, the one
+//! with the lower hash *displaces* the other into quarantine.
 
 use bytes::Bytes;
 
@@ -79,7 +83,7 @@ impl<D: Document> Documents<D> {
         let countdowns = Self::next_countdowns(log, before, &change, effect, uptime_ms);
         let record = next_record(store, &open.id, log, before, &change, newly_quarantined, countdowns);
         if Self::may_add_conflict(before, &record, &change.chunk) {
-            store.note_tangled(key, &record);
+            store.note_possible_conflict(key, &record);
         }
         open.record = Some(record.clone());
 
@@ -166,7 +170,7 @@ impl<D: Document> Documents<D> {
 
     /// Writes a record that no new change has caused, and removes the stored value.
     pub(crate) fn stage(&mut self, store: &mut Store, key: DocKey, record: DocumentRecord) {
-        store.note_tangled(key, &record);
+        store.note_possible_conflict(key, &record);
         self.stage_with(store, key, record, None, None, Origin::Repair);
     }
 

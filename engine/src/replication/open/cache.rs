@@ -1,5 +1,7 @@
 //! The LRU cache of logs and content.
 //!
+//! A *log* holds the metadata of a document's changes, and the *content* is the result of applying them.
+//!
 //! A document's *weight* is its approximate size in memory. The cache has three limits: for all logs, for the content
 //! of large documents, and for the other content.
 
@@ -15,7 +17,7 @@ use crate::documents::{Document, DocumentId};
 use crate::replication::store::records::DocKey;
 use crate::sometimes;
 
-/// The open documents. Those with waiters or pending writes are never evicted.
+/// The open documents. A document with queued requests or pending writes is never evicted.
 #[derive(Debug)]
 pub(super) struct Cache<D> {
     documents: Lru<CacheEntry<D>>,
@@ -89,6 +91,7 @@ impl<D: Document> Cache<D> {
             self.log_weight -= entry.log_weight;
             self.content_weight -= entry.content_weight;
             self.large.remove(key);
+            assert!(self.large.len() <= self.documents.len(), "only cached documents count as large");
         }
     }
 

@@ -6,6 +6,9 @@
 //! Each stored snapshot has a *slot*. Slot 0 holds the latest one. The other six form three pairs, by default with
 //! distances of 512, 8,192 and 131,072 changes. Whenever the start of the log passes a multiple of a pair's distance,
 //! the snapshot also goes into one slot of that pair.
+//!
+//! For example, a compaction that moves the start from 480 to 544 passes 512, and writes slots 0 and 2. The one that
+//! passes 1,024 writes slots 0 and 1, so slot 2 still serves a change that is 500 changes late.
 
 use super::Documents;
 use super::document::ContentState;
@@ -143,7 +146,7 @@ impl<D: Document> Documents<D> {
         open.changes_max = log_len.saturating_sub(log.start()) + snapshot.kept.len() / BYTES_PER_CHANGE;
 
         if !store.is_failed() {
-            // The record says that the snapshot's changes have passed their trial.
+            // The record says that the snapshot's changes are verified.
             store.write(record.write(&key));
             store.extend(open.outdated_snapshots.drain(..));
             let stored = (record.changes - record.base.changes) as usize;

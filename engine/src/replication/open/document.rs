@@ -1,4 +1,10 @@
 //! One document in memory, and its [`ContentState`].
+//!
+//! The *log* holds the metadata of the document's changes, the *record* summarises the log, and the *content* is the
+//! result of applying the changes. A *waiter* is a queued request that needs the content.
+//!
+//! Slow work runs in a *job* on another thread, whose result is its *verdict*. A *trial* is a job that verifies a
+//! peer's changes by applying them. A *compaction* replaces old changes in memory with a snapshot.
 
 use std::collections::VecDeque;
 

@@ -23,7 +23,7 @@ use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::Wall;
 
-/// A [`Signature`] before the replica has chosen its actor.
+/// What a change records besides its operations. It becomes a [`Signature`] once the replica has chosen the actor.
 #[derive(Clone, Copy)]
 pub(crate) struct Attribution<'a> {
     pub(crate) wall: Wall,
@@ -120,7 +120,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Checks that a local change passes the gate, as it must on every peer.
+    /// Checks that a local change passes the *gate*, the validation of metadata that every peer runs.
     pub(crate) fn check_own(
         &mut self,
         key: &DocKey,
@@ -148,7 +148,9 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Call after a delete. Lists and feeds read no content, so a correction cannot wait for the next request.
+    /// Call after a delete. If the document is still live, a *correction* may have to repeat the delete: removing the
+    /// duplicates of a retried request is an edit, and can revive it. Lists and feeds read no content, so a correction
+    /// cannot wait for the next request.
     pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
         let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
         if let Some(id) = record.filter(|record| !record.deleted).map(|record| record.id.clone()) {

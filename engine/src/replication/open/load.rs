@@ -8,6 +8,9 @@
 //! | apply them, and verify the new ones | a job | [`Documents::on_content_built`] |
 //!
 //! A snapshot is only a cache. If it does not suffice for a step, the load starts again with the whole log.
+//!
+//! The *log* is the metadata of the changes, and the *content* is the result of applying them. A *job* may run on
+//! another thread. The first application of a peer's change is its *trial*, and a failure quarantines it.
 
 use bytes::Bytes;
 

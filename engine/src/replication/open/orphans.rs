@@ -1,4 +1,6 @@
 //! Keeps *orphans*: changes that arrived before their dependencies.
+//!
+//! A *ticket* names the push that has brought an orphan. That push is acknowledged only once the orphan is stored.
 
 use std::collections::BTreeMap;
 
@@ -112,6 +114,7 @@ impl Orphans {
         for (key, hash) in old.into_values() {
             tickets.extend(self.forget(&key, &hash));
         }
+        assert!(self.waiting.is_empty() == self.by_age.is_empty(), "both maps hold the same orphans");
         tickets
     }
 

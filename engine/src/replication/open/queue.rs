@@ -1,4 +1,8 @@
 //! What waits for a document: requests, incoming changes, and tasks that rewrite its rows.
+//!
+//! The *log* is the metadata of a document's changes, and the *content* is the result of applying them. A *ticket*
+//! names the peer's message or the leaf's transfer that waits for the outcome. An *index position* is the sequence
+//! number of a document's latest update on this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,11 +39,11 @@ pub(crate) enum Waiter {
     Unplaced(u64),
     /// Notes which changes were [replayed](super::replays), for a causal token or after a delete.
     NoteReplays,
-    /// Writes the corrections that are due, without a request.
+    /// Writes the edits that undo the double effect of a retried request, although no client is asking.
     Correct,
     /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
     Purge(u64),
-    /// Reads the content, which the scrub compares with the stored log.
+    /// Reads the content, which the background scrub compares with the stored log.
     Scrub,
 }
 
@@ -56,13 +60,13 @@ pub(crate) struct QueuedEdit {
     pub(crate) clock: Option<Wall>,
 }
 
-/// A change that has yet to pass the gate.
+/// A change that has arrived, and whose metadata has yet to be validated.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) chunk: Bytes,
     /// The delivery that waits for this change.
     pub(crate) ticket: Option<Ticket>,
-    /// The sender. `None` for a requeued orphan.
+    /// The sender. `None` for a change that is queued again after waiting for its dependencies.
     pub(crate) from: Option<NodeId>,
     pub(crate) origin: Origin,
 }

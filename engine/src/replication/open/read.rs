@@ -1,4 +1,6 @@
-//! Reads of loaded content.
+//! Answers reads from a document's *content*: the state in memory that results from applying its changes.
+//!
+//! Content can be ahead of the disk, so an answer waits until the document's pending writes are durable.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,7 @@
 //! Decides which lifetime a local edit records. `docs/decisions/expiry.md` states the laws.
+//!
+//! A *lifetime* is a time to live as a change stores it. For example, a PUT asks for 60 s, and a patch without a TTL
+//! follows 20 s later. The patch records 40 s in `ttl_ms` and 60 s in `full_ms`, and names the PUT in `keeps`.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! Only the content records replays. The answer is kept with the log, so that a waiting token loads the content once
 //! for each state of the document.
+//!
+//! The *log* is the metadata of the changes, and is cheap to load. The *content* is the result of applying them.
 
 use super::Documents;
 use super::document::OpenDocument;
@@ -39,8 +41,9 @@ impl<D: Document> Documents<D> {
         true
     }
 
-    /// Queues a look at the content of a deleted document that may record replays. An untrimmed one does so only if a
-    /// replay has created it, so the first server with the delete looks for all.
+    /// Queues a look at the content of a deleted document that may record replays. An untrimmed document records them
+    /// only if a replay has created it. For such a document, only the server that first stores the delete looks, on
+    /// behalf of the cluster.
     pub(crate) fn want_replays_of_tombstone(&mut self, key: DocKey, origin: Origin) {
         let Some(record) = self.cache.get(&key).and_then(|open| open.record.as_ref()) else { return };
         let is_first_server = matches!(origin, Origin::Here | Origin::Leaf);

@@ -1,4 +1,8 @@
 //! The task queue, and the steps with which tasks remove or replace a document's rows.
+//!
+//! A *task* is maintenance of one document, such as a trim or a purge. The document's *rows* are its entries in the
+//! store: one for each change, its snapshots, and the *record* that summarises it. To *stage* a record is to add it to
+//! the next batch of writes.
 
 use std::collections::VecDeque;
 
@@ -114,7 +118,7 @@ impl<D: Document> Documents<D> {
 
         record.base = base.rank;
         record.verified = record.verified.max(base.rank.changes);
-        store.note_removal(0);
+        store.note_trim();
         let batch = store.write(record.write(&key));
         store.then(Completion::Trimmed { key, base: base.rank });
 

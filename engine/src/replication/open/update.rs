@@ -1,4 +1,8 @@
 //! The computations that build a document in memory. They are pure, so a driver may run them on another thread.
+//!
+//! [`DecodeLog`] turns stored rows into a *log*, the metadata of the changes. [`ContentUpdate`] applies the changes,
+//! which gives the *content*: in the flat form if possible, and otherwise as a *full state*. A peer's change is a
+//! *candidate* until its first application, the *trial*, has succeeded. From then on it is *trusted*.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -34,7 +38,7 @@ pub(crate) struct ContentUpdate<D> {
     pub(super) faults: Faults,
 }
 
-/// What an [`ContentUpdate`] applies its changes to.
+/// What a [`ContentUpdate`] applies its changes to.
 #[derive(Debug)]
 pub(super) enum Start<D> {
     /// The content that was in memory. With any other start, the update is a load.
@@ -65,7 +69,7 @@ pub(crate) struct DecodeLog {
     pub(super) faults: Faults,
 }
 
-/// The result of an [`ContentUpdate`].
+/// The result of a [`ContentUpdate`].
 #[derive(Debug)]
 pub(crate) struct Updated<D> {
     pub(super) number: u64,
@@ -87,7 +91,7 @@ pub(super) struct RefusedChange {
     pub(super) why: Quarantine,
 }
 
-/// Why an [`ContentUpdate`] has no content.
+/// Why a [`ContentUpdate`] has no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
     /// The flat form has declined a change, and the load has not looked for an image.

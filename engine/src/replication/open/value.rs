@@ -1,7 +1,8 @@
 //! Writes and removes stored values. `docs/decisions/stored-values.md` states the laws.
 //!
-//! Every staged record comes with a new value or with the removal of the old one. Batches become durable in order, and
-//! a refused batch takes all later ones with it. So a durable value always belongs to the durable record.
+//! A *record* is the stored summary of a document. Every write of a record comes with a new value or with the removal
+//! of the old one. Batches become durable in order, and a refused batch takes all later ones with it. So a durable
+//! value always belongs to the durable record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -81,7 +82,8 @@ impl<D: Document> Documents<D> {
         if is_slow { None } else { self.render(key, bytes_max, stats) }
     }
 
-    /// The value after a peer's change, if that is the document's first one and needs no trial.
+    /// The value after a peer's change, if that is the document's first one and can be verified without building the
+    /// document.
     pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
         let open = self.cache.get(key)?;
         // A waiter may be a replay, which reads must not overtake.

@@ -1,5 +1,8 @@
 //! Reads a document as of given heads. Tries the latest snapshot first, then the full log. All servers that hold these
 //! changes return the same value.
+//!
+//! A read loads rows from the store, and then builds the value in a *job*, which may run on another thread. The
+//! *genesis* is the implicit change from which all others descend.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

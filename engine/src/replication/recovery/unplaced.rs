@@ -300,7 +300,7 @@ impl UnplacedEdits {
             cx.retained.want_sync(entry.document.scope());
         } else {
             cx.store.outbox.notify(Notice::Unplaced { number, document: entry.document.clone() });
-            cx.store.outbox.emit(Effect::Listed(entry.document.clone()));
+            cx.store.outbox.emit(Effect::EditsUnplaced(entry.document.clone()));
         }
         self.entries.insert(number, entry);
     }

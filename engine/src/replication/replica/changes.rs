@@ -1,4 +1,7 @@
 //! The three ways into a log: a peer's change, a client's edit, and a replay. All end in [`Replica::append`].
+//!
+//! A *log* is the list of a document's changes, and its *content* is the result of applying them. A *hidden* document
+//! is damaged, and clients cannot read it. A *plan* is the slow part of a large edit, computed on another thread.
 
 use std::sync::Arc;
 
@@ -59,7 +62,7 @@ impl<D: Document> Replica<D> {
 
         let Ok(header) = D::header(&incoming.chunk) else {
             stats.dropped("malformed change");
-            self.store.outbox.delivered(incoming.ticket, 1, false);
+            self.store.outbox.fail_part(incoming.ticket);
             return true;
         };
         planted!(self.store.faults(), TombstoneDropped if self.skip_delete(&header, incoming.ticket), return true);
@@ -89,7 +92,7 @@ impl<D: Document> Replica<D> {
         if header.kind != ChangeKind::Delete {
             return false;
         }
-        self.store.outbox.delivered(ticket, 1, true);
+        self.store.outbox.complete_part(ticket);
         ticket.is_some()
     }
 
@@ -202,7 +205,7 @@ impl<D: Document> Replica<D> {
             replays: by.replays,
             lifetime,
             renews,
-            keeps_deadline: self.marks_deadline_as_kept(document, by.renewal),
+            keeps_deadline: self.records_deadline_as_kept(document, by.renewal),
             plan: by.plan,
             faults: self.store.faults_of_edits(document),
         };
@@ -226,8 +229,8 @@ impl<D: Document> Replica<D> {
         Ok(edited)
     }
 
-    /// The actor for a local edit: a leaf's for a synced document, a numbered one with a retention, or else a hashed
-    /// one.
+    /// The actor for a local edit: a leaf's own kind for a synced document. Otherwise a node that purges numbers its
+    /// actors, so that ranges can describe the purged ones, and any other node derives them by hashing.
     fn choose_actor(&mut self, key: &DocKey, document: &DocumentId) -> Actor {
         let author = self.store.author();
         leaf::actor(author, document, self.open.log(key))
@@ -237,14 +240,14 @@ impl<D: Document> Replica<D> {
 
     /// Whether the change says that it keeps the deadline. Without that or a lifetime, it removes a concurrent
     /// deadline.
-    fn marks_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
+    fn records_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
         planted!(self.store.faults(), PatchRemovesDeadline, return false);
-        let is_understood = self.marks_kept_deadlines && !self.is_cluster_earlier;
+        let is_understood = self.records_kept_deadlines && !self.is_cluster_earlier;
         is_understood && renewal.is_silent() && !is_system(document.collection())
     }
 
     /// Replays an unplaced edit, or compares it with the document.
-    pub(super) fn place(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
+    pub(super) fn replay_unplaced(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
         let (recovery, cx) = self.recovery();
         let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
         let progress = placement.replay(&mut ReplayTarget { replica: self, key, id: placement.document(), now, stats });

@@ -1,4 +1,7 @@
 //! What the engine's expiry protocol may ask of a replica.
+//!
+//! Each deadline is measured in this node's *uptime*, the running time of all its runs. It may also have an *end* by
+//! the wall clock, which keeps running while the node is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,10 +70,12 @@ impl<D: Document> Replica<D> {
         self.store.has_expired(summary)
     }
 
-    pub(crate) const fn mark_kept_deadlines(&mut self, marks: bool) {
-        self.marks_kept_deadlines = marks;
+    /// Sets whether a local change that keeps the deadline says so. Earlier releases do not understand that.
+    pub(crate) const fn record_kept_deadlines(&mut self, is_enabled: bool) {
+        self.records_kept_deadlines = is_enabled;
     }
 
+    /// On a leaf, sets whether its cluster may have a member of such a release.
     pub(crate) const fn note_earlier_cluster(&mut self, is_earlier: bool) {
         self.is_cluster_earlier = is_earlier;
     }

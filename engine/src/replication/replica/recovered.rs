@@ -25,7 +25,7 @@ pub struct Recovered {
     /// `None` if the row is absent or unreadable. Neither prevents a start.
     pub(crate) departures: Option<Departures>,
     pub(super) documents: DocumentRecords,
-    /// The value of the row [`TRIMMED`].
+    /// The greatest sequence number that a purge has removed from the change feed. It is in the row [`TRIMMED`].
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
     pub(super) recovery: Recovery,

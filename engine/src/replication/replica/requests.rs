@@ -1,4 +1,8 @@
 //! Checks the requests of clients, peers and leaves against the limits, and queues them.
+//!
+//! Changes that arrive together form a *delivery*, named by a *ticket*. Each change is one *part* of it. A *transfer*
+//! is a step of a sync between a leaf and its server. The *reserve* is disk space that the store keeps back for
+//! deletes.
 
 use std::ops::Range;
 
@@ -203,7 +207,7 @@ impl<D: Document> Replica<D> {
             self.open.push_incoming(key, &document, incoming);
             self.advance(key, now, stats);
         }
-        self.store.outbox.delivered(ticket, 1, true);
+        self.store.outbox.complete_part(ticket);
     }
 
     /// Whether a document that a peer names has a valid name, in a scope that this node replicates.
@@ -237,7 +241,7 @@ impl<D: Document> Replica<D> {
     ) {
         self.store.outbox.begin_delivery(ticket, 1);
         if self.is_closed {
-            return self.store.outbox.delivered(Some(ticket), 1, false);
+            return self.store.outbox.fail_part(Some(ticket));
         }
 
         let (origin, changes) = match transfer {

@@ -1,4 +1,9 @@
 //! Works through the queues of one document, until all that is left waits for storage or a job.
+//!
+//! There are three queues: *tasks*, which are maintenance such as a trim; incoming changes of peers; and *waiters*, the
+//! requests that need the document's value. A *job* is slow work that the driver runs on another thread.
+//!
+//! A damaged document is *hidden* from clients. To *salvage* it is to rebuild its log from the intact rows.
 
 use super::Replica;
 use super::job::Work;
@@ -103,7 +108,7 @@ impl<D: Document> Replica<D> {
                 self.open.read(&mut self.store, key, id, options, contents, stats);
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
-            Waiter::Unplaced(number) => self.place(key, number, now, stats),
+            Waiter::Unplaced(number) => self.replay_unplaced(key, number, now, stats),
             Waiter::NoteReplays => {
                 self.open.note_replays(&key);
                 self.retained.flag_replays(&mut self.store, &self.open, key);
@@ -240,7 +245,7 @@ impl<D: Document> Replica<D> {
         for task in self.open.take_tasks(&key) {
             match task {
                 Task::Rebuild(_) | Task::Forget { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => {
-                    self.store.outbox.delivered(task.ticket(), 1, false);
+                    self.store.outbox.fail_part(task.ticket());
                 }
                 Task::CommitTrim => self.retained.abandon_trim(),
                 Task::EndHealing => self.retained.want_sync(&scope),

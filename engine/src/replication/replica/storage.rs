@@ -1,4 +1,8 @@
 //! Hands batches, loads and jobs to the driver, and its answers to the part that waits for each.
+//!
+//! A *batch* is a group of writes, and its *completions* say what waits for it to be durable. A *load* reads rows. A
+//! *job* is a computation that may run on another thread, and its result is a *verdict*. To *advance* a document is to
+//! work through its queues.
 
 use bytes::Bytes;
 
@@ -118,7 +122,7 @@ impl<D: Document> Replica<D> {
             Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
             Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
             Completion::Review { id, answer } => cx.store.outbox.event(Event::Reviewed(id, Ok(answer))),
-            Completion::Ticket(ticket) => cx.store.outbox.delivered(Some(ticket), 1, true),
+            Completion::Ticket(ticket) => cx.store.outbox.complete_part(Some(ticket)),
             Completion::Removed { key, removal, deleted } => {
                 cx.open.on_removed(&key);
                 let was_indexed = cx.store.on_removed(key, removal, deleted.map(|summary| *summary));
@@ -444,7 +448,7 @@ impl<D: Document> Replica<D> {
                 recovery.commit_rebuild(&mut cx, (key, id), &cause, new);
             }
             Err(why) => {
-                self.store.outbox.delivered(cause.ticket(), 1, false);
+                self.store.outbox.fail_part(cause.ticket());
                 self.on_unreadable(key, stats);
                 if why == NotRebuilt::Damaged {
                     self.start_healing(key);

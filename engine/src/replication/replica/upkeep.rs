@@ -1,4 +1,8 @@
 //! What the engine's retention protocol may ask of a replica, and tell it.
+//!
+//! Most methods delegate. *Rounds* prove which changes all members hold, and a *report* is a peer's progress in them. A
+//! *full sync* is a repair after which this node holds all that the peer held. A *newcomer* is a new or restored node
+//! before its first sync. A *witness* is a peer that can confirm doubtful documents.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -242,8 +246,8 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Compares the listed edits of other servers with their documents again.
-    pub(crate) fn review_listed(&mut self, now: Instant, stats: &mut Stats) {
+    /// Compares the unplaced edits of other servers with their documents again.
+    pub(crate) fn review_unplaced(&mut self, now: Instant, stats: &mut Stats) {
         let room = self.room_for_replays();
         for (key, document, number) in self.recovery.unplaced.take_changed(self.store.index(), room) {
             self.open.push_waiter(key, &document, Waiter::Unplaced(number));

@@ -3,6 +3,11 @@
 //! A run numbers its actors consecutively from a random start, and each actor writes one document. [`PurgedActors`]
 //! only grows, so replicas merge it by union. It stays compact: each gap between its ranges is an actor of an existing
 //! document or the end of a run.
+//!
+//! For example, a run creates five documents with the actors 100 to 104. After all but the third are purged, the set is
+//! `100..=101` and `103..=104`. Purging the third leaves one range.
+//!
+//! The set also carries two facts about an actor, as numbers that no actor has: see [`end_of`] and [`flag_of`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -3,6 +3,9 @@
 //! The rounds and the timeline tell up to which index position history may be dropped. A tombstone has such a position,
 //! but the changes of a log have none. So the sweep *marks* long documents from time to time: it notes how many changes
 //! they had at a position. Once that position is stable and old enough, so are these changes.
+//!
+//! An *index position* is the sequence number that this node gives to each update. For example, a document had 40
+//! changes at position 100 and 90 at position 250. If history up to position 200 may go, a trim can drop 40 changes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};

@@ -2,13 +2,17 @@
 //!
 //! Changes by [purged actors](super::actors) are never admitted. A node that holds one drops it and its descendants.
 //!
+//! Each actor writes only one document, so the set of purged actors identifies the purged documents. The set
+//! replicates, and also carries two facts about an actor, as numbers derived from it. Its *end* says that no more of
+//! its changes will arrive. Its *flag* says that its document records replays.
+//!
 //! A purge includes the actors whose changes the document has replayed. Then a causal token that names one of them is
 //! still answered, and a restored disk does not create the document again. They must not be purged earlier, or a node
 //! that lacks the replay would answer that token. Only the content names them, so a delete *flags* the few documents
 //! whose purge has to load it.
 //!
 //! The cluster has never held the changes of such an actor, so it purges the actor's [end](end_of) too. That tells a
-//! restored disk to list them: the replay may have covered only some.
+//! restored disk to list them as unplaced edits: the replay may have covered only some.
 
 use std::collections::BTreeSet;
 

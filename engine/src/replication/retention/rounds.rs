@@ -3,7 +3,8 @@
 //! A node enters round `r + 1` once it holds everything that each expected member held on entering round `r`. It learns that
 //! from its neighbours' reports: a node that holds all of a neighbour's data also holds all that the neighbour has collected.
 //!
-//! Let `p` be a node's index position on entering round `r`.
+//! A node's *index position* is the sequence number of its latest update. Let `p` be that position on entering round
+//! `r`.
 //!
 //! | when the node enters | it knows |
 //! |---|---|

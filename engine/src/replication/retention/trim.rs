@@ -5,6 +5,11 @@
 //!
 //! 1. Find the lowest operation counter that each page builds on.
 //! 2. Apply each page, cut below the counters of all later pages, and store a base.
+//!
+//! A change numbers its operations upwards from the greatest *counter* among its ancestors, which it *builds on*. A low
+//! counter late in the log therefore reveals a change that is concurrent with early ones. A *page* is a run of stored
+//! changes, and the *cut* is the point up to which the base replaces them. The sweep that starts trims keeps its
+//! backoff in the document's `marks`.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -50,7 +50,7 @@ pub(crate) enum Completion {
     Read { id: ReadId, key: DocKey, options: ReadOptions, answer: Box<Result<DocumentView, ReadError>> },
     /// The batch writes the verdicts of a review.
     Review { id: ReadId, answer: Vec<Reviewed> },
-    /// The batch holds one part of a delivery.
+    /// The batch holds one of the changes that arrived together under this ticket.
     Ticket(Ticket),
     /// The batch writes a leaf's count of unsent changes.
     Unsent,
@@ -155,6 +155,10 @@ impl Batches {
             return None;
         }
 
+        assert!(
+            self.in_flight.back().is_none_or(|last| last.id.0 + 1 == self.next),
+            "pending batches have consecutive ids"
+        );
         let batch = BatchId(self.next);
         self.next += 1;
         let bytes = std::mem::take(&mut self.bytes);

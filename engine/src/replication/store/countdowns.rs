@@ -5,6 +5,9 @@
 //!
 //! An edit that only keeps a deadline is *overruled* by a concurrent change that has set or removed it. The other edits
 //! are *standing*, and only their countdowns count.
+//!
+//! For example, A sets a TTL of an hour, while B patches the document and so keeps its old deadline, a minute away.
+//! After the merge, B's edit is overruled, and the document has an hour. A head is *live* unless it is quarantined.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,7 @@
 //! The in-memory index of durable state.
 //!
+//! It holds one *record* for each document: its heads, its counts, and the sequence number of its latest update.
+//!
 //! A document takes about 135 bytes. A key of more than 22 bytes, several heads, a base and quarantined changes cost
 //! extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at once.
 //!
@@ -46,14 +48,15 @@ const ETAG_CONTEXT: ContextKey = [
     0x3c, 0x3f, 0x4b, 0x41, 0x87, 0xde, 0x6a, 0xfb, 0x58, 0x8e, 0xc5, 0x8d, 0xde, 0xee, 0xd7, 0xb2, 0x47, 0x1d, 0xfd,
     0x5b, 0xf3, 0x79, 0x0f, 0xce, 0xd0, 0x24, 0xba, 0x99, 0xdf, 0x00, 0x90, 0xd0,
 ];
-const EPOCH: u32 = 0;
+/// A constant input of every etag, which `docs/protocol.md` specifies.
+const ETAG_EPOCH: u32 = 0;
 /// The limit of [`Index::dropped`]. Beyond it, the change feed loses its oldest entries.
 const DROPPED_MAX: usize = 65_536;
 
 /// The etag of a document with these heads, which must be sorted.
 pub(crate) fn etag(heads: &[ChangeHash]) -> Etag {
     let mut hasher = blake3::Hasher::new_from_context_key(&ETAG_CONTEXT);
-    hasher.update(&EPOCH.to_le_bytes());
+    hasher.update(&ETAG_EPOCH.to_le_bytes());
     for head in heads {
         hasher.update(&head.0);
     }
@@ -65,7 +68,7 @@ pub(crate) fn etag(heads: &[ChangeHash]) -> Etag {
 pub(crate) struct Index {
     catalog: Catalog,
     totals: Totals,
-    /// The greatest sequence number so far, including those of purged documents.
+    /// The sequence number of the latest durable update. It stays when that document is purged.
     sequence: u64,
     /// The greatest sequence number missing from the feed.
     feed_start: u64,

@@ -15,7 +15,8 @@ pub(crate) const NEWCOMER: &[u8] = b"newcomer";
 pub(crate) const FETCHING: &[u8] = b"fetching";
 /// For each scope, the servers whose data this node has fetched at some time.
 pub(crate) const SOURCES: &[u8] = b"sources";
-/// The uptime up to which stored changes may have ends from before a jump of a clock. Exists after the first jump.
+/// Deadlines that were stored before this uptime ignore the wall clock, because a clock has jumped. Exists after the
+/// first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";
 /// One row for each range of purged actors.
 pub(crate) const PURGED: &[u8] = b"purged/";

@@ -67,8 +67,8 @@ pub(crate) enum Effect {
         ranges: Vec<ActorRange>,
         documents: Vec<DocKey>,
     },
-    /// Late edits of this document were listed instead of replayed.
-    Listed(DocumentId),
+    /// Late edits of this document could not be replayed, and wait for an operator.
+    EditsUnplaced(DocumentId),
     /// The node dropped data of this scope.
     Shrunk(Scope),
     /// The search for a peer's heads has ended.
@@ -209,6 +209,16 @@ impl Outbox {
         }
     }
 
+    /// Settles one part of a delivery as durable.
+    pub(crate) fn complete_part(&mut self, ticket: Option<Ticket>) {
+        self.delivered(ticket, 1, true);
+    }
+
+    /// Settles one part as dropped, which makes its delivery incomplete.
+    pub(crate) fn fail_part(&mut self, ticket: Option<Ticket>) {
+        self.delivered(ticket, 1, false);
+    }
+
     pub(super) fn fail_deliveries(&mut self) {
         let tickets = std::mem::take(&mut self.deliveries).into_keys();
         self.effects.extend(tickets.map(|ticket| Effect::Delivered { ticket, complete: false }));
@@ -223,11 +233,11 @@ mod tests {
     fn a_delivery_ends_once_and_is_complete_only_if_all_parts_are() {
         let (mut outbox, ticket) = (Outbox::default(), Ticket(7));
         outbox.begin_delivery(ticket, 3);
-        outbox.delivered(Some(ticket), 1, false);
-        outbox.delivered(Some(ticket), 1, true);
+        outbox.fail_part(Some(ticket));
+        outbox.complete_part(Some(ticket));
         assert!(outbox.poll_effect().is_none());
-        outbox.delivered(Some(ticket), 1, true);
-        outbox.delivered(Some(ticket), 1, true);
+        outbox.complete_part(Some(ticket));
+        outbox.complete_part(Some(ticket));
         assert!(matches!(outbox.poll_effect(), Some(Effect::Delivered { ticket: Ticket(7), complete: false })));
         assert!(outbox.poll_effect().is_none());
     }

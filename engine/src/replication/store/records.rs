@@ -142,7 +142,7 @@ pub(crate) struct DocumentRecord {
     pub(crate) modified: i64,
     /// The length of the log, including trimmed changes.
     pub(crate) changes: u32,
-    /// The number of leading changes that are local or have passed their trial.
+    /// The number of leading changes that are local or that this node has applied to check them.
     pub(crate) verified: u32,
     /// The number of quarantined changes that no operator has dismissed.
     pub(crate) quarantined: u32,

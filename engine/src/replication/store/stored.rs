@@ -2,6 +2,9 @@
 //!
 //! A [`StoredLog`] needs only the headers of the changes. [`Chunks`] applies the changes themselves, which gives the
 //! content: in the quick *flat form* if that takes them all, and as a *full state* otherwise.
+//!
+//! A *chunk* is an encoded change. A peer's change is a *candidate* until its first application, the *trial*, has
+//! verified it. A snapshot's *cut* is the point of the log up to which it replaces the changes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -177,7 +180,7 @@ impl Chunks {
         self.try_one_by_one(id, base)
     }
 
-    /// Gives each candidate a trial of its own, to find those that do not apply.
+    /// Applies the candidates one at a time, and refuses each change that fails or depends on a refused change.
     fn try_one_by_one<D: Document>(&self, id: &DocumentId, base: Option<&Snapshot>) -> Result<Trial<D>, Quarantine> {
         let mut passed = Self { trusted: self.trusted.clone(), forbids_flat: self.forbids_flat, ..Self::default() };
         let Trial { mut document, mut refused } = passed.apply_to::<D>(content_at(id, base)?)?;

@@ -108,6 +108,7 @@ impl<T> Lru<T> {
             Some(newer) => self.links[newer].older = older,
             None => self.newest = older,
         }
+        assert!(self.oldest.is_some() == self.newest.is_some(), "a list has both ends or neither");
     }
 }
 

@@ -236,6 +236,7 @@ fn split<M: OrderMember>(chunk: &mut Vec<M>, entries: &Entries) -> Option<(M::Fe
     }
 
     let (lower, upper) = chunk.split_at(chunk.len() / 2);
+    assert!(lower.len() >= CHUNK_MIN && upper.len() <= CHUNK_MAX, "one split gives two chunks of legal length");
     let fenced = (M::fence(&entries[upper[0].number()]), upper.to_vec());
     *chunk = lower.to_vec();
     Some(fenced)

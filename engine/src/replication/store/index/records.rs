@@ -1,4 +1,6 @@
 //! Stores records compactly, and in no order.
+//!
+//! A *record* is the index's summary of one document. The catalog keeps the sorted orders that find it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,6 +125,10 @@ impl DocumentRecords {
                 names.remove(&collection.name);
             }
             self.collections.remove(&entry.collection);
+            assert!(
+                self.collections.is_empty() == (self.entries.len() == 0),
+                "a collection lasts as long as its entries"
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Remembers which documents may have gained a conflict, so that a search for conflicts need not load the others.
 //!
 //! An update is *plain* if it adds one ordinary change after a document's only head. Its author has seen every value, so
-//! it creates no conflict. Any other update *tangles* the document.
+//! it creates no conflict. Any other update may create one.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use super::records::DocKey;
 /// At this many documents, all are forgotten. That is safe, because unknown updates do not count as plain.
 const DOCUMENTS_MAX: usize = 16_384;
 
-/// The documents that were tangled after some sequence number.
+/// The documents that may have gained a conflict after some sequence number.
 #[derive(Debug)]
-pub(super) struct Tangled {
+pub(super) struct PossibleConflicts {
     /// Nothing is known up to this sequence number.
     start: u64,
     /// The last update of each document that was not plain.
     latest: BTreeMap<DocKey, u64>,
 }
 
-impl Tangled {
+impl PossibleConflicts {
     pub(super) const fn after(start: u64) -> Self {
         Self { start, latest: BTreeMap::new() }
     }

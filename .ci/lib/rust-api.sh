@@ -32,46 +32,25 @@ describe_baseline() { # folder
   mv "$source/published" "$1"
 }
 
-# Writes the description of a library, including all that it re-exports from the other crates in the folder.
-follow_reexports() { # folder library output
-  local crate inlined=" $2 " partial=$3.$$ queue
-  cp "$1/$2.json" "$partial"
-  # An inlined crate can re-export from further crates.
-  while queue=$(jq -r -L .ci 'include "reexports"; reexported_crates' "$partial"); do
-    for crate in $queue; do
-      [[ -f $1/$crate.json && $inlined != *" $crate "* ]] || continue
-      jq -c -L .ci 'include "reexports"; inline(input)' "$partial" "$1/$crate.json" >"$partial.next"
-      mv "$partial.next" "$partial"
-      inlined+="$crate "
-      continue 2
-    done
-    mv "$partial" "$3"
-    return
-  done
-  return 1
-}
-
 # Fails if a published crate breaks programs that were written against the baseline.
 semver() {
-  local library baseline whole status=0 current=$report/api
+  local library baseline status=0 current=$report/api
   if ! git cat-file -e "$semver_baseline^{commit}" 2>/dev/null; then
     loudly "RUST API NOT CHECKED: the baseline commit $semver_baseline is not in this checkout. Try git fetch --unshallow."
     return
   fi
-  install_debian jq
+  install_debian jq python3
   install_tool cargo-semver-checks "$semver_version" 0
   baseline=$tools/semver/$semver_baseline-$(rustc --version | cut -d' ' -f2)
   [[ -s $baseline/published ]] || describe_baseline "$baseline"
   [[ -d $current ]] || docs
   for library in $(<"$baseline/published"); do
     echo "$library"
-    # The name has a checksum, so that a change of the script replaces the cached baseline.
-    whole=$library.$(cksum <.ci/reexports.jq | cut -d' ' -f1).json
-    [[ -f $baseline/$whole ]] || follow_reexports "$baseline" "$library" "$baseline/$whole"
-    follow_reexports "$current" "$library" "$current/$whole"
+    python3 .ci/reexports.py "$baseline" "$library" >"$report/baseline.json"
+    python3 .ci/reexports.py "$current" "$library" >"$report/current.json"
     # A minor release may add and deprecate, but not break. The version numbers play no part.
     cargo-semver-checks semver-checks --release-type minor \
-      --baseline-rustdoc "$baseline/$whole" --current-rustdoc "$current/$whole" || status=$?
+      --baseline-rustdoc "$report/baseline.json" --current-rustdoc "$report/current.json" || status=$?
   done
   return "$status"
 }

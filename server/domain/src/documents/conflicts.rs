@@ -10,7 +10,8 @@ pub fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
     FieldConflict::new(pointer, values.into_iter().map(|side| ConflictSide::new(side.node, side.value)).collect())
 }
 
-/// Looks up the conflicts of a document that has been read. The caller must hold a value permit.
+/// Looks up the conflicts of a document that has been read. The caller must hold a permit from `Handle::value_permit`,
+/// which limits the values in memory.
 ///
 /// If the document can have conflicts, this reads it again, so the returned document may be a later state.
 pub(super) async fn add(

@@ -1,4 +1,7 @@
-//! Predicts edits by applying each to a scratch copy of the document.
+//! Predicts the outcomes of a bulk write without storing anything, by applying each edit to a scratch copy.
+//!
+//! A *record* is here one item of the bulk input. Later records see the predicted results of earlier ones. A *large*
+//! value needs several changes, so its creation can be interrupted, and a repeated request then continues it.
 
 use std::collections::BTreeMap;
 

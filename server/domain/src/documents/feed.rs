@@ -1,6 +1,10 @@
 //! The change feed as resumable server-sent events: a snapshot of documents changed after `since`, then `snapshot-end`,
 //! then live changes.
 //!
+//! Each update of a document gets this server's next *sequence number*. A *position* is such a number together with its
+//! *run*, which identifies a start of the server, because a restored server uses numbers again. A reader's *view* is
+//! the part of its query that it may read. The event `reset` tells the reader that the feed cannot simply continue.
+//!
 //! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
 //! deletes from before it began, because its reader never saw those documents.
 //!
@@ -125,21 +129,21 @@ pub async fn open(
     let handle = holdings.handle();
     let own = handle.clone();
     let start = handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), own.runs(engine)));
-    let (node, present, runs) = start.await?;
+    let (node, last_sequence, runs) = start.await?;
 
     let sources = Sources { handle: handle.clone(), indexes: indexes.clone(), dispatcher: dispatcher.clone() };
     let mut feed = Feed::new(sources, access, runs, request, filter, window);
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
         Since::Start => {
-            feed.begin_empty(present);
-            feed.narrow_snapshot(present).await?;
+            feed.begin_empty(last_sequence);
+            feed.narrow_snapshot(last_sequence).await?;
         }
         Since::Now => {
-            feed.began = present;
-            feed.cursor = present;
+            feed.snapshot_at = last_sequence;
+            feed.cursor = last_sequence;
         }
-        Since::After(id) => feed.resume(id, node, present),
+        Since::After(id) => feed.resume(id, node, last_sequence),
     }
 
     if feed.window.is_some() {
@@ -200,6 +204,7 @@ pub struct Feed {
     access: Access,
     view: View,
     subscriber: Box<dyn Subscriber>,
+    /// Tells when a heartbeat or a check of the rights is due, and when the server stops.
     reader: Reader,
     runs: Arc<Runs>,
     query: ChangesQuery,
@@ -212,9 +217,9 @@ pub struct Feed {
     /// Everything up to here has been sent.
     cursor: u64,
     /// Where the snapshot began or resumed. The reader needs no earlier delete.
-    began: u64,
-    /// The last purged tombstone, as of the latest page.
-    feed_start: u64,
+    snapshot_at: u64,
+    /// The sequence number of the last purged tombstone, as of the latest page.
+    purged_until: u64,
     phase: Phase,
     /// The unsent rest of a page of the snapshot, or of what the window has gained.
     page: VecDeque<Summary>,
@@ -284,8 +289,8 @@ impl Feed {
             held: HeldResult::UNKNOWN,
             skipped: Skipped::default(),
             cursor: 0,
-            began: 0,
-            feed_start: 0,
+            snapshot_at: 0,
+            purged_until: 0,
             phase: Phase::Snapshot,
             page: VecDeque::new(),
             stored: VecDeque::new(),
@@ -319,7 +324,7 @@ impl Feed {
     }
 
     /// Restricts a full snapshot to the documents that an index offers, if there is one for the conditions.
-    async fn narrow_snapshot(&mut self, present: u64) -> Result<(), Stopped> {
+    async fn narrow_snapshot(&mut self, last_sequence: u64) -> Result<(), Stopped> {
         // A window gets its documents from a list, which asks the indexes itself.
         if self.window.is_some() {
             return Ok(());
@@ -330,30 +335,30 @@ impl Feed {
         let Sources { handle, indexes, .. } = &self.sources;
         let keys = readable_keys(&self.access, &self.query);
         if let Some(sequences) = indexed::sequences(handle, indexes, collection, &keys, filter).await? {
-            self.changes.select(sequences, present);
+            self.changes.select(sequences, last_sequence);
         }
         Ok(())
     }
 
     /// Continues after the reader's last event if that is possible, and otherwise starts over. `node` is this server.
-    fn resume(&mut self, last: EventId, node: NodeId, present: u64) {
+    fn resume(&mut self, last: EventId, node: NodeId, last_sequence: u64) {
         if self.window.is_some() {
-            self.start_over(present, "a feed with `limit` cannot resume");
+            self.start_over(last_sequence, "a feed with `limit` cannot resume");
         } else if last.view != self.view.tag() {
-            self.start_over(present, OTHER_VIEW);
-        } else if self.runs.holds(last.position, present) {
-            self.began = last.position.sequence;
+            self.start_over(last_sequence, OTHER_VIEW);
+        } else if self.runs.holds(last.position, last_sequence) {
+            self.snapshot_at = last.position.sequence;
             self.cursor = last.within.unwrap_or(last.position.sequence);
         } else {
-            let reason = self.explain_unknown_position(last.position, node, present);
-            self.start_over(present, reason);
+            let reason = self.explain_unknown_position(last.position, node, last_sequence);
+            self.start_over(last_sequence, reason);
         }
     }
 
-    fn explain_unknown_position(&self, position: Position, node: NodeId, present: u64) -> &'static str {
+    fn explain_unknown_position(&self, position: Position, node: NodeId, last_sequence: u64) -> &'static str {
         // Older versions used the server id as the run.
         let is_own_old_id = position.run.0 == node.0;
-        if self.runs.knows(position.run) || (is_own_old_id && position.sequence > present) {
+        if self.runs.knows(position.run) || (is_own_old_id && position.sequence > last_sequence) {
             "the id given is ahead of this server: it was restored"
         } else if is_own_old_id {
             "the id given is of an earlier version of knot, and may be from before this server was restored"
@@ -393,10 +398,10 @@ impl Feed {
             self.live.skip_pending();
             let page = self.changes.next_page(PAGE).await?;
 
-            let may_miss_deletes = cursor.max(self.began) < page.feed_start;
+            let may_miss_deletes = cursor.max(self.snapshot_at) < page.feed_start;
             if may_miss_deletes {
                 let sequence = self.sources.handle.sequence().await?;
-                self.began = sequence;
+                self.snapshot_at = sequence;
                 // An empty reader has missed nothing.
                 if cursor > 0 {
                     self.start_over(sequence, "the position is older than the history: later deletes were purged");
@@ -406,7 +411,7 @@ impl Feed {
 
             self.set_page(page.changes);
             self.has_more = page.has_more || (self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX);
-            self.feed_start = page.feed_start;
+            self.purged_until = page.feed_start;
         }
 
         self.push_page().await?;
@@ -437,7 +442,7 @@ impl Feed {
     async fn extend_window(&mut self) -> Result<(), DocumentError> {
         let Some(window) = &mut self.window else { return Ok(()) };
         if self.phase == Phase::Snapshot {
-            self.cursor = self.began;
+            self.cursor = self.snapshot_at;
         }
         let gained = window.extend(&self.sources.handle, &self.sources.indexes).await?;
         self.set_page(gained);
@@ -511,7 +516,7 @@ impl Feed {
         self.reauthorize().await?;
         if interrupt == Interrupt::Heartbeat && self.phase == Phase::Live {
             // Pass over the updates that did not concern this feed.
-            self.cursor = self.cursor.max(self.live.passed().unwrap_or(0));
+            self.cursor = self.cursor.max(self.live.caught_up_to().unwrap_or(0));
             self.push_heartbeat();
         }
         Ok(())
@@ -565,8 +570,8 @@ impl Feed {
         self.page = VecDeque::new();
         self.stored = VecDeque::new();
 
-        let present = self.sources.handle.sequence().await?;
-        self.start_over(present, OTHER_VIEW);
+        let last_sequence = self.sources.handle.sequence().await?;
+        self.start_over(last_sequence, OTHER_VIEW);
         Ok(())
     }
 
@@ -675,7 +680,7 @@ impl Feed {
         let value = if change.deleted {
             None
         } else {
-            match self.judge(&change, document?) {
+            match self.test_conditions(&change, document?) {
                 Verdict::Matches(value) => Some(value),
                 Verdict::Rejected => None,
                 Verdict::Unparsable => return None,
@@ -688,7 +693,7 @@ impl Feed {
             _ => None,
         };
 
-        match self.window.as_mut().map(|window| window.place(summary, matching)) {
+        match self.window.as_mut().map(|window| window.update(summary, matching)) {
             Some(Placement::Inside { rank, displaced }) => {
                 if let Some(displaced) = displaced {
                     self.live.unwatch(&displaced.id);
@@ -707,7 +712,7 @@ impl Feed {
             }
             None => {
                 // Up to where it began, a snapshot meets each document for the first time.
-                let was_held = summary.sequence > self.began && self.held.remove(&summary.id);
+                let was_held = summary.sequence > self.snapshot_at && self.held.remove(&summary.id);
                 self.on_outside(&summary.id, change, document, was_held)
             }
         }
@@ -732,7 +737,7 @@ impl Feed {
         Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
     }
 
-    fn judge(&self, change: &DocumentChange, document: &DocumentJson) -> Verdict {
+    fn test_conditions(&self, change: &DocumentChange, document: &DocumentJson) -> Verdict {
         if self.query.conflicts && change.conflicts.is_empty() {
             return Verdict::Rejected;
         }
@@ -749,27 +754,30 @@ impl Feed {
     }
 
     /// The id with which a reader can resume after the event at `sequence`.
+    ///
+    /// A position before `purged_until` would force a reset. An event of a snapshot may be that old, so its id then
+    /// names where the snapshot began, and `within` says how far it has come.
     fn event_id(&self, sequence: u64) -> EventId {
         // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
-        let end = if self.is_selective() { self.began.max(self.feed_start) } else { self.feed_start };
+        let end = if self.is_selective() { self.snapshot_at.max(self.purged_until) } else { self.purged_until };
         let view = self.view.tag();
         if (1..end).contains(&sequence) {
-            EventId { position: self.runs.position(self.began), within: Some(sequence), view }
+            EventId { position: self.runs.position(self.snapshot_at), within: Some(sequence), view }
         } else {
             EventId { position: self.runs.position(sequence), within: None, view }
         }
     }
 
-    /// Restarts the snapshot. `present` is the last sequence number.
-    fn start_over(&mut self, present: u64, reason: &'static str) {
-        self.begin_empty(present);
+    /// Restarts the snapshot.
+    fn start_over(&mut self, last_sequence: u64, reason: &'static str) {
+        self.begin_empty(last_sequence);
         self.push_reset(reason, Some(0));
     }
 
     /// Prepares a full snapshot for a reader that holds nothing.
-    fn begin_empty(&mut self, present: u64) {
+    fn begin_empty(&mut self, last_sequence: u64) {
         self.cursor = 0;
-        self.began = present;
+        self.snapshot_at = last_sequence;
         self.held = HeldResult::EMPTY;
         if let Some(window) = &mut self.window {
             window.reset(readable_keys(&self.access, &self.query));

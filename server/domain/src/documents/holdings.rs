@@ -49,7 +49,8 @@ struct Leaf {
     stopping: watch::Receiver<bool>,
 }
 
-/// The wait for `w` on a leaf, which has no peers: the cluster counts as one other server.
+/// The wait of a write that asks for replicas with the parameter `w`. A leaf has no peers, so its cluster counts as one
+/// other server.
 pub(super) struct ClusterWait {
     confirmation: Box<dyn Confirmation>,
     documents: Vec<DocumentId>,

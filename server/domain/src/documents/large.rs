@@ -5,9 +5,10 @@
 //! means that the document had exactly that value. The series starts from whatever the document holds, so repeating an
 //! interrupted write continues it.
 //!
-//! A write that spares existing documents must still continue its own creation, so `is_interrupted` recognises one by
-//! its value, its history and the idempotency key of its first change. A mark in the document would not do: if the
-//! write is repeated on a server that lacks the first attempt, the merge would bring that attempt's mark back.
+//! A *create-only* write, with `If-None-Match: *`, must still continue its own interrupted creation. `is_interrupted`
+//! recognises one by its value, its history and the idempotency key of its first change. A flag in the document would
+//! not do: if the write is repeated on a server that lacks the first attempt, the merge would bring that attempt's flag
+//! back.
 
 mod plan;
 
@@ -97,7 +98,7 @@ pub(super) fn is_large_edit(edit: &Edit) -> bool {
     matches!(edit, Edit::Put(value) | Edit::MergePatch(value) if is_large(value))
 }
 
-/// Whether a request that spares existing documents continues the creation of the stored one.
+/// Whether a create-only request continues the creation of the stored document.
 pub(super) async fn continues(
     handle: &Handle,
     request: &EditRequest,
@@ -310,7 +311,7 @@ impl Steps<'_> {
         loop {
             let key = IdempotencyKey::shared(format!("{earlier} {patch}").as_bytes());
             match self.edit_once(request.clone(), key).await? {
-                // The document remembers the key from an earlier write of this step. Both servers take the next one.
+                // An earlier write has used this key for an equal patch. Every server tries the same keys in turn.
                 Ok(Edited { changed: false, .. }) if earlier < IDEMPOTENCY_KEYS_KEPT => earlier += 1,
                 outcome => return Ok(outcome),
             }

@@ -5,6 +5,9 @@
 //!
 //! Grants split a request into one `KeyRange` for each readable prefix. A walk or scan sees one range at a time, and
 //! so needs to know nothing of grants. An index can narrow those ranges further: see `plan`.
+//!
+//! A *walk* iterates over a range, and takes *names* from the engine: the summaries of documents, without their values.
+//! A *scan* walks a range to count or sort its matches. An *entry* is the JSON of one document in a page.
 
 mod count;
 mod ordered;

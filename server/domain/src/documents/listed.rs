@@ -4,6 +4,9 @@
 //! is an [`EditList`], and this module resolves the entries of both.
 //!
 //! An entry leaves its list only after its write is durable. Applying it again after a crash adds nothing twice.
+//!
+//! An entry's *additions* are its increments and appends. Applying repeats them as such, because writing their results
+//! would erase what other writers have added since.
 
 mod additions;
 

@@ -8,21 +8,21 @@
 //!
 //! The *area* of a quota is the documents that it counts: a collection pattern and a key prefix.
 //!
-//! A `Claim` locks the documents and the areas of their quotas, so the writes of one server cannot together break a
-//! rule. A peer's change can arrive between the read and the write. It is concurrent, and the rules do not cover
+//! A `WriteGuard` locks the documents and the areas of their quotas, so the writes of one server cannot together break
+//! a rule. A peer's change can arrive between the read and the write. It is concurrent, and the rules do not cover
 //! merges.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | `ledger` | counts the documents and bytes of areas |
-//! | `claim` | holds the locks, and the room that is left |
+//! | `locks` | holds the locks, and the room that is left |
 //! | `result` | computes what an edit makes of a value, and checks that against the schema |
 //! | `rounds` | takes the edits of a request through these steps |
 //! | `invalid` | lists the documents that break their schema |
 
-mod claim;
 mod invalid;
 mod ledger;
+mod locks;
 mod result;
 mod rounds;
 
@@ -34,10 +34,10 @@ use knot_node::handle::Stopped;
 use knot_schema::Violation;
 use tokio::sync::Semaphore;
 
-use self::claim::DocumentLocks;
-pub(crate) use self::claim::{Claim, Growth};
 use self::ledger::Ledger;
 pub use self::ledger::Used;
+use self::locks::DocumentLocks;
+pub(crate) use self::locks::{Growth, WriteGuard};
 use super::error::DocumentError;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{Access, Area, Caller, Permission, Quota, Refusal};
@@ -134,9 +134,9 @@ impl Rules {
         Ok(DocumentRules { id: id.clone(), schema, quotas: by.quotas_of(id) })
     }
 
-    /// Waits for the other writers of these documents and areas. Keep the claim until the writes are durable.
-    pub(crate) async fn claim(&self, documents: &[DocumentRules]) -> Result<Claim, Stopped> {
-        Claim::new(&self.ledger, &self.locks, documents).await
+    /// Waits for the other writers of these documents and areas. Keep the guard until the writes are durable.
+    pub(crate) async fn lock(&self, documents: &[DocumentRules]) -> Result<WriteGuard, Stopped> {
+        WriteGuard::new(&self.ledger, &self.locks, documents).await
     }
 
     /// Runs a long check on a thread that may block. At most [`JOBS_MAX`] run at once.

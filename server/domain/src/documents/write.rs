@@ -6,6 +6,9 @@
 //!
 //! A rule that refuses a write belongs in `DocumentWriter::admit`. If it needs the result of the write, it belongs in
 //! [`rules`](super::rules). A leaf pushes finished changes, so the hub checks only `check_right` and those rules.
+//!
+//! *Holdings* checks that this server holds the document. The *hub* is the part of a cluster server that serves leaves.
+//! On a leaf, a write that asks for replicas waits for the cluster instead.
 
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`session`] | admits a leaf, follows its rights, and routes its requests |
-//! | [`documents`], [`trial`] | answers pulls and pushes; checks pushed changes |
+//! | [`documents`], [`validation`] | answers pulls and pushes; checks pushed changes |
 //! | [`records`] | selects the system records that a leaf may hold |
 //! | [`feed`] | follows the server's changes, for announcements and comparisons |
 //! | [`budget`] | limits what one user's leaves can cost |
@@ -13,7 +13,7 @@ mod documents;
 mod feed;
 mod records;
 mod session;
-mod trial;
+mod validation;
 
 use std::net::IpAddr;
 use std::sync::Arc;

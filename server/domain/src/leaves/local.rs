@@ -1,4 +1,8 @@
 //! Connects a leaf's logins and spaces to its uplink.
+//!
+//! The *uplink* is the leaf's connection to its cluster. A *verifier* is a password hash that the leaf keeps for
+//! offline logins. The *password mark* changes with the user's password in the cluster. A leaf is *signed out* once it
+//! has lost its access.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

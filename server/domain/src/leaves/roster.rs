@@ -1,8 +1,13 @@
-//! The replicated list of leaves: documents `knot.leaves/{user}.{node}`.
+//! The replicated list of leaves: documents `knot.leaves/{user}.{node}`. The server of a leaf's session writes its
+//! entry.
 //!
-//! Copies of a data folder share the node id. A session that finds the entry in use by another run takes a spare one,
-//! `{user}.{node}.{n}`, and names the other session in `beside`. That run may have crashed unnoticed. If it still sends
-//! requests, it names the newcomer in return, which proves to both that they are copies.
+//! The list also detects leaves that run on copies of one data folder, and so share a node id. A *run* is one start of
+//! a leaf, and a *boot* one start of a server.
+//!
+//! - Run B connects, and finds the entry in use by run A. B's session takes a spare *slot*, `{user}.{node}.{n}`, and
+//!   names A's session in the field `beside`.
+//! - If A has crashed unnoticed and B is its restart, nothing more happens, and the list hides A.
+//! - If A still sends requests, its session names B's in return. That proves to both that they are copies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,7 +127,7 @@ impl Leaf {
 
 /// One session's entry. It counts as connected until `ended` names the session, or the server's run ends.
 #[derive(Debug)]
-pub(super) struct Listing {
+pub(super) struct RosterEntry {
     store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     pub(super) leaf: Leaf,
@@ -135,14 +140,14 @@ pub(super) struct Listing {
 }
 
 /// What the list of leaves says about an open session.
-pub(super) struct Review {
+pub(super) struct EntryStatus {
     /// Whether a copy of the leaf is running.
     pub(super) is_copied: bool,
     /// Whether the session must write its entry again.
     pub(super) is_outdated: bool,
 }
 
-impl Listing {
+impl RosterEntry {
     pub(super) fn new(
         store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
@@ -195,7 +200,7 @@ impl Listing {
         (0..COPIES_MAX).find(|slot| other_runs.iter().all(|(taken, _)| taken != slot)).unwrap_or(0)
     }
 
-    pub(super) async fn review(&self) -> Result<Review, AccountError> {
+    pub(super) async fn status(&self) -> Result<EntryStatus, AccountError> {
         let others = self.other_runs().await?;
         let session = json!(self.session);
         let copies: Vec<_> = others.iter().map(|(_, other)| other).filter(|other| is_beside(other, &session)).collect();
@@ -205,7 +210,7 @@ impl Listing {
         // A concurrent write on another server may have won. Copies without a run would overwrite each other forever.
         let is_outdated =
             self.run.is_some() && !self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(is_current);
-        Ok(Review { is_copied: !copies.is_empty(), is_outdated })
+        Ok(EntryStatus { is_copied: !copies.is_empty(), is_outdated })
     }
 
     /// The connected entries of this node id that belong to other runs.

@@ -6,6 +6,9 @@
 //! A cluster that was restored from a backup may have lost changes that it had confirmed. At any sign of a restore, the
 //! leaf is *in doubt* until its next complete sync. Before it removes a document, it then lists even its confirmed
 //! edits as refused, because it may hold their last copy.
+//!
+//! To find such signs, the leaf's [`Greeting`] names its last confirmed push, and the *token actor*, an author of its
+//! API token's record. A cluster that lacks the token without having purged that actor has lost it.
 
 mod checkpoint;
 mod connection;
@@ -58,9 +61,9 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer step of the wall clock means that the machine slept.
-const SLEEP_MS: i64 = 20_000;
+const SUSPEND_GAP_MS: i64 = 20_000;
 /// A session that lasted this long resets the backoff, as does a complete sync.
-const STABLE: Duration = Duration::from_secs(30);
+const HEALTHY_SESSION: Duration = Duration::from_secs(30);
 
 /// A day less than it takes for an unused token to expire.
 const RECENT_CONTACT_MS: u64 = 13 * 24 * 3_600_000;
@@ -84,9 +87,9 @@ pub struct Uplink {
     report: watch::Sender<Report>,
     is_ready: watch::Sender<bool>,
     logins: mpsc::Sender<LoginRequest>,
-    /// Held while connected, and by [`Uplink::disconnect`].
-    turn: Mutex<mpsc::Receiver<LoginRequest>>,
-    /// Ends the current session or attempt, so that `turn` becomes free.
+    /// Held while connected, and by [`Uplink::disconnect`]. The session takes the requests of `logins` from it.
+    session_lock: Mutex<mpsc::Receiver<LoginRequest>>,
+    /// Ends the current session or attempt, so that `session_lock` becomes free.
     interrupt: Notify,
     /// Ends the pause between two attempts.
     retry: Notify,
@@ -127,7 +130,7 @@ impl Uplink {
             report: watch::Sender::new(report),
             is_ready: watch::Sender::default(),
             logins,
-            turn: Mutex::new(requests),
+            session_lock: Mutex::new(requests),
             interrupt: Notify::new(),
             retry: Notify::new(),
         })
@@ -305,7 +308,7 @@ impl Uplink {
     pub async fn disconnect(&self) -> Result<(), AccountError> {
         self.ready().await;
         // Queue for the lock before the interrupt, so that no new session comes first.
-        let (_turn, ()) = tokio::join!(biased; self.turn.lock(), async { self.interrupt.notify_waiters() });
+        let (_turn, ()) = tokio::join!(biased; self.session_lock.lock(), async { self.interrupt.notify_waiters() });
         self.sign_out(Problem::Disconnected).await
     }
 
@@ -316,7 +319,7 @@ impl Uplink {
         let mut silent = Vec::new();
         loop {
             let interrupted = self.interrupt.notified();
-            let mut logins = self.turn.lock().await;
+            let mut logins = self.session_lock.lock().await;
             let outcome = tokio::select! {
                 biased;
                 () = interrupted => Ok(Backoff::Reset { leaves: 0 }),
@@ -480,9 +483,9 @@ impl Uplink {
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Backoff), AccountError> {
-        let is_renamed =
+        let has_new_cluster_id =
             self.store.state.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
-        self.store.state.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
+        self.store.state.save(|saved| saved.is_in_doubt |= connection.is_push_lost || has_new_cluster_id).await?;
 
         let saved = self.store.state.get();
         if saved.user.is_some_and(|user| user != connection.grant.user) {
@@ -516,7 +519,7 @@ impl Uplink {
             () = self.origin_returns(), if server != self.origin.server => Err(Stopped.into()),
         };
 
-        let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > STABLE);
+        let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > HEALTHY_SESSION);
         let backoff = if has_worked { Backoff::Reset { leaves: session.leaves } } else { Backoff::Grow };
         Ok((ended, backoff))
     }
@@ -586,7 +589,7 @@ impl Uplink {
         loop {
             let before = self.store.clock.now();
             sleep(CLOCK_INTERVAL).await;
-            if self.store.clock.now().saturating_sub(before) > SLEEP_MS {
+            if self.store.clock.now().saturating_sub(before) > SUSPEND_GAP_MS {
                 return;
             }
         }

@@ -1,4 +1,8 @@
 //! What the [documents layer](crate::documents) needs of a leaf's [`Uplink`].
+//!
+//! The uplink is the leaf's connection to its cluster. Through these traits, a request learns whether a collection has
+//! been fetched, waits until the cluster holds a write, and applies or dismisses refused changes. The *additions* of
+//! such a change are its increments and appends.
 
 use std::sync::Arc;
 

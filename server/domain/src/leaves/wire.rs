@@ -1,5 +1,20 @@
 //! The messages of the leaf protocol. A response to a list may cover only its first items.
 //!
+//! The *hub* is the cluster server's end.
+//!
+//! ```text
+//! leaf                           hub
+//! Hello + Greeting       ->               the API token, and the collections to sync
+//!                        <-      Grant    the user's rights; again whenever they change
+//! Request                ->               one at a time; first a Report, in which the leaf describes itself
+//!                        <-      Response
+//!                        <-      Changed  an announcement of changed documents; at most one after each request
+//!                        <-      Denied   why the session ends
+//! ```
+//!
+//! A *fingerprint* is the first 8 bytes of an etag. A *run* is one start of a process. *Progress reports* are empty
+//! messages that keep a slow link alive. A leaf that *signs out* removes the cluster's data.
+//!
 //! Release 4847fd2 ignores bytes after a message. Additions therefore follow it as an `Option`: a `Greeting` after the
 //! hello, `DroppedCreations` after a ping, and an `Addendum` after some messages of the hub.
 
@@ -171,6 +186,7 @@ pub struct Grant {
     pub cluster: ClusterId,
     pub user: String,
     pub username: String,
+    /// A digest that changes with the user's password.
     pub password_mark: String,
     /// Whether the leaf may hold any document. For a leaf of release 4847fd2, whether it may hold all.
     pub may_read: bool,

@@ -7,7 +7,8 @@
 //! task reads the value once for all such feeds. The second half is up to the feed: it [watches](Subscription::watch) a
 //! document *before* it reads its value. Whatever value it gets, it is then offered every later update.
 //!
-//! Reading takes time, so the feeds with conditions have a task and a board of their own.
+//! Reading takes time, so the feeds with conditions have a task and a board of their own. A *board* is
+//! a ring buffer of updates, with the range that each feed has yet to take.
 
 mod board;
 mod routes;
@@ -110,8 +111,8 @@ impl Subscription {
     }
 
     /// The feed has taken all that it needs up to this sequence number. `None` while an update is pending.
-    pub(super) fn passed(&self) -> Option<u64> {
-        self.board().passed(self.number)
+    pub(super) fn caught_up_to(&self) -> Option<u64> {
+        self.board().caught_up_to(self.number)
     }
 
     /// Offers the updates of this document even if it does not match.

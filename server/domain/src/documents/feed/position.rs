@@ -1,4 +1,7 @@
 //! The positions at which a reader can resume the feed.
+//!
+//! A [`Position`] is a sequence number of one server's updates. The *view* is a hash of the documents that the reader
+//! may see; under another view, the position is meaningless.
 
 use std::fmt;
 
@@ -19,8 +22,9 @@ pub enum Since {
 pub struct EventId {
     /// The reader needs no delete up to here.
     pub(super) position: Position,
-    /// The event's own sequence number, if it is in a snapshot that began at `position`, and either precedes purged
-    /// tombstones or belongs to a feed with conditions.
+    /// How far an unfinished snapshot has come, which began at `position`. It is set where the event's own sequence
+    /// number would be a bad position: before purged tombstones, which would force a reset, and in a feed with
+    /// conditions, which would send needless `leave` events.
     pub(super) within: Option<u64>,
     pub(super) view: Tag,
 }

@@ -3,6 +3,15 @@
 //! The law: the reader holds exactly the matches up to the window's [`Reach`], and at most `limit`. An update moves one
 //! document in or out. If that leaves too many, the last one goes, and the reach ends before it. If it leaves too few,
 //! a list [extends](Window::extend) the reach, and the feed treats the documents that it names like updates.
+//!
+//! For example, with a limit of 2 and the matches `b`, `d` and `f`:
+//!
+//! ```text
+//! event        reader holds    reach
+//! start        b d             up to d
+//! create a     a b             up to b    d is displaced
+//! delete a     b d             up to d    a list after b has found d
+//! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +95,7 @@ impl Window {
         self.held.len() < self.limit && !matches!(self.reach, Reach::Everything)
     }
 
-    /// Returns the documents that now belong inside. [Place](Window::place) each before the next call.
+    /// Returns the documents that now belong inside. Pass each to [`Window::update`] before the next call.
     pub(super) async fn extend(&mut self, handle: &Handle, indexes: &Indexes) -> Result<Vec<Summary>, DocumentError> {
         let after = if let Reach::UpTo(last) = &self.reach { Some(last.clone()) } else { None };
         let room = self.limit - self.held.len();
@@ -98,7 +107,7 @@ impl Window {
     }
 
     /// Moves an updated document into, within or out of the window. `matching` is `None` if it is deleted or no match.
-    pub(super) fn place(&mut self, summary: &Summary, matching: Option<Subject<'_>>) -> Placement {
+    pub(super) fn update(&mut self, summary: &Summary, matching: Option<Subject<'_>>) -> Placement {
         let was_inside = self.positions.remove(&summary.id).and_then(|old| self.held.remove(&old)).is_some();
         let position = matching.map(|document| self.query.order.key_of(document));
         let Some(position) = position.filter(|position| self.reach.includes(position)) else {

@@ -2,6 +2,9 @@
 //!
 //! Both read a document's current value and index that. They take turns on one task, so the later read always wins,
 //! and a document that changes during a build is read again when the stream names it.
+//!
+//! A collection's settings *declare* its indexes. If the stream lags, a document can be purged before the task has seen
+//! its delete. A *sweep* then goes through the indexes shard by shard, and removes the purged documents.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
@@ -33,7 +36,7 @@ pub(super) struct Follower {
     collections: Collections,
     zone: Scope,
     built: Arc<RwLock<BTreeMap<ScopedCollection, BuiltIndex>>>,
-    /// Documents may have been purged before the stream showed their deletes. Holds the next part to look through.
+    /// Documents may have been purged before the stream showed their deletes. Holds the next shard to look through.
     sweep: Option<usize>,
 }
 
@@ -54,7 +57,7 @@ impl Follower {
         let mut queries = Vec::new();
         loop {
             let sequence = self.handle.sequence().await?;
-            self.declare().await?;
+            self.apply_declarations().await?;
             self.follow_while_indexed(sequence, &mut waiting, &mut queries).await?;
 
             answer(&mut queries);
@@ -72,7 +75,7 @@ impl Follower {
         queries: &mut Vec<oneshot::Sender<()>>,
     ) -> Result<(), Stopped> {
         let mut changes = self.handle.changes(sequence);
-        while !self.write().is_empty() {
+        while !self.lock_indexes().is_empty() {
             while let Ok(query) = waiting.try_recv() {
                 queries.push(query);
             }
@@ -96,7 +99,7 @@ impl Follower {
         loop {
             let mut page = changes.next_page(PAGE).await?;
             if page.changes.iter().any(|summary| summary.id.collection() == COLLECTION_SETTINGS) {
-                self.declare().await?;
+                self.apply_declarations().await?;
             }
             if page.may_miss_deletes {
                 self.set_sweep(Some(0));
@@ -112,16 +115,16 @@ impl Follower {
 
     /// Keeps only the updates of collections whose index is ready or being built.
     fn retain_indexed(&self, changes: &mut Vec<Summary>) {
-        let all = self.write();
+        let all = self.lock_indexes();
         let is_indexed =
             |id: &DocumentId| all.get(&collection_of(id)).is_some_and(|built| built.state != IndexState::TooLarge);
         changes.retain(|summary| !all.is_empty() && is_indexed(&summary.id));
     }
 
     /// Drops the indexes that are no longer declared, and begins those that are new or have other fields.
-    async fn declare(&self) -> Result<(), Stopped> {
+    async fn apply_declarations(&self) -> Result<(), Stopped> {
         let declared = self.collections.indexes().await?;
-        let mut all = self.write();
+        let mut all = self.lock_indexes();
         let mut old = std::mem::take(&mut *all);
 
         for (name, fields) in declared {
@@ -147,14 +150,14 @@ impl Follower {
             IndexState::Building(after) => Some((scoped.clone(), after.clone())),
             IndexState::Ready | IndexState::TooLarge => None,
         };
-        let Some((scoped, after)) = self.write().iter().find_map(next) else { return Ok(false) };
+        let Some((scoped, after)) = self.lock_indexes().iter().find_map(next) else { return Ok(false) };
 
         let (scope, name) = scoped.clone();
         let page = self.handle.query(move |engine, _| engine.list(&scope, &name, "", after.as_deref(), PAGE)).await?;
         self.update(&page).await?;
 
         // The update may have dropped the index for its size.
-        if let Some(built) = self.write().get_mut(&scoped)
+        if let Some(built) = self.lock_indexes().get_mut(&scoped)
             && built.state != IndexState::TooLarge
         {
             built.state = match page.last() {
@@ -167,27 +170,27 @@ impl Follower {
 
     /// Removes purged documents, which would otherwise stay candidates for ever. Returns false if there is no sweep.
     async fn sweep_step(&mut self) -> Result<bool, Stopped> {
-        let Some(part) = self.sweep.take() else { return Ok(false) };
+        let Some(shard) = self.sweep.take() else { return Ok(false) };
         let mut documents = Vec::new();
-        for ((scope, name), built) in self.write().iter() {
+        for ((scope, name), built) in self.lock_indexes().iter() {
             documents.extend(
-                built.index.keys_of_part(part).filter_map(|key| DocumentId::new(scope.clone(), name, key).ok()),
+                built.index.keys_of_shard(shard).filter_map(|key| DocumentId::new(scope.clone(), name, key).ok()),
             );
         }
 
         for id in self.handle.purged_among(&documents).await? {
-            self.write().entry(collection_of(&id)).and_modify(|built| built.index.remove(id.key()));
+            self.lock_indexes().entry(collection_of(&id)).and_modify(|built| built.index.remove(id.key()));
         }
 
-        let next = part + 1;
-        self.set_sweep((next < Index::PARTS).then_some(next));
+        let next = shard + 1;
+        self.set_sweep((next < Index::SHARDS).then_some(next));
         Ok(true)
     }
 
-    fn set_sweep(&mut self, part: Option<usize>) {
-        self.sweep = part;
-        for built in self.write().values_mut() {
-            built.may_hold_purged = part.is_some();
+    fn set_sweep(&mut self, shard: Option<usize>) {
+        self.sweep = shard;
+        for built in self.lock_indexes().values_mut() {
+            built.may_hold_purged = shard.is_some();
         }
     }
 
@@ -216,7 +219,7 @@ impl Follower {
     }
 
     fn index_document(&self, id: &DocumentId, read: Result<(Wall, Value), ReadError>) {
-        let mut all = self.write();
+        let mut all = self.lock_indexes();
         let Some(BuiltIndex { index, .. }) = all.get_mut(&collection_of(id)) else { return };
         match read {
             Ok((modified, value)) => index.set(Subject { key: id.key(), modified, value: &value }),
@@ -237,7 +240,7 @@ impl Follower {
 
     /// Drops the largest index if all together take too much memory.
     fn enforce_limit(&self) {
-        let mut all = self.write();
+        let mut all = self.lock_indexes();
         if all.values().map(|built| built.index.bytes()).sum::<usize>() <= BYTES_MAX {
             return;
         }
@@ -255,7 +258,7 @@ impl Follower {
         drop(dropped);
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {
+    fn lock_indexes(&self) -> RwLockWriteGuard<'_, BTreeMap<ScopedCollection, BuiltIndex>> {
         self.built.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

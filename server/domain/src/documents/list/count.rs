@@ -1,4 +1,7 @@
 //! Counts the matches of a list. It reads only the documents that neither the engine nor an index can count.
+//!
+//! A [`KeyRange`] is the documents of a collection under one key prefix. A request has one for each prefix that its
+//! caller may read. A match is *proven* if its index entry alone shows that it meets the filter.
 
 use std::sync::Arc;
 

@@ -3,6 +3,9 @@
 //! If the first field is indexed, the page reads the documents that come first by the index. A condition may reject
 //! some of them, so it reads more until the page is full. An order by key needs no index for that. Any other page reads
 //! all documents that can match.
+//!
+//! A [`KeyRange`] is the documents of a collection under one key prefix. A request has one for each prefix that its
+//! caller may read. A [`Ranking`] keeps the first matches that a scan of the ranges finds.
 
 use std::sync::Arc;
 
@@ -71,7 +74,7 @@ pub(super) async fn rank<'a>(
     let mut index = None;
 
     // Follow the index of the order, unless a condition leaves so few documents that reading them all is cheaper.
-    if plan::is_sorted(indexes, &listing.range, order) {
+    if plan::has_index_for_order(indexes, &listing.range, order) {
         if let Some(filter) = &filter {
             index = plan::narrow(handle, indexes, &mut ranges, filter, SELECTIVE_ENTRIES_MAX).await?;
         }
@@ -115,7 +118,7 @@ async fn rank_by_index<'a>(
     loop {
         let mut first = ranges.to_vec();
         let query = LeadingQuery { order, after, filter: listing.filter.as_deref(), wanted };
-        let Some(leading) = plan::lead(handle, indexes, &mut first, query).await? else { return Ok(None) };
+        let Some(leading) = plan::narrow_by_order(handle, indexes, &mut first, query).await? else { return Ok(None) };
         let field = leading.field.clone();
         let is_all = leading.is_all();
 

@@ -1,4 +1,7 @@
 //! Decides whether an index narrows a query, by its conditions or by its order, or counts its matches.
+//!
+//! A [`KeyRange`] is the documents of a collection under one key prefix. A request has one for each prefix that its
+//! caller may read. An index *narrows* a range to its *candidates*, the keys that may match.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,17 +55,17 @@ pub(super) async fn count(
     }
 
     let Some(counted) = indexes.count(&collection, filter, &keys_of(ranges)).await else { return Ok(None) };
-    restrict(ranges, counted.doubtful.keys);
-    Ok(Some((counted.proven, counted.doubtful.field)))
+    restrict(ranges, counted.unproven.keys);
+    Ok(Some((counted.proven, counted.unproven.field)))
 }
 
 /// Whether an index is ready that has the first field of the order.
-pub(super) fn is_sorted(indexes: &Indexes, range: &KeyRange, order: &SortOrder) -> bool {
+pub(super) fn has_index_for_order(indexes: &Indexes, range: &KeyRange, order: &SortOrder) -> bool {
     indexes.is_ready(&collection_of(range), |index| index.sorts(order))
 }
 
 /// Restricts `ranges` to the keys that come first in the query's order. Returns `None` if no index tells them.
-pub(super) async fn lead(
+pub(super) async fn narrow_by_order(
     handle: &Handle,
     indexes: &Indexes,
     ranges: &mut [Arc<KeyRange>],

@@ -1,4 +1,8 @@
 //! Reads a range for the lists that cannot respond before they have seen it: those with `order` or `count`.
+//!
+//! A [`KeyRange`] is the documents of a collection under one key prefix. A request has one for each prefix that its
+//! caller may read. The scan *offers* each match to a [`Ranking`], which keeps the first ones as *entries*: their JSON
+//! in the page.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +33,8 @@ pub(super) struct Ranking<'a> {
     bytes: usize,
     /// The least key that did not fit. Nothing behind it may enter, or the next page would skip that entry.
     ceiling: Option<SortKey>,
-    /// Only these documents are offered. One that has moved behind them must not end the page, for the same reason.
+    /// Set if the scan reads only the documents that come first in an index. A document that has since moved behind
+    /// that part may not enter: the next page would skip the unread documents before it.
     leading: Option<Leading>,
 }
 

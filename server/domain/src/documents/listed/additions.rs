@@ -20,6 +20,9 @@ const APPEND_BYTES_MAX: usize = CHANGE_BYTES_MAX / 32;
 
 /// Fails if the document may already hold some of the additions, which would then count twice. That happens if the
 /// cluster has stored a push whose confirmation never reached the leaf.
+///
+/// `additions.first` is the actor and sequence number of their first change, which this looks for in the history.
+/// Unless `is_certain`, the document may hold the additions without that change.
 pub(super) async fn ensure_absent(
     handle: &Handle,
     id: &DocumentId,

@@ -2,6 +2,8 @@
 //!
 //! The first use of an area reads all its documents. From then on, the change stream names those that have changed, and
 //! the next use reads only them. Nothing is stored, so no crash or restore can leave a wrong count.
+//!
+//! An *area* is the documents that one quota limits: a collection pattern and a key prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,7 @@
 //! Computes what an edit makes of a document, and checks that against the schema.
+//!
+//! The validator's work is limited in *steps*. A small edit first gets a quick check with few steps. Each check also
+//! returns the [`Growth`]: the documents and bytes that the edit adds under a quota.
 
 use std::borrow::Cow;
 

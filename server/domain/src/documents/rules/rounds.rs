@@ -1,9 +1,14 @@
-//! Writes the edits of one request under the rules.
+//! Writes the edits of one request under the *rules*: the collection's schema and the caller's quotas.
 //!
-//! A *round* checks some edits under one claim, and writes them together. It ends before an edit whose verdict depends
-//! on the outcome of an earlier one: a second edit of a document, or an edit that seems to lack room.
+//! A *round* locks some documents and the areas of their quotas, checks their edits, and writes them together. It ends
+//! before an edit whose verdict depends on the outcome of an earlier one: a second edit of a document, or an edit that
+//! seems to exceed a quota. Deletes have rounds of their own, which need no locks:
 //!
-//! Deletes have rounds of their own, which need no claim.
+//! ```text
+//! put a, put b | patch a | delete b, delete c | put d
+//! ```
+//!
+//! The option `recreates` lets a patch start from an empty value if its document is deleted.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,7 +20,7 @@ use knot_node::handle::Stopped;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Claim, DocumentRules, Growth};
+use super::{DocumentRules, Growth, WriteGuard};
 use crate::accounts::Access;
 use crate::documents::error::DocumentError;
 use crate::documents::write::{Mode, Performed, WriteOptions, Written};
@@ -90,16 +95,16 @@ impl Rounds<'_, '_> {
         for id in &ids {
             rules.push(self.writer.rules.for_document(self.by, id).await?);
         }
-        let mut claim = self.writer.rules.claim(&rules).await?;
+        let mut guard = self.writer.rules.lock(&rules).await?;
         if let Mode::DryRun(run) = &self.options.mode {
             // The ledger lacks what the earlier records of a dry run would have written.
             for (grown, growth) in &run.growth {
-                claim.count_where(|area| area == grown, *growth);
+                guard.count_where(|area| area == grown, *growth);
             }
         }
-        let Round { mut requests, verdicts, has_live_document } = self.check(&rules, &mut claim).await?;
+        let Round { mut requests, verdicts, has_live_document } = self.check(&rules, &mut guard).await?;
 
-        // The waits for replicas come after the write, so that an unreachable peer keeps no claim locked.
+        // The waits for replicas come after the write, so that an unreachable peer keeps nothing locked.
         self.shorten_timeouts(&mut requests);
         let cluster_wait = if self.is_dry_run() { None } else { self.writer.holdings.take_wait(&mut requests) };
         let waits: Vec<_> = requests.iter_mut().map(take_wait).collect();
@@ -109,7 +114,7 @@ impl Rounds<'_, '_> {
         options.recreates &= !has_live_document;
         let Performed { outcomes, totals } = self.writer.perform(self.by.caller(), requests, options).await?;
         let mut edits = outcomes.await?;
-        drop(claim);
+        drop(guard);
 
         if let Some(wait) = cluster_wait {
             wait.finish(&mut edits).await;
@@ -157,7 +162,7 @@ impl Rounds<'_, '_> {
     }
 
     /// Takes waiting edits, and gives each a verdict. `rules` belong to their documents, in order.
-    async fn check(&mut self, rules: &[DocumentRules], claim: &mut Claim) -> Result<Round, Stopped> {
+    async fn check(&mut self, rules: &[DocumentRules], guard: &mut WriteGuard) -> Result<Round, Stopped> {
         let mut round = Round::default();
         for rules in rules {
             let current = self.read(&rules.id).await?;
@@ -167,7 +172,7 @@ impl Rounds<'_, '_> {
             };
 
             // The earlier edits of this round may fail or free room, so the next round judges an edit that lacks it.
-            let room = growth.as_ref().map_or(Ok(()), |growth| claim.check(rules, *growth));
+            let room = growth.as_ref().map_or(Ok(()), |growth| guard.check(rules, *growth));
             if room.is_err() && !round.requests.is_empty() {
                 break;
             }
@@ -178,7 +183,7 @@ impl Rounds<'_, '_> {
             let verdict = match checked {
                 Ok(growth) => {
                     // The engine may yet refuse the edit, so it frees nothing for this round.
-                    claim.count(&rules.id, growth.taken());
+                    guard.count(&rules.id, growth.taken());
                     round.requests.push(request);
                     Verdict::Allowed(growth)
                 }

@@ -1,6 +1,6 @@
 //! Finds the filters that a document matches, without trying all of them.
 //!
-//! Most live queries differ only in the value of one `eq`, such as `room.eq.r7`. Such a filter is listed under that
+//! Most live queries differ only in the value of one `eq`, such as `room.eq.r7`. Such a filter is indexed under that
 //! value, and is tried only on documents that have it. Other filters are tried on every document.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use super::filter::{Check, Condition, Filter, Test};
 use super::scalar::Scalar;
 use super::syntax::FieldPath;
 
-/// Longer strings are listed under their beginning.
+/// Longer strings are indexed under their beginning.
 const TEXT_BYTES_MAX: usize = 128;
 
 /// Filters by the numbers that their owner gives them.
@@ -22,7 +22,7 @@ pub(crate) struct FilterSet {
     /// For each field, the bytes of a required value with the number of a filter that requires it.
     by_value: BTreeMap<FieldPath, BTreeSet<(Vec<u8>, u64)>>,
     /// The filters that are tried on every document.
-    unlisted: BTreeSet<u64>,
+    unindexed: BTreeSet<u64>,
 }
 
 impl FilterSet {
@@ -37,35 +37,35 @@ impl FilterSet {
     pub(crate) fn insert(&mut self, number: u64, filter: Arc<Filter>) {
         match equality(&filter) {
             Some((path, values)) => {
-                let listed = self.by_value.entry(path.clone()).or_default();
-                listed.extend(values.iter().map(|value| (bytes_of(value), number)));
+                let indexed = self.by_value.entry(path.clone()).or_default();
+                indexed.extend(values.iter().map(|value| (bytes_of(value), number)));
             }
-            None => _ = self.unlisted.insert(number),
+            None => _ = self.unindexed.insert(number),
         }
         self.filters.insert(number, filter);
     }
 
     pub(crate) fn remove(&mut self, number: u64) {
-        self.unlisted.remove(&number);
+        self.unindexed.remove(&number);
         let Some(filter) = self.filters.remove(&number) else { return };
         let Some((path, values)) = equality(&filter) else { return };
-        let Some(listed) = self.by_value.get_mut(path) else { return };
+        let Some(indexed) = self.by_value.get_mut(path) else { return };
 
         for value in values {
-            listed.remove(&(bytes_of(value), number));
+            indexed.remove(&(bytes_of(value), number));
         }
-        if listed.is_empty() {
+        if indexed.is_empty() {
             self.by_value.remove(path);
         }
     }
 
     /// The numbers of the filters that the document matches.
     pub(crate) fn matching<'a>(&'a self, document: &'a Value) -> impl Iterator<Item = u64> {
-        let listed = self.by_value.iter().filter_map(|(path, listed)| {
+        let indexed = self.by_value.iter().filter_map(|(path, indexed)| {
             let bytes = bytes_of(&Scalar::from_json(path.find(document)?));
-            Some(listed.range((bytes.clone(), 0)..=(bytes, u64::MAX)).map(|(_, number)| *number))
+            Some(indexed.range((bytes.clone(), 0)..=(bytes, u64::MAX)).map(|(_, number)| *number))
         });
-        let tried = listed.flatten().chain(self.unlisted.iter().copied());
+        let tried = indexed.flatten().chain(self.unindexed.iter().copied());
         tried.filter(|number| self.filters.get(number).is_some_and(|filter| filter.matches(document)))
     }
 }

@@ -16,6 +16,9 @@
 //! ```
 //!
 //! Most entries also prove that their document matches. A [count](Index::count) then reads only the other candidates.
+//!
+//! A [`Requirement`] is a condition in this form: every match has an entry in its `spans`, and an entry in its `proofs`
+//! proves a match. `cs` is the operator that tests whether an array contains values.
 
 mod ordered;
 mod requirement;
@@ -43,7 +46,6 @@ const ELEMENTS_MAX: usize = 64;
 /// Estimated bytes besides those of the entry or key itself.
 const ENTRY_OVERHEAD: usize = 72;
 const DOCUMENT_OVERHEAD: usize = 88;
-const SHARDS: usize = 256;
 
 /// The second byte of an entry, after the field's number. The tags of [`Scalar::write`] are lower.
 const NULL_OR_MISSING: u8 = 8;
@@ -79,7 +81,7 @@ pub(crate) struct Candidates {
 #[derive(Debug)]
 pub(crate) struct Counted {
     pub(crate) proven: usize,
-    pub(crate) doubtful: Candidates,
+    pub(crate) unproven: Candidates,
 }
 
 type Entry = Arc<[u8]>;
@@ -98,11 +100,12 @@ impl IndexedField {
 }
 
 impl Index {
-    pub(crate) const PARTS: usize = SHARDS;
+    pub(crate) const SHARDS: usize = 256;
 
     /// There must be fewer than 255 fields.
     pub(crate) fn new(fields: Vec<IndexedField>) -> Self {
-        let documents = vec![HashMap::new(); SHARDS];
+        assert!(fields.len() < usize::from(u8::MAX), "the number of a field is one byte below 0xff");
+        let documents = vec![HashMap::new(); Self::SHARDS];
         Self { fields, entries: BTreeSet::new(), documents, unknown: BTreeSet::new(), bytes: 0 }
     }
 
@@ -124,10 +127,10 @@ impl Index {
         !Requirements::new(filter, &self.fields).all.is_empty()
     }
 
-    /// The keys of one of [`Index::PARTS`] parts. The first part includes the documents with unknown values.
-    pub(crate) fn keys_of_part(&self, part: usize) -> impl Iterator<Item = &str> {
-        let unknown = if part == 0 { self.unknown.iter() } else { btree_set::Iter::default() };
-        self.documents[part].keys().chain(unknown).map(Box::as_ref)
+    /// The keys of one of [`Index::SHARDS`] shards. The first shard includes the documents with unknown values.
+    pub(crate) fn keys_of_shard(&self, shard: usize) -> impl Iterator<Item = &str> {
+        let unknown = if shard == 0 { self.unknown.iter() } else { btree_set::Iter::default() };
+        self.documents[shard].keys().chain(unknown).map(Box::as_ref)
     }
 
     /// Replaces the document's entries with those of its current value.
@@ -174,8 +177,8 @@ impl Index {
 
     /// Counts the readable documents whose entries prove that they match, and collects the other candidates.
     ///
-    /// `None` unless the index stands for all conditions, and leaves at most `doubtful_max` documents in doubt.
-    pub(crate) fn count(&self, filter: &Filter, readable: &KeySet, doubtful_max: usize) -> Option<Counted> {
+    /// `None` unless the index stands for all conditions, and leaves at most `unproven_max` candidates unproven.
+    pub(crate) fn count(&self, filter: &Filter, readable: &KeySet, unproven_max: usize) -> Option<Counted> {
         let Requirements { all, are_complete: true } = Requirements::new(filter, &self.fields) else { return None };
         let best = if let [only] = &all[..] { only } else { self.most_selective(&all, usize::MAX)? };
 
@@ -187,7 +190,7 @@ impl Index {
             open = difference(&best.spans, &best.proofs);
         }
 
-        let mut doubtful: BTreeSet<String> = self.unknown_among(readable).collect();
+        let mut unproven: BTreeSet<String> = self.unknown_among(readable).collect();
         let mut seen = BTreeSet::new();
         for key in self.entries_of(&open).map(|entry| key_of(entry)).filter(|key| readable.contains(key)) {
             // A document with several entries in the spans counts once.
@@ -197,13 +200,13 @@ impl Index {
             if self.is_proven_match(key, &all) {
                 proven += 1;
             } else if self.may_match(key, &all) {
-                if doubtful.len() >= doubtful_max {
+                if unproven.len() >= unproven_max {
                     return None;
                 }
-                doubtful.insert(key.to_owned());
+                unproven.insert(key.to_owned());
             }
         }
-        Some(Counted { proven, doubtful: Candidates { field: self.name_of(best), keys: doubtful } })
+        Some(Counted { proven, unproven: Candidates { field: self.name_of(best), keys: unproven } })
     }
 
     /// The entries that a document should have, sorted and without duplicates.
@@ -297,7 +300,7 @@ fn key_of(entry: &[u8]) -> &str {
 }
 
 fn shard(key: &str) -> usize {
-    key.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % SHARDS
+    key.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % Index::SHARDS
 }
 
 /// The estimated memory of one document in the index, in bytes.

@@ -1,4 +1,5 @@
-//! Reads the parts that all parameters share.
+//! The scanner for the query parameters `where`, `order` and `fields`. It reads field paths and literals, and points at
+//! the position of a mistake. It also collects the unquoted words, so that `outline` can warn of likely typos.
 
 use std::fmt;
 

@@ -251,7 +251,7 @@ quickcheck! {
             let counted = index.count(&filter, &readable, usize::MAX);
             matches.iter().all(|key| offered.contains(*key))
                 && offered.iter().filter(is_match).count() == matches.len()
-                && counted.is_none_or(|it| it.proven + it.doubtful.keys.iter().filter(is_match).count() == matches.len())
+                && counted.is_none_or(|it| it.proven + it.unproven.keys.iter().filter(is_match).count() == matches.len())
         }));
         documents.keys().for_each(|key| index.remove(key));
         offers_all && (index.len(), index.bytes()) == (0, 0)

@@ -2,6 +2,8 @@
 //!
 //! Each limit on a rate is a [`LeakyBucket`] that is measured in time. An action adds its *cost*, and the bucket drains
 //! in real time. Once it holds more than its *burst*, further actions wait or are skipped.
+//!
+//! The sessions are those of leaves on this cluster server. The *roster* is the replicated list of leaves.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,8 +18,8 @@ const SESSIONS_MAX: usize = 4_096;
 const WORK_BURST: Duration = Duration::from_secs(10);
 /// Limits a user to half of one core.
 const WORK_FACTOR: u32 = 2;
-const LISTING_COST: Duration = Duration::from_secs(60);
-const LISTING_BURST: Duration = Duration::from_secs(200 * 60);
+const ROSTER_WRITE_COST: Duration = Duration::from_secs(60);
+const ROSTER_WRITE_BURST: Duration = Duration::from_secs(200 * 60);
 const AUDIT_COST: Duration = Duration::from_secs(60);
 const AUDIT_BURST: Duration = Duration::from_secs(20 * 60);
 
@@ -33,7 +35,7 @@ struct Usage {
     work: LeakyBucket,
     audit: LeakyBucket,
     /// Counts the writes to the list of leaves.
-    listing: LeakyBucket,
+    roster_writes: LeakyBucket,
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -81,7 +83,7 @@ impl Usage {
         Self {
             work: LeakyBucket::new(),
             audit: LeakyBucket::new(),
-            listing: LeakyBucket::new(),
+            roster_writes: LeakyBucket::new(),
             turn: tokio::sync::Mutex::default(),
         }
     }
@@ -106,8 +108,8 @@ impl Budget {
         self.usage.audit.take(AUDIT_COST, AUDIT_BURST)
     }
 
-    pub(super) fn take_listing(&self) -> bool {
-        self.usage.listing.take(LISTING_COST, LISTING_BURST)
+    pub(super) fn take_roster_write(&self) -> bool {
+        self.usage.roster_writes.take(ROSTER_WRITE_COST, ROSTER_WRITE_BURST)
     }
 }
 

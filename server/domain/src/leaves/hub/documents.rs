@@ -1,4 +1,11 @@
-//! Answers pulls and pushes. Each document is checked against the user's current rights.
+//! Answers a leaf's pulls and pushes on a cluster server. It checks each document against the user's current rights.
+//!
+//! A *pull* asks for the changes that the leaf lacks, which are an [`Export`]. A *push* brings the leaf's own changes.
+//! One message carries about `WINDOW_BYTES`, a *window*. A [`Holding`] describes what one side has of a document: its
+//! heads, and a few of its actors.
+//!
+//! When the cluster purges a document, it remembers the actors of its changes as *purged*, and so recognises an old
+//! copy. A restore from a backup leaves no such trace, which tells a lost document from a purged one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +21,10 @@ use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::trial::{Tried, try_changes};
+use super::validation::{ValidChanges, validate_changes};
 use crate::accounts::{Access, Caller, Coverage, TOKENS};
 use crate::documents::DocumentWriter;
-use crate::documents::rules::{Claim, DocumentRules, Growth, RuleError};
+use crate::documents::rules::{DocumentRules, Growth, RuleError, WriteGuard};
 use crate::documents::write::check_right;
 use crate::leaves::selection::{Selection, SyncSet};
 use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
@@ -25,7 +32,7 @@ use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WI
 /// Threads for all leaves together. A user occupies at most one.
 const JOBS_MAX: usize = 2;
 /// After this time, a response covers no further items.
-pub(super) const SLICE: Duration = Duration::from_millis(100);
+const TIME_SLICE: Duration = Duration::from_millis(100);
 /// The most hashes and actors with which a pull may describe what the leaf holds.
 const HASHES_MAX: usize = 4 * CHANGE_DEPS_MAX;
 const ACTORS_MAX: usize = 3;
@@ -73,18 +80,18 @@ struct Push {
     rules: DocumentRules,
 }
 
-/// The outcome of trying the changes of a [`Push`].
-enum Trial {
-    /// The user may not edit the document, so nothing was tried.
+/// The outcome of validating the changes of a [`Push`].
+enum Validation {
+    /// The user may not edit the document, so nothing was validated.
     Forbidden,
     Rejected(Rejection),
-    WellFormed(Tried),
+    WellFormed(ValidChanges),
 }
 
 /// Gives the pushes of one request their verdicts, and counts the accepted ones against the quotas.
 struct PushJudge {
     /// Must live until the accepted changes are durable.
-    claim: Claim,
+    guard: WriteGuard,
     has_grants: bool,
     first_refusal: Option<String>,
 }
@@ -104,15 +111,15 @@ impl Requester {
         self.may_read(id) && check_right(&self.access, id).is_ok()
     }
 
-    fn try_push(&self, scan: Scan<'_>, push: &Push) -> Trial {
+    fn validate_push(&self, scan: Scan<'_>, push: &Push) -> Validation {
         if !self.may_edit(&push.stored.id) {
-            return Trial::Forbidden;
+            return Validation::Forbidden;
         }
 
         let editor = self.access.caller().editor();
-        match try_changes(scan, &push.stored, &push.changes, (self.node, editor.as_ref()), &push.rules) {
-            Ok(tried) => Trial::WellFormed(tried),
-            Err(rejection) => Trial::Rejected(rejection),
+        match validate_changes(scan, &push.stored, &push.changes, (self.node, editor.as_ref()), &push.rules) {
+            Ok(valid) => Validation::WellFormed(valid),
+            Err(rejection) => Validation::Rejected(rejection),
         }
     }
 }
@@ -163,36 +170,36 @@ impl Documents {
         // A leaf must not lock the documents of others.
         let editable = pushes.iter().zip(&rules).filter(|((id, _), _)| by.may_edit(id));
         let editable: Vec<_> = editable.map(|(_, rules)| rules.clone()).collect();
-        let mut claim = self.writer.rules().claim(&editable).await?;
+        let mut guard = self.writer.rules().lock(&editable).await?;
 
         let caller = by.access.caller().clone();
         let has_grants = by.access.has_grants();
-        let (trials, work) = self.try_pushes(by, pushes, rules).await?;
+        let (validations, work) = self.validate_pushes(by, pushes, rules).await?;
 
         // The order of a push is not that of the user's writes, so a delete makes room for all of it.
-        for (push, trial) in &trials {
-            if let Trial::WellFormed(Tried { growth: Ok(growth), .. }) = trial {
-                claim.count(&push.stored.id, growth.freed());
+        for (push, validation) in &validations {
+            if let Validation::WellFormed(ValidChanges { growth: Ok(growth), .. }) = validation {
+                guard.count(&push.stored.id, growth.freed());
             }
         }
 
-        let mut judge = PushJudge { claim, has_grants, first_refusal: None };
+        let mut judge = PushJudge { guard, has_grants, first_refusal: None };
         let mut imports = Vec::new();
-        for (push, trial) in trials {
-            let verdict = judge.verdict(&push, trial);
+        for (push, validation) in validations {
+            let verdict = judge.verdict(&push, validation);
             imports.push(self.import(&caller, push.stored, push.changes, verdict));
         }
         let verdicts = try_join_all(imports).await?;
         Ok(Served { response: Response::Pushed(verdicts), work, refusal: judge.first_refusal })
     }
 
-    /// Tries as many pushes as fit into one slice of time, and stores nothing. Also returns the time that it took.
-    async fn try_pushes(
+    /// Validates as many pushes as fit into one slice of time, and stores nothing. Also returns the time that it took.
+    async fn validate_pushes(
         &self,
         by: Requester,
         pushes: Vec<(DocumentId, Vec<Bytes>)>,
         rules: Vec<DocumentRules>,
-    ) -> Result<(Vec<(Push, Trial)>, Duration), Stopped> {
+    ) -> Result<(Vec<(Push, Validation)>, Duration), Stopped> {
         let query = move |engine: &ServerEngine, _| -> Vec<Push> {
             let pushes = pushes.into_iter().zip(rules);
             pushes.map(|((id, changes), rules)| Push { stored: engine.stored(&id), changes, rules }).collect()
@@ -200,18 +207,19 @@ impl Documents {
         let pushes = self.handle.query(query).await?;
 
         let mut seen = BTreeSet::new();
-        let try_one = move |scan: Scan<'_>, push: Push| {
+        let validate_one = move |scan: Scan<'_>, push: Push| {
             // Two pushes of one document would each be checked without the other.
             if !push.rules.is_empty() && !seen.insert(push.stored.id.clone()) {
                 return None;
             }
-            let trial = by.try_push(scan, &push);
-            Some((push, trial))
+            let validation = by.validate_push(scan, &push);
+            Some((push, validation))
         };
-        self.run(pushes, try_one).await
+        self.run(pushes, validate_one).await
     }
 
-    /// Purges the actors of creations that the leaf has dropped. Returns false if the leaf must repeat the request.
+    /// Purges the actors of creating changes that the leaf has dropped, so that an old copy of its folder cannot create
+    /// those documents again. Returns false if the leaf must repeat the request.
     pub(super) async fn purge_creators(&self, by: &Requester, creations: Vec<Creation>) -> Result<bool, Stopped> {
         let mut purges = Vec::new();
         for Creation { id, actor } in creations {
@@ -293,7 +301,7 @@ impl Documents {
             for item in items {
                 let Some(output) = work(scan, item) else { break };
                 outputs.push(output);
-                if began.elapsed() >= SLICE {
+                if began.elapsed() >= TIME_SLICE {
                     break;
                 }
             }
@@ -304,23 +312,23 @@ impl Documents {
 }
 
 impl PushJudge {
-    fn verdict(&mut self, push: &Push, trial: Trial) -> Pushed {
-        let why = match trial {
-            Trial::WellFormed(Tried { count, growth }) => match self.take_room(push, growth) {
+    fn verdict(&mut self, push: &Push, validation: Validation) -> Pushed {
+        let why = match validation {
+            Validation::WellFormed(ValidChanges { count, growth }) => match self.take_room(push, growth) {
                 Ok(()) => return Pushed::Stored(count),
                 // The fault is this server's, so the leaf keeps its changes.
                 Err(RuleError::UnusableSchema(_)) => return Pushed::Retry,
                 Err(why) => why.to_string(),
             },
-            Trial::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
-            Trial::Forbidden => "the user may not edit this collection".to_owned(),
-            Trial::Rejected(Rejection::Outdated) => return Pushed::Retry,
+            Validation::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
+            Validation::Forbidden => "the user may not edit this collection".to_owned(),
+            Validation::Rejected(Rejection::Outdated) => return Pushed::Retry,
             // A gap is audited. But a purge since the leaf's pull also causes one, so the leaf may retry.
-            Trial::Rejected(why @ Rejection::Gap) => {
+            Validation::Rejected(why @ Rejection::Gap) => {
                 self.note_refusal(push, &why.to_string());
                 return Pushed::Retry;
             }
-            Trial::Rejected(why) => why.to_string(),
+            Validation::Rejected(why) => why.to_string(),
         };
 
         self.note_refusal(push, &why);
@@ -330,8 +338,8 @@ impl PushJudge {
     /// Counts a push against its quotas, unless it breaks the schema or exceeds them.
     fn take_room(&mut self, push: &Push, growth: Result<Growth, RuleError>) -> Result<(), RuleError> {
         let growth = growth?;
-        self.claim.check(&push.rules, growth)?;
-        self.claim.count(&push.stored.id, growth.taken());
+        self.guard.check(&push.rules, growth)?;
+        self.guard.count(&push.stored.id, growth.taken());
         Ok(())
     }
 

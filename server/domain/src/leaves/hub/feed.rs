@@ -1,4 +1,8 @@
-//! One change stream for all sessions, each of which keeps only a position. It starts when the first leaf connects.
+//! Follows this server's changes once for the sessions of all leaves. It starts when the first leaf connects.
+//!
+//! The [`Catalog`] has the *fingerprint* of every document, which is a part of its etag; leaves compare theirs with it.
+//! [`Recent`] has the latest changes, which sessions *announce* to their leaves. A session keeps only its position
+//! there.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};

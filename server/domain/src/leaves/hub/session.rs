@@ -1,4 +1,20 @@
-//! One leaf's session. Rights are checked concurrently with requests, so a stalled leaf cannot delay its revocation.
+//! One leaf's session on the *hub*, which is the cluster server's end of the leaf protocol.
+//!
+//! ```text
+//! leaf                           hub
+//! Hello + Greeting       ->               the API token, and the collections to sync
+//!                        <-      Grant    the user's rights; again whenever they change
+//! Request                ->               one at a time; first a Report, in which the leaf describes itself
+//!                        <-      Response
+//!                        <-      Changed  an announcement of changed documents; at most one after each request
+//!                        <-      Denied   why the session ends
+//! ```
+//!
+//! An [`Addendum`] extends a message of the hub with data that release 4847fd2 (0.1.0) ignores. The first is the
+//! *welcome*. A denial can make the leaf *sign out*, which removes the cluster's data from it. The *roster* is the
+//! replicated list of leaves, and a *run* is one start of a process.
+//!
+//! Rights are checked concurrently with requests, so a stalled leaf cannot delay its revocation.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -16,7 +32,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::HubParts;
 use super::budget::{Budget, Budgets};
-use super::documents::{Documents, Requester, SLICE, Served, is_complete};
+use super::documents::{Documents, Requester, Served, is_complete};
 use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::authentication::leaf_tokens::{LeafAccess, LeafTokens};
@@ -27,7 +43,7 @@ use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::planted;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
-use crate::leaves::roster::{Leaf, Listing, Report};
+use crate::leaves::roster::{Leaf, Report, RosterEntry};
 use crate::leaves::selection::SyncSet;
 use crate::leaves::status::{Login, LoginError, NOT_SYNCED, Problem};
 use crate::leaves::wire::{
@@ -44,6 +60,8 @@ const HANDSHAKES_MAX: u64 = 1_024;
 const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a session records the token's use and the last contact.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// A comparison runs on the async runtime, so it must be brief.
+const COMPARE_TIME_MAX: Duration = Duration::from_millis(5);
 const SERVERS_MAX: usize = 16;
 /// These costs are charged to the budget, beside the measured time.
 const REQUEST_COST: Duration = Duration::from_micros(250);
@@ -74,7 +92,7 @@ struct HubSession<'a> {
     /// The leaf with its rights at the hello. Requests use [`HubSession::requester`] instead.
     by: Requester,
     from: IpAddr,
-    listing: Listing,
+    roster_entry: RosterEntry,
     budget: Budget,
     rights: watch::Sender<Rights>,
     /// `None` for a leaf of release 4847fd2.
@@ -96,7 +114,7 @@ struct Conversation {
     /// The URLs for failover that the leaf has been told.
     servers: Vec<String>,
     /// Whether the leaf has sent a report. Until then it may only ping.
-    is_listed: bool,
+    has_reported: bool,
     report: Report,
     /// Whether the report must be written to the list of leaves, once the budget allows that.
     is_report_due: bool,
@@ -120,7 +138,7 @@ impl Conversation {
         Self {
             rights,
             servers: Vec::new(),
-            is_listed: false,
+            has_reported: false,
             report: Report::default(),
             is_report_due: false,
             addendum: None,
@@ -181,7 +199,7 @@ impl Services {
             session.audit_refusal(&format!("caused a {problem}")).await;
         }
         self.deny(link, Denial::new(problem)).await;
-        session.listing.note_end().await;
+        session.roster_entry.note_end().await;
     }
 
     async fn receive_hello(&self, link: &mut Link) -> Result<(Hello, Option<Greeting>), Problem> {
@@ -258,9 +276,10 @@ impl Services {
         let session = format!("{}.{}", me.boot, self.store.fresh_id());
         let run = greeting.map(|greeting| greeting.run.as_str());
         let selection = Arc::new(hello.collections);
-        let listing = Listing::new(&self.store, &self.clock, leaf, session, run, selection.clone());
+        let roster_entry = RosterEntry::new(&self.store, &self.clock, leaf, session, run, selection.clone());
         let by = Requester { access: access.documents, readable, node, selection };
-        let session = HubSession { hub: self, by, from, listing, budget, rights: watch::Sender::new(rights), welcome };
+        let session =
+            HubSession { hub: self, by, from, roster_entry, budget, rights: watch::Sender::new(rights), welcome };
 
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
@@ -270,7 +289,7 @@ impl Services {
     }
 
     fn rights(&self, cluster: ClusterId, access: &LeafAccess, knows_grants: bool) -> Rights {
-        let readable = holdable(&access.documents, knows_grants);
+        let readable = syncable_documents(&access.documents, knows_grants);
         let grant = Grant {
             cluster,
             user: access.token.user.clone(),
@@ -359,7 +378,7 @@ impl HubSession<'_> {
     /// Checks the token again whenever the user's rights may have changed. Returns once the leaf has lost its access.
     async fn follow_rights(&self) -> Result<Infallible, Problem> {
         let hub = self.hub;
-        let leaf = &self.listing.leaf;
+        let leaf = &self.roster_entry.leaf;
         let cluster = self.rights.borrow().grant.cluster;
 
         let mut right = hub.store.handle().rights().of(Some(&leaf.user_id));
@@ -367,7 +386,7 @@ impl HubSession<'_> {
         loop {
             if timeout_at(refresh_at, right.changed(|| hub.clock.now())).await.is_err() {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
-                self.listing.note_contact().await;
+                self.roster_entry.note_contact().await;
             }
 
             let check = right.begin_check();
@@ -402,7 +421,7 @@ impl HubSession<'_> {
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
                     let response = link.while_working(Box::pin(self.on_message(bytes?, &mut conversation))).await?;
                     link.send(&(FromHub::Response(response), conversation.addendum.take())).await?;
-                    may_announce = conversation.is_listed;
+                    may_announce = conversation.has_reported;
                 }
                 _ = recent.changed(), if may_announce => {}
             }
@@ -424,8 +443,8 @@ impl HubSession<'_> {
     fn requester(&self) -> Result<Requester, Problem> {
         let tokens = &self.hub.leaf_tokens;
         let grants = self.rights.borrow().token_grants.clone();
-        let access = tokens.documents(&self.listing.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
-        let readable = holdable(&access, self.welcome.is_some());
+        let access = tokens.documents(&self.roster_entry.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
+        let readable = syncable_documents(&access, self.welcome.is_some());
         Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
     }
 
@@ -446,7 +465,7 @@ impl HubSession<'_> {
         self.budget.charge(REQUEST_COST + Duration::from_nanos(BYTE_COST_NS * bytes.len() as u64));
 
         let Served { response, work, refusal } = match decode_extended(&bytes)? {
-            (Request::Ping, Some(dropped)) if conversation.is_listed => {
+            (Request::Ping, Some(dropped)) if conversation.has_reported => {
                 self.on_dropped(dropped, conversation).await?.into()
             }
             (Request::Ping, None) if bytes.len() > PADDING.len() => {
@@ -479,17 +498,17 @@ impl HubSession<'_> {
             Request::Report(report) => {
                 conversation.report = report.bounded();
                 conversation.is_report_due = true;
-                conversation.is_listed = true;
+                conversation.has_reported = true;
                 self.pong(conversation).await?.into()
             }
             // netcheck only pings, and is not listed as a leaf.
             Request::Ping => self.pong(conversation).await?.into(),
-            _ if !conversation.is_listed => return Err(malformed("the first request must be a report")),
+            _ if !conversation.has_reported => return Err(malformed("the first request must be a report")),
             Request::Login { name, password } => {
                 Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
             }
             Request::Records(held) => {
-                let records = hub.records.visible_to(&hub.store.directory(), &self.listing.leaf.user_id);
+                let records = hub.records.visible_to(&hub.store.directory(), &self.roster_entry.leaf.user_id);
                 conversation.rights.grant.records = records::sum(&records);
                 timed(records::difference(&records, held))
             }
@@ -525,7 +544,7 @@ impl HubSession<'_> {
 
     /// Writes the leaf's entry in the list of leaves, and audits a leaf or token that is new there.
     async fn on_report(&self, report: Report) {
-        match self.listing.report(report).await {
+        match self.roster_entry.report(report).await {
             Ok(is_new) if is_new && self.budget.take_audit_entry() => {
                 self.audit("leaf.connect", &format!("connected from {}", self.from)).await
             }
@@ -539,14 +558,14 @@ impl HubSession<'_> {
         let has_earlier_member = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
         conversation.addendum = (self.welcome.is_some() && !has_earlier_member).then_some(Addendum::KeepsDeadlines);
 
-        if conversation.is_listed {
-            let review = self.listing.review().await?;
-            if review.is_copied {
+        if conversation.has_reported {
+            let status = self.roster_entry.status().await?;
+            if status.is_copied {
                 conversation.addendum = Some(Addendum::Copied);
             }
-            conversation.is_report_due |= review.is_outdated;
+            conversation.is_report_due |= status.is_outdated;
         }
-        if conversation.is_report_due && self.budget.take_listing() {
+        if conversation.is_report_due && self.budget.take_roster_write() {
             conversation.is_report_due = false;
             self.on_report(conversation.report.clone()).await;
         }
@@ -577,8 +596,7 @@ impl HubSession<'_> {
             }
             compared.push(contents);
 
-            // This runs on the async runtime, so it gets only part of a slice.
-            if bytes > WINDOW_BYTES || began.elapsed() > SLICE / 20 {
+            if bytes > WINDOW_BYTES || began.elapsed() > COMPARE_TIME_MAX {
                 break;
             }
         }
@@ -588,7 +606,7 @@ impl HubSession<'_> {
     /// Verifies a password that was entered on the leaf. A leaf can test only the password of its own user.
     async fn login(&self, name: &str, password: String) -> Result<Login, LoginError> {
         let hub = self.hub;
-        let user = &self.listing.leaf.user_id;
+        let user = &self.roster_entry.leaf.user_id;
         if password.len() > PASSWORD_BYTES_MAX
             || hub.store.directory().find_user(name).is_none_or(|named| named.id != *user)
         {
@@ -612,7 +630,7 @@ impl HubSession<'_> {
     }
 
     async fn audit(&self, event: &'static str, what: &str) {
-        let leaf = &self.listing.leaf;
+        let leaf = &self.roster_entry.leaf;
         let details = format!("a leaf with the token {:?} {what}", leaf.token_name);
         let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
         Box::pin(self.hub.audit.record(self.by.access.caller(), event, details, &about)).await;
@@ -621,7 +639,7 @@ impl HubSession<'_> {
 
 /// The documents that a leaf may hold. A leaf of release 4847fd2 cannot remove a part of a collection, so it gets all
 /// documents or none.
-fn holdable(access: &Access, knows_grants: bool) -> Coverage {
+fn syncable_documents(access: &Access, knows_grants: bool) -> Coverage {
     let readable = access.readable();
     if knows_grants || readable.is_all() { readable.clone() } else { Coverage::default() }
 }

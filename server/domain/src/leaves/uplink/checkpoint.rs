@@ -2,6 +2,8 @@
 //!
 //! A leaf that keeps writing is never idle. So it notes which documents were in its backlog at one moment, and waits
 //! until each of those has left the backlog once.
+//!
+//! The [`Backlog`] is the queue of documents that may differ between the leaf and the server.
 
 use std::collections::VecDeque;
 

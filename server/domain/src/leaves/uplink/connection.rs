@@ -1,4 +1,21 @@
-//! Sends one request at a time, and collects the hub's announcements.
+//! A leaf's connection to the *hub*, which is the cluster server's end. It sends one request at a time, and collects
+//! what else the hub sends.
+//!
+//! ```text
+//! leaf                           hub
+//! Hello + Greeting       ->               the API token, and the collections to sync
+//!                        <-      Grant    the user's rights; again whenever they change
+//! Request                ->               one at a time; first a Report, in which the leaf describes itself
+//!                        <-      Response
+//!                        <-      Changed  an announcement of changed documents; at most one after each request
+//!                        <-      Denied   why the session ends
+//! ```
+//!
+//! An [`Addendum`] extends a message of the hub with data that release 4847fd2 (0.1.0) ignores. The first is the
+//! *welcome*. A leaf that has missed announcements must *compare* all its documents with the hub's.
+//!
+//! When the cluster purges a document, it remembers the actors of its changes as *purged*, and so recognises an old
+//! copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +62,8 @@ pub(super) struct Connection {
     /// When the last answered request was sent. `None` if the announcement after its response has left changes out.
     asked_at: Option<Instant>,
     /// How long the hub may be silent while a response is due.
-    pub(super) patience: Duration,
+    pub(super) response_timeout: Duration,
+    /// An author of the API token's record. With it, a later session can tell a purged token from a lost one.
     pub(super) token_actor: Option<Vec<u8>>,
     /// The server's own URL, which may differ from the dialed one.
     pub(super) url: Option<String>,
@@ -115,7 +133,7 @@ impl Connection {
             owes_request: false,
             announced_until: None,
             asked_at: None,
-            patience: SILENCE_MAX,
+            response_timeout: SILENCE_MAX,
             token_actor: None,
             url: None,
             is_copied: false,
@@ -191,7 +209,7 @@ impl Connection {
 
     /// Sends a request and waits for its response. It notes the other messages that arrive meanwhile.
     async fn exchange(&mut self, request: &impl Serialize) -> Result<(Response, Option<Addendum>), Ended> {
-        self.link.silence_max = self.patience;
+        self.link.silence_max = self.response_timeout;
         let asked_at = Instant::now();
         self.link.send(request).await?;
 

@@ -5,6 +5,13 @@
 //! pulls the cluster's version.
 //!
 //! A server is *complete* if it has the data of all members. Only then does the cluster lack what that server lacks.
+//!
+//! When the cluster purges a document, it remembers the actors of its changes as *purged*, and so recognises an old
+//! copy. A [`Holding`] describes what one side has of a document: its heads, and a few of its actors. A *window* is the
+//! payload of one message. A change is *unsent* until a server has confirmed it.
+//!
+//! The leaf is *in doubt* after a sign that the cluster was restored from a backup. It may then hold the last copy of a
+//! document, and so lists the whole value instead of only its unsent edits.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -69,7 +76,7 @@ struct PurgedEntry {
 }
 
 /// Documents that the leaf has pulled completely, with the server's heads.
-type Current = Vec<(DocumentId, Vec<ChangeHash>)>;
+type PulledHeads = Vec<(DocumentId, Vec<ChangeHash>)>;
 
 /// A document of which the leaf holds changes of a purged actor.
 struct PurgedDocument {
@@ -201,7 +208,11 @@ impl<'a> Backlog<'a> {
     }
 
     /// Fetches and stores the changes that the leaf lacks. Also returns whether the server is complete.
-    async fn pull(&mut self, connection: &mut Connection, batch: Vec<DocumentId>) -> Result<(Current, bool), Ended> {
+    async fn pull(
+        &mut self,
+        connection: &mut Connection,
+        batch: Vec<DocumentId>,
+    ) -> Result<(PulledHeads, bool), Ended> {
         let store = self.store;
         let (pulls, mut asked) = self.prepare_pulls(batch).await?;
         let Response::Pulled { documents, is_complete } = connection.ask(&Request::Pull(pulls)).await? else {
@@ -222,7 +233,7 @@ impl<'a> Backlog<'a> {
         let has_creations = !creators.is_empty();
 
         let (current, purged) = self.import(asked, documents, is_complete).await?;
-        store.removal.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
+        store.removal.end_replacement(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
         self.settle_purged(connection, &current).await?;
 
         for document in purged {
@@ -268,7 +279,7 @@ impl<'a> Backlog<'a> {
         asked: Vec<StoredDocument>,
         answers: Vec<Pulled>,
         is_complete: bool,
-    ) -> Result<(Current, Vec<PurgedDocument>), Ended> {
+    ) -> Result<(PulledHeads, Vec<PurgedDocument>), Ended> {
         let store = self.store;
         let mut imports = Vec::new();
         let mut imported = Vec::new();
@@ -302,7 +313,7 @@ impl<'a> Backlog<'a> {
     }
 
     /// Removes a document that has changes of a purged actor. The purge is of this very document, unless a restore has
-    /// brought back the tombstone of an earlier one. `run` is the server's.
+    /// brought back the tombstone of an earlier one. `run` identifies the server's current start.
     async fn on_purged(
         &mut self,
         run: Option<Boot>,
@@ -334,7 +345,7 @@ impl<'a> Backlog<'a> {
     /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
     ///
     /// A delete is done if the cluster has purged all that it saw. Otherwise a server may still replay those edits.
-    async fn settle_purged(&mut self, connection: &mut Connection, current: &Current) -> Result<(), Ended> {
+    async fn settle_purged(&mut self, connection: &mut Connection, current: &PulledHeads) -> Result<(), Ended> {
         for (id, _) in current {
             let Some(entry) = self.purged.remove(id) else { continue };
             let stored = self.store.rows.stored(vec![id.clone()]).await?;
@@ -420,7 +431,12 @@ impl<'a> Backlog<'a> {
     }
 
     /// Sends the changes that the server lacks, and confirms the documents of which it then has all changes.
-    async fn push(&mut self, connection: &mut Connection, current: Current, is_complete: bool) -> Result<(), Ended> {
+    async fn push(
+        &mut self,
+        connection: &mut Connection,
+        current: PulledHeads,
+        is_complete: bool,
+    ) -> Result<(), Ended> {
         let node = self.node;
         let mut confirmed = Vec::new();
         let mut pushes = Vec::new();
@@ -536,7 +552,7 @@ impl<'a> Backlog<'a> {
 
     /// Reads the changes that the server lacks, or `None` for a document that cannot be read now. It requeues the
     /// documents that do not fit the window.
-    async fn export(&mut self, current: Current) -> Result<Vec<(StoredDocument, Option<Export>)>, Ended> {
+    async fn export(&mut self, current: PulledHeads) -> Result<Vec<(StoredDocument, Option<Export>)>, Ended> {
         let ids: Vec<DocumentId> = current.iter().map(|(id, _)| id.clone()).collect();
         let look = move |engine: &mut ServerEngine, now| -> Vec<_> {
             // The documents are current, so the engine can replay their late edits first.

@@ -1,4 +1,7 @@
-//! The leaf's copies of system records. Records without a digest are local, and stay.
+//! Keeps the leaf's copies of the cluster's records current: its user, roles, groups, templates, variables and schemas.
+//!
+//! Each copy has a *digest*, which the server has computed from its value. The server's message `Grant` has the sum of
+//! the digests that the leaf should hold. Records without a digest are the leaf's own, and stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,9 @@
 //! The sign-out removes the cluster's documents and lists the unsent edits as refused. Beside each entry, the leaf
 //! keeps the user's own changes. Sending those merges as if the leaf had been offline, so counters stay counters and a
 //! repeated attempt adds nothing. If the cluster rejects them, the entry stays listed.
+//!
+//! The *sign-out* is the leaf's reaction to losing its access. An *entry* is one refused change, and a *window* is the
+//! payload of one message.
 
 use bytes::Bytes;
 use knot_engine::documents::Actor;

@@ -1,4 +1,18 @@
-//! The leaf's session loop. Each turn does a bounded step of every task, so a long transfer delays no revocation.
+//! The leaf's session with the *hub*, which is the cluster server's end. Each turn of its loop does a bounded step of
+//! every task, so a long transfer delays no revocation:
+//!
+//! | Task | Job |
+//! |---|---|
+//! | grant | applies the user's rights, which the hub sends, and has the [`Mirror`] copy the user's records |
+//! | collect | queues local edits, and the changes that the hub has *announced*, in the [`Backlog`] |
+//! | [`Resend`] | sends the changes that the leaf has kept while its user was deactivated |
+//! | compare | finds all other differences, by comparing sums over *buckets*, which are ranges of name hashes |
+//! | [`Backlog`] | pulls and pushes one batch of documents |
+//! | [`Checkpoint`] | finds a moment whose writes both sides have exchanged |
+//! | ping | tests the link, and lets the hub announce more: it announces only once after each request |
+//!
+//! The leaf is *in doubt* from a sign that the cluster was restored from a backup until its next complete sync. A *run*
+//! is one start of a server; an unknown run may be a restored one.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -36,7 +50,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(90);
 /// These replace [`HEARTBEAT`] and the link's silence limit if the hub reports progress. The shorter limit begins with
 /// the first complete sync, so that a link that stalls for longer still gets every transfer through.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 const EDITED_MAX: usize = 8_192;
 /// The hub answers no comparison while the user has lost a right and the new grant is still on its way.
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
@@ -202,7 +216,7 @@ impl<'a> UplinkSession<'a> {
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
         self.has_synced |= !is_busy;
         if self.has_synced && self.connection.link.has_progress {
-            self.connection.patience = PATIENCE;
+            self.connection.response_timeout = RESPONSE_TIMEOUT;
         }
         self.publish_status(is_busy, probed_at).await?;
         Ok(is_busy)

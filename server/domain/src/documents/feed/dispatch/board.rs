@@ -1,7 +1,8 @@
-//! The latest updates, and which of them each feed has yet to take.
+//! The *board*: a ring buffer of the latest updates of documents, which the open change feeds share.
 //!
-//! A feed's pending updates are a range of the board, so a slow reader costs no memory of its own. The range may
-//! include updates that were not offered to it.
+//! [`Routes`] tells which feeds an update concerns, and the board *offers* it to those. A feed's pending updates are a
+//! range of the board, so a slow reader costs no memory of its own. The range may include updates that were not offered
+//! to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -108,7 +109,7 @@ impl Board {
     }
 
     /// The sequence number of the latest update, unless the feed has pending ones.
-    pub(super) fn passed(&self, number: u64) -> Option<u64> {
+    pub(super) fn caught_up_to(&self, number: u64) -> Option<u64> {
         if !self.feeds.get(&number)?.pending.is_empty() {
             return None;
         }
@@ -192,7 +193,10 @@ mod tests {
         let feed = add(&mut board, Some("c"), &[""], Some("done.eq.false"));
         board.routes.watch(feed, &id("c", "a"));
         ["b", "a", "d"].iter().for_each(|key| _ = push(&mut board, id("c", key), &done));
-        assert_eq!((board.passed(feed), keys(&mut board, feed), board.passed(feed)), (None, vec!["a".into()], Some(3)));
+        assert_eq!(
+            (board.caught_up_to(feed), keys(&mut board, feed), board.caught_up_to(feed)),
+            (None, vec!["a".into()], Some(3))
+        );
         board.routes.unwatch(feed, &id("c", "a"));
         assert_eq!(push(&mut board, id("c", "a"), &done), 0);
         board.routes.drop_filter(feed);

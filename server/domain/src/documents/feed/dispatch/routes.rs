@@ -1,4 +1,7 @@
 //! Finds the feeds that an update concerns: by its collection, by the prefixes of its key, and then by its value.
+//!
+//! A feed with a filter also *watches* the documents that its reader may hold. It gets their updates even if they no
+//! longer match, so that it can tell the reader. A [`Fingerprint`] is a hash of a document's id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -44,7 +47,8 @@ pub(super) struct Routes {
 #[derive(Debug)]
 struct Route {
     interest: Interest,
-    /// The feed's entries in `watchers`. A feed without a filter has none.
+    /// The feed's entries in `watchers`, so that closing it need not search those of all feeds. A feed without a filter
+    /// has none.
     watched: BTreeSet<Fingerprint>,
 }
 

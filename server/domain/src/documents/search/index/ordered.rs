@@ -1,9 +1,15 @@
 //! Finds the documents that come first in an order whose first field is indexed.
 //!
+//! An *entry* of an index is a field's number, a value and a document's key, as bytes that sort like the value. A
+//! *span* is a range of entries. Each document has exactly one entry for a field as a whole, its *single value*.
+//!
 //! Entries with the same value bytes form a *group*. The groups are in the order of that field, and the entries of a
 //! group in key order. If the order has no second field, that is the order of its documents too, and a group can be
 //! split. Otherwise whole groups are taken, and the caller sorts their documents. A group of shortened strings is also
 //! taken whole, because its strings may differ.
+//!
+//! For example, take the entries `1 a`, `2 b`, `2 c` and `3 d` of the field `n`, and ask for two keys. `order=n` gives
+//! `a` and `b`. `order=n,title` also gives `c`, whose title may sort before that of `b`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, btree_set};
@@ -34,7 +40,7 @@ pub(crate) struct Leading {
     field_number: u8,
     sorted_by: SortField,
     /// The first entry that was not taken. `None` if all were.
-    first_left: Option<Position>,
+    first_omitted: Option<Position>,
 }
 
 /// A place among the entries of one field.
@@ -59,12 +65,12 @@ struct EntriesByGroup<'a> {
 impl Leading {
     /// Whether the keys reach to the end of the order.
     pub(crate) const fn is_all(&self) -> bool {
-        self.first_left.is_none()
+        self.first_omitted.is_none()
     }
 
     /// Whether a document precedes the entries that were not taken. One of `keys` may have moved behind them since.
     pub(crate) fn covers(&self, document: Subject<'_>) -> bool {
-        let Some(left) = &self.first_left else { return true };
+        let Some(left) = &self.first_omitted else { return true };
         let group = bytes_of(&[self.field_number], &self.sorted_by.attribute.value_in(document));
         compare(&self.sorted_by, &group, &left.group).then_with(|| document.key.as_bytes().cmp(&left.key)).is_lt()
     }
@@ -97,12 +103,12 @@ impl Index {
         let mut keys = BTreeSet::new();
         let mut counted = 0;
         let mut last_group = None;
-        let mut first_left = None;
+        let mut first_omitted = None;
         for (passed, entry) in entries.enumerate() {
             let group = group_in(entry);
             let key = key_of(entry);
             if counted >= wanted && (can_split(order, group) || last_group != Some(group)) {
-                first_left = Some(Position::new(order, group.to_vec(), key.as_bytes()));
+                first_omitted = Some(Position::new(order, group.to_vec(), key.as_bytes()));
                 break;
             }
             if passed >= entries_max {
@@ -119,7 +125,7 @@ impl Index {
         }
 
         keys.extend(self.unknown_among(readable));
-        Some(Leading { field: field.name.clone(), keys, field_number: number, sorted_by: by.clone(), first_left })
+        Some(Leading { field: field.name.clone(), keys, field_number: number, sorted_by: by.clone(), first_omitted })
     }
 }
 
@@ -185,7 +191,8 @@ fn group_in(entry: &[u8]) -> &[u8] {
     &entry[..entry.len() - key_of(entry).len()]
 }
 
-/// The group of a `value` from a sort key, which keeps more of a string than the index does.
+/// The group of a `value` from a sort key, which keeps more of a string than the index does. A string is one byte for
+/// its type, its text, and a zero.
 fn group_of(number: u8, mut value: Vec<u8>) -> Vec<u8> {
     if value.is_empty() {
         value.push(NULL_OR_MISSING);

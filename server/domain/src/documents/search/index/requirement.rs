@@ -1,8 +1,13 @@
-//! Translates conditions into spans of entries.
+//! Translates the conditions of a query into the parts of an index that can hold matches.
+//!
+//! An *entry* of an index is a field's number, a value and a document's key, as bytes that sort like the value. A
+//! *span* is a range of entries. Each document has exactly one entry for a field as a whole, its *single value*. An
+//! array has further entries for its elements.
 //!
 //! An entry shortens a long string, and does not tell null from a missing field. So a condition has two sets of spans:
-//! every match has an entry in the wider one, and an entry in the narrower one proves a match. A negation swaps their
-//! complements.
+//! every match has an entry in `spans`, and an entry in `proofs` proves a match. For `a.eq.null`, `spans` has the
+//! entries for null or missing, and `proofs` is empty. For its negation, `spans` has all entries, and `proofs` all
+//! others.
 
 use std::cmp::Ordering;
 

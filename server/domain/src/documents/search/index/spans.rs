@@ -1,4 +1,5 @@
-//! Sets of entries, as ranges of their bytes.
+//! Union, intersection and difference of sets of index entries. An entry is a string of bytes, and a set is a list of
+//! ranges.
 
 /// The entries from the first bytes up to, and not including, the second. Spans in a list ascend, and do not overlap.
 pub(super) type Span = (Vec<u8>, Vec<u8>);

@@ -1,4 +1,8 @@
-//! Extracts what a user has edited in a document, so that it can be listed before the document is removed.
+//! Extracts what a leaf's user has edited in a document, so that the leaf can list it as a refused change before it
+//! removes the document.
+//!
+//! A change is *unsent* until the cluster has confirmed it. *Additions* are increments and appends, which must be
+//! repeated as such when the user applies the refused change.
 
 use std::sync::Arc;
 use std::time::Duration;

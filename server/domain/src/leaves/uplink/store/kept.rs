@@ -1,4 +1,7 @@
 //! The changes that the leaf keeps beside a refused change, in order to [resend](crate::leaves::uplink::resend) them.
+//!
+//! A refused change holds only values. If the user was deactivated, the leaf also keeps the original changes in a row
+//! of its local storage, and sends them once the user is active again.
 
 use std::ops::Range;
 

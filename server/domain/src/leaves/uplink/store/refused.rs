@@ -1,4 +1,8 @@
 //! The list of refused changes: edits that the cluster will not store, and that wait for the user.
+//!
+//! Each *entry* is a row in the leaf's local storage. Its edits come from a [`Source`]: a document that the leaf is
+//! about to remove, or one of the engine's unplaced edits. An entry can have its original changes [`kept`] beside it,
+//! for resending. Its *additions* are its increments and appends, which must not be applied twice.
 
 use std::sync::Arc;
 

@@ -1,5 +1,14 @@
 //! Removes the cluster's documents from the leaf, and erases them from its files. A document's unsent edits are listed
 //! as refused before the document is removed.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | unsent | of a change: the cluster has not confirmed it |
+//! | forget | to drop a document without a tombstone, so that no delete reaches the cluster |
+//! | discard | to list a document's edits as a refused change, and then forget it |
+//! | erase | to remove the bytes of forgotten documents from the data files |
+//! | fetched | of a collection: all its documents have arrived, so the leaf answers requests for it |
+//! | in doubt | of the leaf: the cluster may have been restored from a backup, and have lost confirmed edits |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,7 +106,7 @@ impl Removal {
                 }
             })
             .await?;
-        self.note_pulled(|id| !kept.contains(id)).await?;
+        self.end_replacement(|id| !kept.contains(id)).await?;
 
         let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
         let lost = self.find_documents(&is_lost).await?;
@@ -121,7 +130,7 @@ impl Removal {
 
         let has = |coverage: &Coverage, id: &DocumentId| coverage.contains(id.collection(), id.key());
         let is_lost = |id: &DocumentId| held.contains(id) && has(&old, id) && !has(readable, id);
-        self.note_pulled(is_lost).await?;
+        self.end_replacement(is_lost).await?;
         let lost = self.find_documents(&is_lost).await?;
         planted!(grants, LostDocumentsKept, let lost = Vec::new());
         self.remove(lost, Some(&Reason::NotGranted)).await?;
@@ -143,12 +152,12 @@ impl Removal {
         let mut has_removed = false;
         for batch in ids.chunks(BATCH_MAX) {
             let mut batch = self.rows.stored(batch.to_vec()).await?;
-            let doubtful = self.doubtful(&batch).await?;
-            let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !doubtful.contains(&stored.id);
+            let last_copies = self.possible_last_copies(&batch).await?;
+            let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !last_copies.contains(&stored.id);
             batch.retain(|stored| reason.is_some() || is_clean(stored));
             if !batch.is_empty() && !has_removed {
                 has_removed = true;
-                self.note_removal().await?;
+                self.mark_for_erasing().await?;
             }
 
             // A clean document has no edits to list, unless one arrives meanwhile. Forgetting it then fails.
@@ -156,13 +165,13 @@ impl Removal {
             let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
             let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
             for stored in rest.chain(edited).collect::<Vec<_>>() {
-                let preserve = Preserve::whole_if(doubtful.contains(&stored.id));
+                let preserve = Preserve::whole_if(last_copies.contains(&stored.id));
                 self.discard(&stored.id, reason.ok_or(EditError::Busy)?, preserve).await?;
             }
         }
 
         if has_removed {
-            self.note_removal().await?;
+            self.mark_for_erasing().await?;
             self.has_removed.notify_one();
         }
         Ok(())
@@ -239,7 +248,7 @@ impl Removal {
         Ok(entry)
     }
 
-    /// Discards a document that the cluster may hold. It counts as unfetched until [`Removal::note_pulled`].
+    /// Discards a document that the cluster may hold. It counts as unfetched until [`Removal::end_replacement`].
     pub(crate) async fn discard_for_cluster(
         &self,
         id: &DocumentId,
@@ -253,7 +262,7 @@ impl Removal {
     }
 
     /// Ends the wait for the cluster's version of these discarded documents, and wakes the requests that need them.
-    pub(crate) async fn note_pulled(&self, is_pulled: impl Fn(&DocumentId) -> bool) -> Result<(), AccountError> {
+    pub(crate) async fn end_replacement(&self, is_pulled: impl Fn(&DocumentId) -> bool) -> Result<(), AccountError> {
         if self.state.inspect(|saved| saved.replaced.iter().any(&is_pulled)) {
             self.state.save(|saved| saved.replaced.retain(|id| !is_pulled(id))).await?;
             self.monitor.note_verdict();
@@ -291,7 +300,7 @@ impl Removal {
     }
 
     /// The documents that this leaf may have edited, if the cluster may have lost those edits.
-    async fn doubtful(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
+    async fn possible_last_copies(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
         if !self.state.inspect(|saved| saved.is_in_doubt) {
             return Ok(BTreeSet::new());
         }
@@ -305,7 +314,7 @@ impl Removal {
     }
 
     /// Marks durably that the files need erasing, so that the next start does it after a crash.
-    async fn note_removal(&self) -> Result<(), AccountError> {
+    async fn mark_for_erasing(&self) -> Result<(), AccountError> {
         self.removals.fetch_add(1, Ordering::Relaxed);
         self.rows.write(ERASE.into(), Some(Value::Null)).await
     }

@@ -1,4 +1,7 @@
-//! What the uplink remembers across restarts. It is one row, which each change rewrites.
+//! What a leaf remembers about its cluster across restarts. It is one row of the local storage, which each change
+//! rewrites.
+//!
+//! A leaf *signs out* when it loses its access, and then removes the cluster's data. A *run* is one start of a server.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -26,6 +29,7 @@ pub(crate) struct Saved {
     /// The digest of the token of the last session or sign-out.
     pub(crate) token: String,
     pub(crate) user: Option<String>,
+    /// A digest that changes with the user's password.
     pub(crate) password_mark: Option<String>,
     /// Why the leaf has signed out, if it has.
     pub(crate) signed_out: Option<Problem>,
@@ -49,7 +53,9 @@ pub(crate) struct Saved {
     pub(crate) synced_runs: Vec<Boot>,
     /// All members of the cluster understood a change that says it keeps the deadline.
     pub(crate) keeps_deadlines: bool,
+    /// An author of the API token's record, by which the cluster can tell a purged token from a lost one.
     pub(crate) token_actor: Option<Vec<u8>>,
+    /// The latest change that the cluster has confirmed. A cluster that has lost it was restored.
     pub(crate) last_push: Option<LastPush>,
     /// The highest number that a refused change has had.
     pub(crate) last_refused: u64,

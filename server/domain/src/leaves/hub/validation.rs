@@ -1,4 +1,4 @@
-//! Tries a leaf's changes, and checks the value that they give against the schema.
+//! Validates the changes that a leaf has pushed, and checks the resulting value against the collection's schema.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use knot_engine::{ChangeHash, NodeId};
 
 use crate::documents::rules::{DocumentRules, Growth, RuleError};
 
-pub(super) struct Tried {
+pub(super) struct ValidChanges {
     /// The number of leading changes that were checked and are well-formed.
     pub(super) count: usize,
     /// What those changes add under a quota, unless their result breaks the schema.
@@ -17,16 +17,16 @@ pub(super) struct Tried {
 }
 
 /// Checks changes without storing them. `author` is the leaf and its user.
-pub(super) fn try_changes(
+pub(super) fn validate_changes(
     scan: Scan<'_>,
     stored: &StoredDocument,
     changes: &[Bytes],
     author: (NodeId, Option<&Editor>),
     rules: &DocumentRules,
-) -> Result<Tried, Rejection> {
+) -> Result<ValidChanges, Rejection> {
     let (count, after) = stored.checked_value::<AutomergeDocument>(scan, changes, author)?;
     if rules.is_empty() {
-        return Ok(Tried { count, growth: Ok(Growth::default()) });
+        return Ok(ValidChanges { count, growth: Ok(Growth::default()) });
     }
 
     let after = if stays_live(stored, &changes[..count])? { Some(&after) } else { None };
@@ -35,10 +35,10 @@ pub(super) fn try_changes(
     } else {
         None
     };
-    Ok(Tried { count, growth: rules.check_values(before.as_ref(), after) })
+    Ok(ValidChanges { count, growth: rules.check_values(before.as_ref(), after) })
 }
 
-/// Whether an edit may be among the heads after these changes.
+/// Whether the document may exist after these changes, which it does unless all its heads are deletes.
 fn stays_live(stored: &StoredDocument, changes: &[Bytes]) -> Result<bool, Malformed> {
     let headers: Vec<ChangeHeader> = changes.iter().map(AutomergeDocument::reread).collect::<Result<_, _>>()?;
     let followed: BTreeSet<&ChangeHash> = headers.iter().flat_map(|header| &header.deps).collect();

@@ -1,6 +1,8 @@
 //! The locks that a write holds from its check until it is durable.
 //!
-//! Every claim locks its areas in order and then its documents in order, so two claims cannot deadlock.
+//! Every guard locks its areas in order and then its documents in order, so two guards cannot deadlock.
+//!
+//! The [`Ledger`] counts the documents and bytes of each area in a [`Tally`], whose lock is the lock of that area.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +21,8 @@ const SWEEP_LOCKS_MIN: usize = 1_024;
 
 /// Exclusive access to some documents and to the areas of their quotas. Dropping it unlocks them.
 #[derive(Debug, Default)]
-pub(crate) struct Claim {
-    /// The use of each locked area, including the writes that this claim has counted.
+pub(crate) struct WriteGuard {
+    /// The use of each locked area, including the writes that this guard has counted.
     used: BTreeMap<Area, Used>,
     areas: Vec<OwnedMutexGuard<Tally>>,
     documents: Vec<OwnedMutexGuard<()>>,
@@ -44,7 +46,7 @@ struct LockTable {
     sweep_at: usize,
 }
 
-impl Claim {
+impl WriteGuard {
     /// Fails if none of the document's quotas has room. A number that does not grow may stay above its limit.
     pub(crate) fn check(&self, rules: &DocumentRules, growth: Growth) -> Result<(), RuleError> {
         let verdicts = rules.quotas.iter().map(|(area, quota)| self.check_quota(area, quota, growth));
@@ -58,7 +60,7 @@ impl Claim {
         check_limit("bytes", quota.bytes, used.bytes, growth.bytes)
     }
 
-    /// Counts a write for the later checks of this claim.
+    /// Counts a write for the later checks of this guard.
     pub(crate) fn count(&mut self, id: &DocumentId, growth: Growth) {
         self.count_where(|area| area.contains(id), growth);
     }
@@ -80,16 +82,16 @@ impl Claim {
         let ids: BTreeSet<&DocumentId> =
             documents.iter().filter(|rules| !rules.is_empty()).map(|rules| &rules.id).collect();
 
-        let mut claim = Self::default();
+        let mut guard = Self::default();
         for area in areas {
             let tally = ledger.lock(area).await?;
-            claim.used.insert(area.clone(), tally.used());
-            claim.areas.push(tally);
+            guard.used.insert(area.clone(), tally.used());
+            guard.areas.push(tally);
         }
         for id in ids {
-            claim.documents.push(locks.lock_for(id).lock_owned().await);
+            guard.documents.push(locks.lock_for(id).lock_owned().await);
         }
-        Ok(claim)
+        Ok(guard)
     }
 }
 

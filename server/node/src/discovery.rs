@@ -24,7 +24,7 @@ use knot_engine::membership::SEEDS_MAX;
 
 use crate::address::HostPort;
 use crate::endpoint::{Endpoint, WebSocketUrl};
-use crate::net::{Network, reaches};
+use crate::net::{Network, reaches, resolve};
 use crate::websocket::Dialer;
 
 /// Separates a URL from the IP that it is pinned to. No valid address contains a space.
@@ -242,13 +242,6 @@ fn direct(address: &Address) -> Option<HostPort> {
     match address.0.parse().ok()? {
         Endpoint::Direct(host) => Some(host),
         Endpoint::WebSocket(_) => None,
-    }
-}
-
-async fn resolve(network: &impl Network, host: &HostPort) -> io::Result<Vec<SocketAddr>> {
-    match host.ip() {
-        Some(ip) => Ok(vec![SocketAddr::new(ip, host.port())]),
-        None => network.resolve(&host.to_string()).await,
     }
 }
 

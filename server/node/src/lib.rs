@@ -27,4 +27,6 @@ pub mod tunnels;
 pub mod websocket;
 
 pub use self::driver::Stop;
+#[doc(hidden)]
+pub use self::node::system_wall;
 pub use self::node::{Node, NodeOptions, OpenError};

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 pub use self::boxed::{BoxedDatagrams, BoxedFuture, BoxedListener, BoxedNetwork, BoxedStream, Duplex};
+use crate::address::HostPort;
 use crate::os;
 
 /// The size of the UDP socket's buffers, which holds about two seconds of gossip at 1,000 servers.
@@ -24,6 +25,8 @@ const USER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Every IP path carries TCP segments of this size (RFC 9293, section 3.7.1).
 const SMALL_SEGMENT_BYTES: u32 = 536;
 const BACKLOG: i32 = 1_024;
+/// How many TCP ports to try for port 0, until one is free for UDP too.
+const PORT_TRIES: usize = 16;
 
 /// A bound UDP socket, real or simulated.
 pub trait Datagrams: Send + Sync + 'static {
@@ -161,6 +164,44 @@ impl Listener for OsListener {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+/// Binds UDP and TCP on one port, at the first of `addresses` that allows it. Port 0 selects a port that is free for
+/// both. Also returns the bound address.
+#[doc(hidden)]
+pub async fn bind_udp_and_tcp<N: Network>(
+    network: &N,
+    addresses: Vec<SocketAddr>,
+) -> io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    for address in addresses {
+        let tries = if address.port() == 0 { PORT_TRIES } else { 1 };
+        for _ in 0..tries {
+            let listener = match network.listen_for_servers(address).await {
+                Ok(listener) => listener,
+                Err(error) => {
+                    failure = error;
+                    continue;
+                }
+            };
+
+            let bound = listener.local_addr()?;
+            match network.bind(bound).await {
+                Ok(datagrams) => return Ok((datagrams, listener, bound)),
+                Err(error) => failure = error,
+            }
+        }
+    }
+    Err(failure)
+}
+
+/// Resolves a host, unless it is an IP address.
+#[doc(hidden)]
+pub async fn resolve<N: Network>(network: &N, host: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    match host.ip() {
+        Some(ip) => Ok(vec![SocketAddr::new(ip, host.port())]),
+        None => network.resolve(&host.to_string()).await,
     }
 }
 

@@ -12,6 +12,7 @@ use knot_engine::{Address, Corrupt, Instant, Recovered, Retention, Seed, Table};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
+pub use self::defaults::system_wall;
 use crate::driver::{Driver, Environment, RealMachine, Resources, SessionConfig, Stop, Supervisor};
 use crate::handle::{Handle, ServerEngine, WallClock};
 use crate::hooks::Hooks;

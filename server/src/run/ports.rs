@@ -3,13 +3,11 @@
 use std::net::SocketAddr;
 
 use knot_engine::Address;
-use knot_node::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network};
+pub(crate) use knot_node::net::resolve as addresses;
+use knot_node::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network, bind_udp_and_tcp};
 
 use super::RunError;
 use crate::config::{self, ClusterConfig, Config, HostPort};
-
-/// How many TCP ports to try for port 0, until one is free for UDP too.
-const PORT_TRIES: usize = 16;
 
 /// How peers reach this server. Both fields are empty outside a cluster.
 pub(super) struct ClusterPorts {
@@ -64,38 +62,13 @@ pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::R
     Err(failure)
 }
 
-/// Binds UDP and TCP on one port. Port 0 selects a port that is free for both.
+/// Resolves `bind_addr`, and binds UDP and TCP on one port. Also returns the bound address.
 pub(crate) async fn bind_cluster<N: Network>(
     network: &N,
     bind_addr: &HostPort,
 ) -> std::io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
-    let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
-    for address in addresses(network, bind_addr).await? {
-        let tries = if address.port() == 0 { PORT_TRIES } else { 1 };
-        for _ in 0..tries {
-            let listener = match network.listen_for_servers(address).await {
-                Ok(listener) => listener,
-                Err(error) => {
-                    failure = error;
-                    continue;
-                }
-            };
-            let bound = listener.local_addr()?;
-            match network.bind(bound).await {
-                Ok(datagrams) => return Ok((datagrams, listener, bound)),
-                Err(error) => failure = error,
-            }
-        }
-    }
-    Err(failure)
-}
-
-/// Resolves a host, unless it is an IP address.
-pub(crate) async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
-    match of.ip() {
-        Some(ip) => Ok(vec![SocketAddr::new(ip, of.port())]),
-        None => network.resolve(&of.to_string()).await,
-    }
+    let candidates = addresses(network, bind_addr).await?;
+    bind_udp_and_tcp(network, candidates).await
 }
 
 /// The addresses that peers should dial: the configured ones, or else one derived from the `bound` address.

@@ -10,13 +10,10 @@ use knot_engine::seal::ClusterKey;
 use knot_engine::{Address, Config, Retention, Seed, Wall};
 
 use super::NodeOptions;
-use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network, OsNetwork};
-use crate::storage::{self, Folder, JournaledStorage, RETIRED_NAME};
+use crate::net::{BoxedNetwork, OsNetwork, bind_udp_and_tcp};
+use crate::storage::{self, Folder, JournaledStorage};
 use crate::tls::Trust;
 use crate::websocket::Dialer;
-
-/// How often to ask for another TCP port if its UDP port is taken.
-const PORT_RETRIES: usize = 16;
 
 impl NodeOptions {
     /// Binds `address` for TCP and UDP, opens or creates the store and the node key in `data_dir`, and gives every
@@ -29,8 +26,8 @@ impl NodeOptions {
     /// If the address cannot be bound, or the folder is in use, is damaged or belongs to a node that has retired.
     pub async fn bind(name: &str, data_dir: &Path, address: SocketAddr, key: ClusterKey) -> io::Result<Self> {
         let network = BoxedNetwork::new(OsNetwork);
-        let (datagrams, listener) = bind_one_port(&network, address).await?;
-        let advertised = Address::from(listener.local_addr()?.to_string().as_str());
+        let (datagrams, listener, bound) = bind_udp_and_tcp(&network, vec![address]).await?;
+        let advertised = Address::from(bound.to_string().as_str());
         let dialer = Dialer::new(&Trust::default()).map_err(io::Error::other)?;
 
         let mut seed = Seed::default();
@@ -56,24 +53,9 @@ impl NodeOptions {
     }
 }
 
-async fn bind_one_port(network: &BoxedNetwork, address: SocketAddr) -> io::Result<(BoxedDatagrams, BoxedListener)> {
-    let mut retries_left = if address.port() == 0 { PORT_RETRIES } else { 0 };
-    loop {
-        let listener = network.listen_for_servers(address).await?;
-        let bound = listener.local_addr()?;
-        match network.bind(bound).await {
-            Ok(datagrams) => return Ok((datagrams, listener)),
-            Err(_) if retries_left > 0 => retries_left -= 1,
-            Err(error) => return Err(error),
-        }
-    }
-}
-
 fn open_store(data_dir: &Path) -> io::Result<JournaledStorage> {
-    // An automatic restart must not undo a retirement.
-    let mark = data_dir.join(RETIRED_NAME);
-    if mark.exists() {
-        return Err(io::Error::other(format!("this node has retired; to join again, remove {}", mark.display())));
+    if let Some(file) = storage::retirement_file(data_dir) {
+        return Err(io::Error::other(format!("this node has retired; to join again, remove {}", file.display())));
     }
 
     let folder = Folder::claim(data_dir).map_err(io::Error::other)?;
@@ -81,7 +63,10 @@ fn open_store(data_dir: &Path) -> io::Result<JournaledStorage> {
     JournaledStorage::open_for(&Arc::new(folder), is_clustered).map_err(io::Error::other)
 }
 
-fn system_wall() -> Wall {
+/// Reads this machine's wall clock.
+#[doc(hidden)]
+#[must_use]
+pub fn system_wall() -> Wall {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
 }
@@ -108,7 +93,7 @@ mod tests {
     #[tokio::test]
     async fn the_folder_of_a_retired_node_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join(RETIRED_NAME), "").unwrap();
+        std::fs::write(folder.path().join(storage::RETIRED_NAME), "").unwrap();
 
         let error = bind(folder.path()).await.unwrap_err();
         assert!(error.to_string().contains("has retired"), "{error}");

@@ -225,6 +225,15 @@ impl Drop for Folder {
     }
 }
 
+/// The path of the file [`RETIRED_NAME`], if it exists. A start must then fail, because an automatic restart would
+/// otherwise undo the retirement.
+#[doc(hidden)]
+#[must_use]
+pub fn retirement_file(data_dir: &Path) -> Option<PathBuf> {
+    let path = data_dir.join(RETIRED_NAME);
+    if path.exists() { Some(path) } else { None }
+}
+
 /// Whether a server has stored data in the folder.
 pub(super) fn was_used(data_dir: &Path) -> bool {
     [NODE_KEY_FILE, SERVER_FILE].iter().any(|name| data_dir.join(name).exists())

@@ -12,14 +12,11 @@ use rustls::pki_types::InvalidDnsNameError;
 use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 
 use super::{DialError, Dialer, Scheme, connect_first_hop};
-use crate::address::HostPort;
+use crate::address::{HTTP_PORT, HostPort};
 use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{BoxedStream, Network};
 use crate::websocket::LEAF_PATH;
 use crate::websocket::frames::{WebSocket, leaf_limits};
-
-/// The default port of the HTTP API.
-const DEFAULT_PORT: u16 = 3_000;
 
 /// The base URL of a server's HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +47,9 @@ impl OriginUrl {
             return OriginError::Unreachable(error.to_string());
         }
 
-        let at = WebSocketUrl { host: HostPort::new(self.at.host.host(), DEFAULT_PORT), ..self.at.clone() };
+        let at = WebSocketUrl { host: HostPort::new(self.at.host.host(), HTTP_PORT), ..self.at.clone() };
         let usual = Self { is_tls: self.is_tls, at };
-        OriginError::Unreachable(format!("{error}; knot's default port is {DEFAULT_PORT}, try {usual}"))
+        OriginError::Unreachable(format!("{error}; knot's default port is {HTTP_PORT}, try {usual}"))
     }
 
     /// Suggests the other scheme, after the server has answered in an unexpected protocol.

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, StatVfs};
 use rustix::io::Errno;
 
 use super::error::{LostFile, StorageError, is_no_space};
@@ -200,7 +200,7 @@ impl Folder {
     /// Whether the file system reports this much free space, plus a margin. True if unknown.
     pub(super) fn has_free(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(&self.path) else { return true };
-        disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes + PROBE_BYTES
+        free_bytes_on(&disk).is_none_or(|free_bytes| free_bytes >= bytes + PROBE_BYTES)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -264,6 +264,16 @@ pub(super) fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), StorageEr
     }
     let why = format!("a restore was interrupted; repeat it, or delete {RESTORING_NAME} to start with no data");
     Err(unavailable(data_dir, io::Error::other(why)))
+}
+
+/// How much this process may still write. Returns `None` for a file system that reports no size at all.
+pub(super) fn free_bytes_on(disk: &StatVfs) -> Option<u64> {
+    if disk.f_blocks == 0 {
+        return None;
+    }
+
+    let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+    Some(blocks.saturating_mul(disk.f_frsize))
 }
 
 /// The size of a file, or `None` if it is missing or inaccessible.
@@ -340,6 +350,19 @@ fn holds_only_foreign_files(folder: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_system_without_a_size_does_not_count_as_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut disk = rustix::fs::statvfs(dir.path()).unwrap();
+        disk.f_bfree = 0;
+        disk.f_bavail = 0;
+
+        disk.f_blocks = 1;
+        assert_eq!(free_bytes_on(&disk), Some(0));
+        disk.f_blocks = 0;
+        assert_eq!(free_bytes_on(&disk), None);
+    }
 
     #[test]
     fn a_dropped_folder_is_free_although_a_child_process_shares_its_lock_file() {

@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::os;
+use crate::storage::folder::free_bytes_on;
 
 /// The folder that holds a store's segments. A simulator implements it to cut the power or to fill the disk.
 ///
@@ -120,13 +121,7 @@ impl SegmentFolder for Directory {
 
     fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::fstatvfs(&self.descriptor).ok()?;
-        // Some file systems report no size at all.
-        if disk.f_blocks == 0 {
-            return None;
-        }
-
-        let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-        Some(blocks.saturating_mul(disk.f_frsize))
+        free_bytes_on(&disk)
     }
 }
 

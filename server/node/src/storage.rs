@@ -41,6 +41,8 @@ mod testing;
 mod tests;
 mod tree;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use knot_engine::storage::{Query, Table, Write};
 
 pub use self::check::{FolderState, check_folder, check_writable, inspect_folder};
@@ -69,3 +71,8 @@ pub use self::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLook
 pub use self::tree::{CACHE_BYTES, RedbStorage, salvage};
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::downgrade;
+
+/// Locks a mutex, even if a panic has poisoned it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

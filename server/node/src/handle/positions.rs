@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use knot_engine::{Boot, Query, Table, Write};
+use knot_engine::{Boot, Table, Write};
 
 use super::ServerEngine;
 use crate::storage::{SALVAGED_KEY, Storage, StorageError, read_meta};
@@ -171,11 +171,7 @@ fn read(storage: &dyn Storage) -> Result<Option<Runs>, StorageError> {
         return Ok(None);
     }
 
-    let key = Bytes::from_static(KEY);
-    // The smallest greater key.
-    let end = [KEY, &[0]].concat().into();
-    let scan = storage.scan(&Query { table: Table::Meta, start: key, end, bytes_max: usize::MAX })?;
-    Ok(scan.entries.first().and_then(|(_, value)| Runs::decode(value)))
+    Ok(read_meta(storage, KEY)?.and_then(|value| Runs::decode(&value)))
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Verifies a data folder without changing it.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use rustix::fs::Access;
 
 use super::error::StorageError;
 use super::folder::{
-    CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, refuse_unfinished_restore, unavailable, was_used,
+    LOCK_NAME, folder_unavailable, refuse_unfinished_restore, shows_clean_shutdown, unavailable, was_used,
 };
 use super::layout::{DataLocation, lost_commits, lost_data, replay};
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SEGMENTS_NAME};
@@ -50,19 +50,15 @@ pub fn inspect_folder(
 
     let lock_path = data_dir.join(LOCK_NAME);
     let lock = File::open(&lock_path).ok();
-    let mut mark = String::new();
     if let Some(lock) = &lock {
         match lock.try_lock_shared() {
-            Ok(()) => {
-                // An unreadable file counts as an unclean shutdown.
-                let _ = lock.take(LOCK_BYTES_MAX).read_to_string(&mut mark);
-            }
+            Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(FolderState::InUse),
             Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
         }
     }
 
-    let unclean = mark.lines().last() != Some(CLEAN);
+    let unclean = !lock.as_ref().is_some_and(shows_clean_shutdown);
     let checked = check_data(data_dir, unclean, &mut inspect);
     if let Some(lock) = lock {
         // A child process that is just starting would keep a lock that is only closed.

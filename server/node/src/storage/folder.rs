@@ -23,8 +23,8 @@ pub(super) const LOCK_NAME: &str = "knot.lock";
 pub(super) const RESTORING_NAME: &str = "restore-unfinished";
 const PROBE_NAME: &str = "space.probe";
 /// Last line of the lock file after a clean shutdown in format 2 or 3. A running server's pid comes first.
-pub(super) const CLEAN: &str = "clean";
-pub(super) const LOCK_BYTES_MAX: u64 = 64;
+const CLEAN: &str = "clean";
+const LOCK_BYTES_MAX: u64 = 64;
 /// Free space required to retry a full disk. Each failed attempt costs a database repair.
 const PROBE_BYTES: u64 = 1 << 20;
 const FOREIGN_FILES_SHOWN: usize = 5;
@@ -55,7 +55,7 @@ impl Folder {
         let lock = opened.map_err(|error| no_space_or(error, |error| unavailable(&lock_path, error)))?;
         let folder = Self { path: path.to_owned(), lock, was_clean: false.into() };
 
-        let text = folder.read_lock_file();
+        let text = read_lock_file(&folder.lock);
         match folder.lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -66,7 +66,7 @@ impl Folder {
         }
 
         // Read the file again: another server may have changed it before this one got the lock.
-        let was_clean = folder.read_lock_file().is_some_and(|text| text.lines().last() == Some(CLEAN));
+        let was_clean = shows_clean_shutdown(&folder.lock);
         folder.was_clean.store(was_clean, Ordering::Relaxed);
         let clean = if was_clean { format!("{CLEAN}\n") } else { String::new() };
         folder
@@ -108,14 +108,6 @@ impl Folder {
         let path = self.path.join(RETIRED_NAME);
         let created = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         created.and_then(|_| self.sync()).map_err(|error| unavailable(&path, error))
-    }
-
-    fn read_lock_file(&self) -> Option<String> {
-        let mut text = String::new();
-        let mut lock = &self.lock;
-        lock.rewind().ok()?;
-        lock.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
-        Some(text)
     }
 
     /// Replaces the text of the lock file. A full disk may leave it empty, which reads as unclean.
@@ -232,6 +224,18 @@ impl Drop for Folder {
 pub fn retirement_file(data_dir: &Path) -> Option<PathBuf> {
     let path = data_dir.join(RETIRED_NAME);
     if path.exists() { Some(path) } else { None }
+}
+
+/// Whether the lock file ends with the line [`CLEAN`]. An unreadable file counts as an unclean shutdown.
+pub(super) fn shows_clean_shutdown(lock: &File) -> bool {
+    read_lock_file(lock).is_some_and(|text| text.lines().last() == Some(CLEAN))
+}
+
+fn read_lock_file(mut lock: &File) -> Option<String> {
+    let mut text = String::new();
+    lock.rewind().ok()?;
+    lock.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
+    Some(text)
 }
 
 /// Whether a server has stored data in the folder.

@@ -15,6 +15,7 @@ use knot_engine::storage::{Query, Table, Write};
 use super::error::StorageError;
 use super::folder::Folder;
 use super::layout::NewSegments;
+use super::lock;
 use super::names::FORMAT_VERSION;
 use super::store::{Place, Storage, after, salvaged_mark, size_of_write};
 use super::tree::TreeStore;
@@ -237,8 +238,4 @@ fn take_backlog(slot: &mut Option<Backlog>) -> Result<Vec<Write>, StorageError> 
         Some(backlog) => Ok(std::mem::take(backlog).writes),
         None => Err(StorageError::Failed(io::Error::other("commits arrive faster than they can be copied"))),
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -43,7 +43,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -62,6 +62,7 @@ use self::rows::{FIRST_CHANGE, Group, RECORD, VALUE};
 pub(super) use self::segment::SegmentId;
 use super::background::BackgroundThread;
 use super::error::StorageError;
+use super::lock;
 use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 use crate::hooks::Defect;
@@ -453,8 +454,4 @@ fn maintain(log: &Log, schedule: &Mutex<Schedule>, opened: Instant, stopped: &mp
 fn has_segments(folder: &dyn SegmentFolder) -> Result<bool, StorageError> {
     let names = folder.list().map_err(StorageError::Failed)?;
     Ok(names.iter().any(|name| SegmentId::from_file_name(name).is_some()))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use knot_engine::storage::{Query, Table, Write};
+use knot_engine::storage::{LOST_COMMITS_KEY, Query, Table, Write};
 
 use super::error::StorageError;
 use super::names::SALVAGED_KEY;
@@ -186,6 +186,17 @@ pub fn for_each_row<E: From<StorageError>>(
 /// The write that sets or removes the row [`SALVAGED_KEY`].
 pub(crate) fn salvaged_mark(is_set: bool) -> Write {
     Write { table: Table::Meta, key: SALVAGED_KEY.into(), value: is_set.then(|| Bytes::from_static(&[1])) }
+}
+
+/// The write that tells the engine of lost commits. It then doubts the documents up to this sequence number.
+pub(super) fn lost_commits_row(doubted_until: u64) -> Write {
+    let value = Bytes::copy_from_slice(&doubted_until.to_be_bytes());
+    Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value: Some(value) }
+}
+
+/// Whether `key` sorts after the range of `query`. An empty `end` is unbounded.
+pub(super) fn is_past(key: &[u8], query: &Query) -> bool {
+    !query.end.is_empty() && *key >= *query.end
 }
 
 /// The size of a write's key and value.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use knot_engine::storage::{LOST_COMMITS_KEY, Table};
+use knot_engine::storage::Table;
 
 use super::commit::cell_of;
 use super::entry::Cell;
@@ -18,7 +18,7 @@ use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
 use crate::storage::error::StorageError;
 use crate::storage::names::{DAMAGED_PREFIX, SALVAGED_KEY};
-use crate::storage::store::salvaged_mark;
+use crate::storage::store::{lost_commits_row, salvaged_mark};
 
 /// The damaged records of the documents in `damaged`, apart from those that it lists itself.
 pub(super) fn damaged_records(damaged: &[Run], index: &Index) -> Result<Vec<Run>, StorageError> {
@@ -96,8 +96,7 @@ pub(super) fn after_lost_commits(contents: &Contents, index: &Index) -> Vec<(Gro
     }
 
     if let Some(until) = contents.doubted_until {
-        let group = Group::Single(Table::Meta, Bytes::from_static(LOST_COMMITS_KEY));
-        cells.push((group, Cell::Plain(RECORD, Bytes::copy_from_slice(&until.to_be_bytes()))));
+        cells.push(cell_of(&lost_commits_row(until)));
     }
     cells.push(cell_of(&salvaged_mark(true)));
     cells

@@ -10,7 +10,7 @@ use super::index::{Extent, Index, Run};
 use super::rows::{Group, RECORD, position_of, rows_in};
 use super::segment::Segment;
 use crate::storage::error::StorageError;
-use crate::storage::store::{RowVisitor, Scan};
+use crate::storage::store::{RowVisitor, Scan, is_past};
 
 /// A key and its value.
 type Row = (Bytes, Bytes);
@@ -200,10 +200,6 @@ fn has_record(run: &Run) -> bool {
 
 fn is_single_in(run: &Run, table: Table) -> bool {
     matches!(run.group, Group::Single(found, _) if found == table)
-}
-
-fn is_past(key: &Bytes, query: &Query) -> bool {
-    !query.end.is_empty() && *key >= query.end
 }
 
 fn is_within(key: &Bytes, query: &Query) -> bool {

@@ -162,8 +162,8 @@ impl Segment {
         if self.window(u32::MAX)?.frame(0)?.is_some() {
             return Ok(true);
         }
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(false) };
-        Ok(Window::new(&*keys, self.keys_seed(), u32::MAX)?.frame(0)?.is_some())
+        let Some(keys) = self.open_keys(folder)? else { return Ok(false) };
+        Ok(self.keys_window(&*keys)?.frame(0)?.is_some())
     }
 
     pub(super) const fn entry_seed(&self, offset: u32) -> u64 {
@@ -173,6 +173,16 @@ impl Segment {
     /// Seeds the checksums of the keys file.
     const fn keys_seed(&self) -> u64 {
         !self.seed
+    }
+
+    /// Returns `None` if the segment has no keys file.
+    fn open_keys(&self, folder: &dyn SegmentFolder) -> Result<Option<Arc<dyn SegmentFile>>, StorageError> {
+        folder.open(&self.id.keys_name()).map_err(open_error)
+    }
+
+    /// A buffered reader of the whole keys file.
+    fn keys_window<'a>(&self, keys: &'a dyn SegmentFile) -> Result<Window<'a>, StorageError> {
+        Window::new(keys, self.keys_seed(), u32::MAX)
     }
 
     /// The frame that follows the last one.
@@ -213,9 +223,9 @@ impl Segment {
         mut visit: impl FnMut(Heads) -> Result<(), StorageError>,
     ) -> Result<Listed, StorageError> {
         let mut listed = Listed::default();
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(listed) };
+        let Some(keys) = self.open_keys(folder)? else { return Ok(listed) };
 
-        let mut window = Window::new(&*keys, self.keys_seed(), u32::MAX)?;
+        let mut window = self.keys_window(&*keys)?;
         while let Some((payload, keys_end)) = window.frame(listed.keys_end)?
             && let Some((range, heads)) = decode_heads(payload)
             && range.start == listed.data_end
@@ -235,9 +245,9 @@ impl Segment {
         limit: u32,
     ) -> Result<Listings, StorageError> {
         let mut listings = Listings::new();
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(open_error)? else { return Ok(listings) };
+        let Some(keys) = self.open_keys(folder)? else { return Ok(listings) };
 
-        let mut window = Window::new(&*keys, self.keys_seed(), u32::MAX)?;
+        let mut window = self.keys_window(&*keys)?;
         while let Some(start) = window.frame_after(offset)?
             && let Some((payload, end)) = window.frame(start)?
         {
@@ -280,14 +290,13 @@ impl Segment {
         folder: &dyn SegmentFolder,
         listed: Listed,
     ) -> Result<(Arc<dyn SegmentFile>, Listed), StorageError> {
-        let name = self.id.keys_name();
         if listed.keys_end > 0
-            && let Some(keys) = folder.open(&name).map_err(open_error)?
+            && let Some(keys) = self.open_keys(folder)?
         {
             return Ok((keys, listed));
         }
 
-        let keys = folder.create(&name).map_err(open_error)?;
+        let keys = folder.create(&self.id.keys_name()).map_err(open_error)?;
         self.set_listed(Listed::default());
         folder.sync().map_err(StorageError::Failed)?;
         Ok((keys, Listed::default()))

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use knot_engine::storage::{LOST_COMMITS_KEY, Query, Table, Write};
+use knot_engine::storage::{Query, Table, Write};
 use redb::{ReadableDatabase, StorageBackend};
 
 use super::backend::WatchedFile;
@@ -22,7 +22,7 @@ use super::tables::{FileState, Layout, ends_rollback};
 use crate::hooks::Defect;
 use crate::storage::error::StorageError;
 use crate::storage::names::{FILE_NAME, JOURNAL_NAME};
-use crate::storage::store::{Scan, Storage, StoreSnapshot, salvaged_mark};
+use crate::storage::store::{Scan, Storage, StoreSnapshot, lost_commits_row, salvaged_mark};
 
 /// Swap halves at this size, if the other half is free.
 const SWAP_BYTES: usize = 1 << 20;
@@ -497,8 +497,7 @@ impl Shared {
 /// The write that has the engine hide all documents until a peer confirms them, and report each scope that no peer
 /// holds.
 fn doubt_all_documents() -> Write {
-    let until = Bytes::from_static(&[u8::MAX; size_of::<u64>()]);
-    Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value: Some(until) }
+    lost_commits_row(u64::MAX)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use super::verify::{Scratch, verify};
 use crate::quiet;
 use crate::storage::error::{StorageError, clone_error};
 use crate::storage::folder::Folder;
+use crate::storage::lock;
 use crate::storage::names::FILE_NAME;
 use crate::storage::store::{Scan, Storage};
 
@@ -572,10 +573,6 @@ enum RecoverableCause {
     DiskFull,
     /// redb has refused it because of an earlier I/O error, so it is worth a retry.
     EarlierFault,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Creates missing tables and returns the format found. `watched` underlies `backend`.

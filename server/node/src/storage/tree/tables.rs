@@ -14,7 +14,7 @@ use super::checksum::{Mismatch, Section};
 use super::journal::JournalKey;
 use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
 use crate::storage::pack::{self, Block, PACK_BYTES_MAX};
-use crate::storage::store::salvaged_mark;
+use crate::storage::store::{is_past, salvaged_mark};
 
 pub(super) const FORMAT_NAME: &str = "format";
 pub(super) const FORMAT: TableDefinition<'_, &str, u32> = TableDefinition::new(FORMAT_NAME);
@@ -413,10 +413,6 @@ fn begin_write(database: &Database) -> Result<WriteTransaction, Error> {
 
 fn has_spare(table: Table, key: &[u8]) -> bool {
     table == Table::Meta && SPARED.contains(&key)
-}
-
-fn is_past(key: &[u8], query: &Query) -> bool {
-    !query.end.is_empty() && *key >= *query.end
 }
 
 fn definition(section: Section) -> TableDefinition<'static, &'static [u8], &'static [u8]> {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{Random, Seed};
 use knot_measure::sampled;
 

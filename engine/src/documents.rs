@@ -5,6 +5,14 @@
 //! - Every change descends from a genesis change, which is derived from the [`DocumentId`] and never stored or sent. So
 //!   a change cannot be replayed into another document.
 //! - A delete is an empty change. A document is deleted if all its heads are deletes, so a concurrent edit revives it.
+//!
+//! A peer's change passes two checks. The *gate* looks only at its metadata, before the change is stored. The *trial*
+//! then applies its operations, which costs more and can wait until the content is needed. A change that fails either
+//! is quarantined.
+//!
+//! A *chunk* is an encoded change. A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that
+//! a snapshot replaces. A *job* is work that the driver may run on another thread. The *full state* is the form of a
+//! document that can merge, unlike the cheaper flat form.
 
 mod automerge;
 mod editor;
@@ -100,7 +108,7 @@ impl IdempotencyKey {
     }
 }
 
-/// What a change records besides its edit.
+/// What a change records besides its edit: its author, time, key and lifetime. It is not a cryptographic signature.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Signature<'a> {
@@ -112,7 +120,7 @@ pub struct Signature<'a> {
     pub editor: Option<&'a Editor>,
     /// The request's idempotency key. The caller must check it with [`Document::has_applied`] first.
     pub key: Option<IdempotencyKey>,
-    /// With a record, even an edit that alters nothing makes a change.
+    /// The late changes that this edit replays. If present, even an edit that alters nothing makes a change.
     pub(crate) replays: Option<&'a ReplayRecord>,
     pub(crate) lifetime: Option<Lifetime>,
     /// The edit moves the deadline, so it makes a change even if it alters nothing.

@@ -26,6 +26,23 @@
 //!
 //! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only
 //! through [`chunk`]. Chunks are never compressed.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | chunk | an encoded change |
+//! | note | the part of a change that says what its operations mean, such as a move |
+//! | merged tree | all written values, as their notes mean them; reads use it |
+//! | plain tree | the same operations without notes, as an earlier release reads them |
+//! | full state | both trees with the causal history; a document needs it only to merge |
+//! | view | the document as JSON, with the ids and conflicts of each value |
+//! | source | the snapshot and changes from which the flat form or the full state is built |
+//! | cut | the point in the history up to which a snapshot reaches |
+//! | trial | applying untrusted changes, to find the invalid ones |
+//! | plan | the operations of an edit, computed ahead on another thread |
+//! | receipt | the hashes of a request's idempotency key and edit |
+//! | correction | a server's own change that removes what a retried request has written twice |
 
 mod align;
 mod chunk;
@@ -88,8 +105,9 @@ const DELETE_MESSAGE: &str = "delete";
 /// A JSON document whose changes are Automerge changes.
 #[derive(Clone, Debug)]
 pub struct AutomergeDocument {
+    /// The changes, and the flat form or full state that is built from them.
     built: Built,
-    /// Present while reads follow the rules of an earlier release.
+    /// The value and conflicts by the rules of an earlier release. Present only while those rules apply.
     joined: Option<Box<Joined>>,
 }
 
@@ -156,7 +174,7 @@ impl Document for AutomergeDocument {
         let mut refused_hashes = BTreeSet::new();
         for candidate in candidates {
             let outcome = self.apply_untrusted(candidate, &refused_hashes)?;
-            self.built.note_heads();
+            self.built.track_heads();
             let TrialOutcome::Refused(hash, why) = outcome else { continue };
 
             // The failure may be due to the history that the snapshot replaces.
@@ -340,7 +358,7 @@ impl Document for AutomergeDocument {
 impl AutomergeDocument {
     fn from_snapshot(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
         let source = Source::from_snapshot(genesis, cut, kept);
-        let state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).ok()?.ok()?;
+        let state = catch_unwind(AssertUnwindSafe(|| source.build_state(|_| true))).ok()?.ok()?;
         Some(Self { built: Built::with_state(source, state), joined: None })
     }
 
@@ -385,7 +403,7 @@ impl AutomergeDocument {
                 Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
                 Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
             }
-            self.built.note_heads();
+            self.built.track_heads();
         }
         Ok(())
     }
@@ -420,7 +438,8 @@ impl AutomergeDocument {
         };
 
         // The state holds a part of the change, so rebuild it from the accepted ones.
-        *state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).map_err(|_panic| Quarantine::Panic)??;
+        *state =
+            catch_unwind(AssertUnwindSafe(|| source.build_state(|_| true))).map_err(|_panic| Quarantine::Panic)??;
         Ok(TrialOutcome::Refused(hash, why))
     }
 

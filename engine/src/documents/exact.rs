@@ -1,4 +1,6 @@
-//! Reads back JSON that the engine has written, without giving any field name a meaning. [`knot_json`] says why.
+//! Parses JSON that the engine has written, and keeps every field as it is.
+//!
+//! The parser of `serde_json::Value` can give certain field names a special meaning. [`knot_json`] has the details.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
-//! Validates changes by their metadata.
+//! The *gate*: validates a change by its metadata, against the [`Log`] of its document.
+//!
+//! A change that passes goes on to its *trial*, which applies its operations. Every log starts at the *genesis*, an
+//! implicit empty change. To save memory, a [`Cut`] can replace a log's first changes with the few that later ones
+//! name.
 //!
 //! [`judge`] looks only at a change and its ancestors, so all replicas agree. The rules match how Automerge 0.12
 //! authors changes:
@@ -69,6 +73,7 @@ pub struct Log {
     kept: usize,
     /// The last position that does not descend from the whole cut.
     last_concurrent: u32,
+    /// A few changes before the cut, which repair names to find common history.
     landmarks: Vec<cut::Landmark>,
 }
 
@@ -167,14 +172,14 @@ impl Log {
             contends,
             quarantined,
         };
-        self.note_seen_authors(&entry, &header.refers_to);
+        self.record_seen_authors(&entry, &header.refers_to);
         self.append(entry, deps);
 
         if has_lost { Vec::new() } else { self.demote(&rivals, Quarantine::SequenceGap) }
     }
 
     /// Updates [`LogAuthor::has_seen`] for an entry that is about to be appended.
-    fn note_seen_authors(&mut self, entry: &LogEntry, refers_to: &[Actor]) {
+    fn record_seen_authors(&mut self, entry: &LogEntry, refers_to: &[Actor]) {
         let seen: Vec<u32> = refers_to.iter().filter_map(|actor| self.author_index(actor)).collect();
         let Some(author) = self.authors.get_mut(entry.author as usize) else { return };
 
@@ -202,6 +207,7 @@ impl Log {
         self.entries.push(LogEntry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
         self.track_concurrent(position, &deps);
         self.deps.extend(deps);
+        assert_eq!(self.by_hash.len(), self.entries.len(), "each entry can be found by its hash");
     }
 
     /// Whether pushing this admitted change quarantines earlier ones. If so, rebuild the document without them before
@@ -540,6 +546,7 @@ impl Log {
                 let actor = Actor(bytes::Bytes::copy_from_slice(&actor.0));
                 self.authors.push(LogAuthor { actor, greatest_seq: 0, has_seen: Some(BTreeSet::new()) });
                 self.by_actor.insert(slot, author);
+                assert_eq!(self.by_actor.len(), self.authors.len(), "each author can be found by its actor");
                 author
             }
         }

@@ -4,6 +4,9 @@
 //! releases store and forward such a change like any other.
 //!
 //! A change without a lifetime removes the deadline, unless its message begins with `ttl=keep`.
+//!
+//! The *message* is the free text of an Automerge change. Its full form is `ttl=N[,of=N][,keeps=N][,ends=N]`, with one
+//! number for each field of [`Lifetime`].
 
 use std::str::FromStr;
 use std::time::Duration;

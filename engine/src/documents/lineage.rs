@@ -1,6 +1,13 @@
 //! What a replay must know about a document besides its value.
 //!
 //! A change is *late* if it depends on history that has been trimmed. A *replay* makes its edit again, as a new change.
+//!
+//! Values alone cannot show whether a field was left alone, or was overwritten with an equal value. A document's
+//! *lineage* therefore names the operations behind each value. It also says which late changes were replayed already,
+//! so that none counts twice.
+//!
+//! A *creation* is a change that creates the document, for the first time or after a delete. A *key* is a request's
+//! idempotency key. An edit is *listed* if it waits for an operator as an unplaced edit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +24,7 @@ pub(crate) type EditHash = [u8; 4];
 /// Equal only for values that the same writes have made. Trimming does not change it.
 pub(crate) type Fingerprint = [u8; 8];
 
-/// The edit of a late increment that had no key, and that a replay has given one.
+/// The edit hash that a replay records for a late increment whose request had no key.
 pub(crate) const UNKEYED_INCREMENT: EditHash = [0, 0, 0, 1];
 
 /// Where a document and its values come from, and which changes were replayed on it. The default knows nothing.
@@ -84,9 +91,9 @@ pub(crate) struct ReplayRecord {
 /// How far the late changes of one actor were replayed. Each field is a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replayed {
-    /// What the changes set and removed. Any late author may replay that.
+    /// The last change whose sets and removals were replayed. Any server with late edits may replay those.
     pub(crate) fields: u64,
-    /// Only the actor's own server replays increments, so that they count once.
+    /// The last change whose increments were replayed. Only the actor's own server does that, so that they count once.
     pub(crate) increments: u64,
     /// The last change that may have been listed instead.
     pub(crate) conflicts: u64,

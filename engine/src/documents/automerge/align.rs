@@ -76,6 +76,8 @@ pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&
 }
 
 fn named_sources(old: &[Value], new: &[Value], [old_names, new_names]: [Vec<Option<String>>; 2]) -> Vec<ElementSource> {
+    assert!(old_names.len() == old.len() && new_names.len() == new.len(), "names have the indexes of their elements");
+
     let [old_numbers, new_numbers] = numbered([(old, &old_names), (new, &new_names)].map(|(values, names)| {
         values.iter().zip(names).map(|(value, name)| name.clone().unwrap_or_else(|| value.to_string()))
     }));

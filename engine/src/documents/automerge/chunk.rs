@@ -10,6 +10,9 @@
 //! ```
 //!
 //! Each operation is a row across the columns. A private function here returns `None` for malformed bytes.
+//!
+//! A *chunk* is one encoded change. A *run* stores many rows of a column at once. An operation's *predecessors* are the
+//! operations whose values it replaces, removes or increments.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,12 @@
 //! Applies a request to a [view](super::view). This is the only place that decides what a request means.
+//!
+//! A *view* is the document as a tree of items, each with the ids of the stored values that it shows. An item's
+//! *rivals* are the concurrent values that have lost against it. An edit changes the view, and collects the ids that it
+//! overwrites. Overwriting a rival resolves its conflict.
+//!
+//! A PUT or merge patch is applied as a *difference*, by the `differ*` methods, so that concurrent edits of other parts
+//! survive. For example, a PUT of `{"a": 1, "b": 3}` on `{"a": 1, "b": 2}` overwrites only `b`. A *receipt* identifies
+//! a request with an idempotency key, so that its retries insert the same elements.
 
 use std::sync::Arc;
 
@@ -70,7 +78,8 @@ impl Editing {
         Ok(())
     }
 
-    /// Makes the view read as `value` with `conflicts`, without counting that as a change.
+    /// Makes the view read as `value` with `conflicts`, which the rules of an earlier release have given. That does not
+    /// count as a change by the client.
     pub(super) fn adopt(&mut self, root: &mut Object, value: &Map<String, Value>, conflicts: &[Conflict]) {
         self.differ_fields(root, value, Body::Put);
         let present = root.conflicts();
@@ -109,6 +118,8 @@ impl Editing {
         if body == Body::Put && !is_container && item.equals(value) {
             return;
         }
+
+        // A merge patch that names the winning value resolves the conflict in its favour.
         if body == Body::MergePatch && item.equals(value) {
             if !value.is_object() {
                 return self.set(item, value);
@@ -130,18 +141,23 @@ impl Editing {
             return;
         }
         let sources = align::sources(&old, values);
+
+        // An array that keeps none of its elements is replaced, which resolves its conflicts.
         let keeps_any =
             sources.iter().any(|source| matches!(source, ElementSource::Stays(_) | ElementSource::Moves(_)));
         if !keeps_any && !old.is_empty() {
             self.discard_rivals(std::mem::take(rivals));
             self.discard_rivals(std::mem::take(&mut array.removed));
         }
+
+        // A losing array is resolved too if the new one holds all of its elements.
         let is_included = |rival: &mut Rival| {
             !rival.item.has_conflicts()
                 && rival.item.value().as_array().is_some_and(|lost| align::includes(values, lost))
         };
         self.discard_rivals(rivals.extract_if(.., is_included).collect());
 
+        // Rebuild the array in the new order. The old elements that are left over are removed.
         let mut elements: Vec<Option<Element>> = std::mem::take(&mut array.elements).into_iter().map(Some).collect();
         for (source, value) in sources.into_iter().zip(values) {
             let Some(mut element) = source.index().and_then(|index| elements.get_mut(index)?.take()) else {
@@ -163,7 +179,7 @@ impl Editing {
         elements.into_iter().flatten().for_each(|element| self.discard(element.item));
     }
 
-    /// The patch is valid, and gives `result`.
+    /// Applies the operations of a JSON Patch. The caller has checked that it is valid, and that it gives `result`.
     fn patch(
         &mut self,
         root: &mut Object,

@@ -2,6 +2,10 @@
 //!
 //! The library's encoder allocates several times for each operation. Tests check that the bytes equal those of
 //! Automerge 0.12.
+//!
+//! An encoded change is a *chunk*. It lists its actors once, in the *actor table*, and operations name them by index.
+//! [`Operations`] holds the encoded operations, and an [`Envelope`] the metadata around them. *Sealing* joins the two
+//! and checks the limits; it encrypts nothing.
 
 mod columns;
 mod creation;

@@ -22,6 +22,10 @@
 //! | [`draft`], [`elements`] | find the values that a request touches |
 //! | [`write`](mod@write) | turns those into operations |
 //! | [`flatten`] | builds the slots of a full state |
+//!
+//! A *slot* is one field or element. A *rival* is a value that has lost a conflict. A change's *note* says what its
+//! operations mean where Automerge cannot express that, such as a move. *Receipts* are the idempotency keys that the
+//! document remembers.
 
 mod apply;
 mod draft;
@@ -58,6 +62,7 @@ pub(super) struct Flat {
     history: History,
     slots: Slots,
     receipts: Receipts,
+    /// How far the late changes of each author were replayed.
     replayed: BTreeMap<Author, Replayed>,
 }
 
@@ -80,7 +85,8 @@ impl Flat {
         Self { history: History::new(genesis), slots, receipts, replayed }
     }
 
-    /// `None` unless the state has one head, no rival and no pending correction.
+    /// Flattens a full state. Returns `None` unless it has one head, no rival, and no retried request that still has to
+    /// be checked for doubled elements.
     pub(super) fn of(state: &FullState) -> Option<Self> {
         let FullState { history, receipts, replayed, .. } = state;
         let [head] = &history.head_stamps()[..] else { return None };
@@ -138,7 +144,7 @@ impl Flat {
         self.draft(edit, None, recreates).is_some()
     }
 
-    /// Its fields and elements, and their bytes.
+    /// The number of fields and elements, and their size in bytes.
     pub(super) const fn size(&self) -> (usize, usize) {
         (self.slots.size().nodes, self.slots.size().bytes)
     }

@@ -1,4 +1,8 @@
-//! A document's changes with what is built from them, and the moves between the [flat](super::flat) and the full form.
+//! Holds a document's changes, and switches between the two forms that can be built from them.
+//!
+//! The *source* is the snapshot and the changes after it. The [flat form](super::flat) is cheap, but cannot merge. When
+//! it declines a change, the *full state* is built from the source. The document returns to the flat form once it is
+//! *calm*: it has had one head for enough changes to be worth the conversion.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,11 +23,12 @@ use crate::identity::ChangeHash;
 /// The smallest allocations of each form's maps.
 const WEIGHT_FLAT: usize = 2_500;
 const WEIGHT_FULL: usize = 9_000;
-/// A full state is flattened after this many calm changes, and one more for every [`CALM_SHARE`] that it holds. Those
-/// pay for the attempt, and for building the state again.
+/// A document is calm after this many changes with one head, plus one for every [`CALM_SHARE`] changes in its source.
+/// Switching forms costs more for a long history, so it must be rarer.
 const CALM_CHANGES: usize = 8;
 const CALM_SHARE: usize = 4;
 
+/// A source, and the form that is currently built from it.
 #[derive(Clone, Debug)]
 pub(super) struct Built {
     source: Source,
@@ -49,8 +54,8 @@ impl Built {
         Self { source, form: Form::None, disturbed_at: None, may_flatten: true, needs_image: false }
     }
 
-    /// `None` unless the flat form takes all of these untrusted changes that the image does not cover. The image
-    /// may be empty, and `source` must have no changes.
+    /// Loads the flat form from an image, which may be empty, and the untrusted changes. Returns `None` if it declines
+    /// one of them. `source` must have no changes yet.
     pub(super) fn flat_of<'a>(
         mut source: Source,
         image: &[u8],
@@ -174,8 +179,8 @@ impl Built {
         true
     }
 
-    /// Call after each change that was applied to the full state.
-    pub(super) fn note_heads(&mut self) {
+    /// Restarts the wait for calm if there are several heads. Call it after each change to the full state.
+    pub(super) fn track_heads(&mut self) {
         if matches!(&self.form, Form::Full(state) if state.history.heads().len() > 1) {
             self.disturbed_at = Some(self.source.changes().len());
         }

@@ -6,6 +6,13 @@
 //! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
 //! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
 //! deleted life, while a concurrent creation does not.
+//!
+//! For example, a1, b1 and a2 are applied in this order, and a2 has not seen b1. The clock of a2 has the index 3, and
+//! one exception: none of b's changes.
+//!
+//! A *stamp* is a change's clock with its lives. The *cut* is the point up to which a snapshot replaces the changes,
+//! and the *genesis* is the implicit first change. Edits of an earlier release have no *note*, the record of what their
+//! author meant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -56,6 +56,7 @@ impl<T> IdMap<T> {
         }
         run.counters.insert(index, id.counter);
         run.values.insert(index, value);
+        assert_eq!(run.counters.len(), run.values.len(), "each counter has its value");
         self.len += 1;
     }
 }

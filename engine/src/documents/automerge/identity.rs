@@ -3,6 +3,9 @@
 //!
 //! A *shape* is the hash of a value with all its contents. An *identity* names an array element: insertions with the
 //! same identity read as one element.
+//!
+//! For example, two servers each receive a PUT that turns `[a]` into `[a, b]`. Both derive the identity of `b` from
+//! that of `a` and the shape of `b`, so they merge to `[a, b]` instead of `[a, b, b]`.
 
 use serde::{Deserialize, Serialize};
 
@@ -71,14 +74,15 @@ impl Digest {
         })
     }
 
-    /// The identity of an element that a difference inserted. `attempt` makes it new in its list.
+    /// The identity of an element that a PUT or merge patch inserts after `neighbour`. The writer raises `attempt`
+    /// until no other element of the list has the result.
     pub(super) fn following(neighbour: Self, shape: Self, attempt: u32) -> Self {
         Self::hash(HashDomain::Following, |hasher| {
             hasher.update(&neighbour.0).update(&shape.0).update(&attempt.to_le_bytes());
         })
     }
 
-    /// The identity of an element that several servers may insert for one reason.
+    /// The identity of an element that several servers may insert for one `reason`, such as one idempotency key.
     pub(super) fn given(reason: &[u8], number: usize) -> Self {
         Self::hash(HashDomain::Given, |hasher| {
             hasher.update(&(number as u64).to_le_bytes()).update(reason);

@@ -2,6 +2,9 @@
 //!
 //! An image is a cache, and never leaves its server. It checks itself: its checksum covers the genesis and the snapshot
 //! that its changes follow, and its only head has seen exactly those changes. So it fits one history, and no other.
+//!
+//! The *source* is the document's snapshot and the changes after it. The *genesis* is its implicit first change, whose
+//! hash identifies the document.
 
 use bytes::Bytes;
 
@@ -14,7 +17,8 @@ use crate::documents::ChangeHeader;
 const VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 16;
 
-/// What [`Applied`] knows of a change besides its bytes.
+/// The `rules` and `only_increments` of an [`Applied`] change. The image keeps them, because a load does not decode the
+/// changes that it covers.
 type Findings = (Rules, bool);
 
 /// `version (1) | checksum (16) | findings of each change | flat form`. `flat` must be that of `source`.

@@ -1,4 +1,7 @@
-//! Everything that only the changes of earlier releases reach. Those changes have no [note](super::note).
+//! Reads *legacy* changes: those of earlier releases, up to 0.1.0 (commit 4847fd2).
+//!
+//! They have no [note](super::note), in which later changes record what their author meant. The *merged tree* holds the
+//! values that reads normally show. A *cut* is the point up to which a snapshot replaces the changes.
 //!
 //! - [`Translation`] applies such a change to the merged tree. Its operations mean what they mean in Automerge.
 //! - [`joined`](joined()) keeps what 4847fd2 stored reading the same. That release recorded no intent, and guessed it when
@@ -66,7 +69,7 @@ pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
     let earlier = graph.seen_by_all_except(&common);
     let later: Vec<&Applied> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
-    let base = source.replay(|header| earlier.contains(&header.hash)).ok()?;
+    let base = source.build_state(|header| earlier.contains(&header.hash)).ok()?;
     join(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 

@@ -7,6 +7,11 @@
 //! is the element's new position.
 //!
 //! The note is a string that the last but one operation sets and the last one deletes.
+//!
+//! Those two use the *scratch field*, the top-level field with the empty name. A *role* is what the note says about one
+//! operation. *Merged* values are those that a reader of notes sees. An operation's *predecessors* are the values that
+//! it overwrites in Automerge. A *marker* is the new list position of a moved element, and insertions with one
+//! *identity* read as one element.
 
 use data_encoding::BASE64_NOPAD;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,8 @@
 //! Operations, and their conversion from Automerge changes.
+//!
+//! A change is a list of *operations*. Each sets, deletes or increments one field or element of a *container*, which is
+//! a map or a list. Containers and list *positions* are named by the id of the operation that created them, so
+//! concurrent edits do not shift them.
 
 use std::sync::Arc;
 

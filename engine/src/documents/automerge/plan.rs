@@ -2,6 +2,12 @@
 //!
 //! A job can do this away from the engine's task, and return a [`Plan`]. The engine then only fills in the author. If
 //! the document has changed in the meantime, the plan is ignored.
+//!
+//! A *job* is work that the driver runs on another thread. A [`Signature`] holds what the change records besides the
+//! edit, and carries the plan. A *node* is one field or element here.
+//!
+//! An edit that the flat form declines needs the *full state*. That includes the *plain tree*, which is what earlier
+//! releases read. To show them a move, a change must also hold a *copy* of the moved value.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,8 @@
-//! Describes which writes made each value of a document.
+//! Computes a document's [`Lineage`]: which operations have written each value. A replay of late edits uses it to tell
+//! a value that was left alone from one that was overwritten.
+//!
+//! It walks the *view*, which is the document as JSON with the ids of each value. A *rival* is a value that has lost a
+//! conflict. A *life* is one creation of the document, and a *receipt* is a remembered idempotency key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +22,7 @@ pub(super) fn lineage(state: &FullState) -> Lineage {
     let mut walk = LineageWalk::new(&state.merged);
     walk.item(&Item::of(Content::Object(read::document(state))), false);
 
-    // Only the split of late changes watches a document, and only it needs these.
+    // This walk covers overwritten values too, so it runs only after `Document::watch_increments`.
     let mut writes = Vec::new();
     if state.unkeyed.is_some() {
         for life in &lives {
@@ -51,7 +55,7 @@ fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut V
         let mut inside_arrays = Vec::new();
         for id in ids {
             collect_writes(tree, *id, &inner, writes);
-            note_write(tree, *id, &inner, writes);
+            record_write(tree, *id, &inner, writes);
             let has_fields = tree.fields(*id).next().is_some();
             if !has_fields {
                 inside_arrays.extend(tree.children(*id));
@@ -59,13 +63,13 @@ fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut V
         }
 
         while let Some(id) = inside_arrays.pop() {
-            note_write(tree, id, &inner, writes);
+            record_write(tree, id, &inner, writes);
             inside_arrays.extend(tree.children(id));
         }
     }
 }
 
-fn note_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
+fn record_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
     let removals = tree.node(value).into_iter().flat_map(|node| &node.overwritten_by).map(|by| by.id);
     writes.extend(removals.chain([value]).map(|id| (id, Arc::clone(pointer))));
 }
@@ -90,21 +94,21 @@ impl<'a> LineageWalk<'a> {
             bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
         }
 
-        self.note_losers(None, &item.rivals);
+        self.record_losers(None, &item.rivals);
         match &item.content {
             Content::Object(object) => {
                 for (key, field) in &object.fields {
                     bytes.extend(self.below(key, field, is_in_array));
                 }
                 for (key, rivals) in &object.removed {
-                    self.note_losers(Some(key), rivals);
+                    self.record_losers(Some(key), rivals);
                 }
             }
             Content::Array(array) => {
                 for (index, element) in array.elements.iter().enumerate() {
                     bytes.extend(self.below(&index.to_string(), &element.item, true));
                 }
-                self.note_losers(None, &array.removed);
+                self.record_losers(None, &array.removed);
             }
             Content::Scalar(Atom::Counter(total)) => bytes.extend(total.to_le_bytes()),
             Content::Scalar(_) | Content::Incremented { .. } => {}
@@ -121,7 +125,7 @@ impl<'a> LineageWalk<'a> {
     }
 
     /// Records the values that have lost a conflict here. Losers inside a rival get the rival's pointer.
-    fn note_losers(&mut self, removed_field: Option<&str>, rivals: &[Rival]) {
+    fn record_losers(&mut self, removed_field: Option<&str>, rivals: &[Rival]) {
         for rival in rivals {
             let mut pointer = self.pointer.clone();
             if let Some(field) = removed_field {

@@ -1,12 +1,18 @@
-//! Reads the merged tree as a [view](super::view).
+//! Chooses the winners and conflicts of a document: reads the merged [tree](super::tree) as a [view](super::view).
 //!
-//! These rules look only at live values and uncovered writes, which every snapshot keeps:
+//! The tree holds every written value. A value is *live* until it is overwritten. A write inside an overwritten
+//! container is *uncovered*, or *stranded*, if the overwriting author had not seen it. The rules look only at those two
+//! kinds, which every snapshot keeps:
 //!
-//! - The live values of a field or element form groups that [unite](Kinship). The group with the greatest id wins, and
-//!   the others are rivals.
+//! - The live values of a field or element form groups that [*unite*](Kinship): each reads as one value. The group with
+//!   the greatest id wins, and the others are *rivals*, which reads list as conflicts.
 //! - An overwritten value with an uncovered write inside is a rival too.
-//! - Insertions with one identity are one element. It is shown at the first of its markers in list order, or else at the
-//!   first of its insertions. Taking the first keeps the order of one body that several servers wrote.
+//! - Insertions with one *identity* hash are one element. A move gives it a further position, a *marker*. It is shown
+//!   at the first of its markers in list order, or else at the first of its insertions. Taking the first keeps the
+//!   order of one body that several servers wrote.
+//!
+//! For example, three servers concurrently set a field to `7`, `{"a": 1}` and `{"b": 2}`, with ascending ids. The
+//! objects unite and win as `{"a": 1, "b": 2}`, and `7` is a rival.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +24,14 @@ use super::state::FullState;
 use super::tree::{Node, Position, Tree};
 use super::view::{Array, Content, Element, ElementOrigin, Item, Object, Rival, StoredElement};
 
+/// Reads the whole document. Each creation of it is a *life* with its own top-level map, and concurrent lives unite.
 pub(super) fn document(state: &FullState) -> Object {
     let (history, tree, lives) = (&state.history, &state.merged, state.lives());
     let replacing = |life| lives.iter().filter(move |other| history.replaces(other, life));
     let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
     let mut object = ViewReader { tree, hidden: &|_| false }.object(&shown.map(|life| life.root).collect::<Vec<_>>());
+
+    // If a life was deleted and replaced, the writes that the new creation had not seen become rivals.
     for life in lives.iter().rev() {
         let Some(removed_by) = replacing(life).map(|other| other.root).max() else { continue };
         let hidden = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
@@ -79,10 +88,10 @@ struct Gathered {
 }
 
 impl ViewReader<'_> {
-    /// `maps` unite, and the greatest is first.
+    /// Reads the union of `maps`, of which the greatest is first.
     fn object(&self, maps: &[Id]) -> Object {
         let mut object = Object::default();
-        let mut read = |key: &Arc<str>, values: &[Id]| match self.place(values, false) {
+        let mut read = |key: &Arc<str>, values: &[Id]| match self.field_or_element(values, false) {
             Ok(item) => drop(object.fields.insert(Arc::clone(key), item)),
             Err(rivals) => object.add_rivals(key, rivals),
         };
@@ -98,12 +107,14 @@ impl ViewReader<'_> {
         object
     }
 
-    /// `lists` unite, and the greatest is first.
+    /// Reads the union of `lists`, of which the greatest is first.
     fn array(&self, lists: &[Id]) -> Array {
         let mut sequence: Vec<(Id, &Position)> = lists.iter().flat_map(|list| self.tree.sequence(*list)).collect();
         if lists.len() > 1 {
             sequence.sort_by_key(|(_, position)| position.segment);
         }
+
+        // Gather the insertions of each element.
         let mut gathered: BTreeMap<(Digest, bool), Gathered> = BTreeMap::new();
         for (index, (id, position)) in sequence.iter().enumerate().filter(|(_, (_, at))| !at.values.is_empty()) {
             let element = gathered.entry(position.key()).or_default();
@@ -113,6 +124,8 @@ impl ViewReader<'_> {
                 element.shown_at.get_or_insert(index);
             }
         }
+
+        // Show a moved element at its first marker that no later move has superseded.
         for (index, (id, marker)) in sequence.iter().enumerate().filter(|(_, (_, at))| at.superseded_by.is_empty()) {
             for (insertion, position) in marker.moves.iter().filter_map(|id| Some((id, self.tree.position(*id)?))) {
                 let Some(element) = gathered.get_mut(&position.key()) else { continue };
@@ -125,11 +138,13 @@ impl ViewReader<'_> {
                 break;
             }
         }
+
+        // Read the elements in list order.
         let mut gathered: Vec<_> = gathered.into_iter().collect();
         gathered.sort_by_key(|(_, element)| element.shown_at);
         let mut array = Array::default();
         for ((identity, _), Gathered { values, insertions, markers, shown_at }) in gathered {
-            match (self.place(&values, true), shown_at.and_then(|index| sequence.get(index))) {
+            match (self.field_or_element(&values, true), shown_at.and_then(|index| sequence.get(index))) {
                 (Ok(item), Some((id, position))) => {
                     let (position, values) = ((*id, position.list), item.stored.clone());
                     let stored = StoredElement { identity, position, insertions, markers, values, is_moved: false };
@@ -144,7 +159,7 @@ impl ViewReader<'_> {
     }
 
     /// Reads all values of a field or element. Returns only rivals if none is live.
-    fn place(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
+    fn field_or_element(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
         if matches!(values, [only] if self.tree.node(*only).is_some_and(Node::is_live)) {
             return Ok(self.item(values));
         }
@@ -180,7 +195,7 @@ impl ViewReader<'_> {
         Rival { item: self.item(group), written_by, removed_by, is_current, was_equal: false }
     }
 
-    /// `group` unites, and the greatest is first.
+    /// Reads a group of values that unite, of which the greatest is first.
     fn item(&self, group: &[Id]) -> Item {
         let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
         let content = match nodes().next().map_or(&Atom::Null, |node| &node.atom) {
@@ -221,6 +236,8 @@ fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
         (_, _) => Kinship::Alone(id),
     };
     let mut kinships: Vec<Kinship> = live.iter().map(|(id, node)| kinship(*id, node)).collect();
+
+    // Counters that began in a missing field join the greatest other counter, or else the numbers that start at zero.
     let has_missing = kinships.contains(&Kinship::Missing);
     let is_host = |(kinship, (_, node)): &(&Kinship, &(Id, &Node))| {
         **kinship != Kinship::Missing && (matches!(kinship, Kinship::Start(_)) || is_counter(node))
@@ -256,6 +273,7 @@ const fn is_counter(node: &Node) -> bool {
     node.tally.is_some() || matches!(node.atom, Atom::Counter(_))
 }
 
+/// The integer that was set, before any increments.
 pub(super) const fn start(node: &Node) -> Option<i64> {
     if let Atom::Integer(start) = node.atom { Some(start) } else { None }
 }

@@ -14,6 +14,9 @@
 //! retry creates a second attempt. So does a *replay*, in which a server repeats an edit of trimmed history.
 //!
 //! This module finds the pairs of attempts, and [`search`] the elements.
+//!
+//! A change's *note* records what its author meant, and gives each insertion a *role*. Its *stamp* says which changes
+//! it has seen.
 
 mod search;
 
@@ -89,7 +92,14 @@ impl Repeats {
     /// Records a change if it is an attempt, and pairs it with the concurrent attempts of the same request.
     ///
     /// `first` is its first operation. `seen` tells whether its author had seen an operation.
-    pub(super) fn note(&mut self, note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall, seen: &impl Fn(Id) -> bool) {
+    pub(super) fn handle_change(
+        &mut self,
+        note: &Note,
+        stamp: &Arc<Stamp>,
+        first: Id,
+        wall: Wall,
+        seen: &impl Fn(Id) -> bool,
+    ) {
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
         if requests.peek().is_none() {
@@ -129,7 +139,7 @@ impl Repeats {
 
     /// Handles a change that removes or replaces a value. An attempt that the change has not `seen` may revive that
     /// value, so its pairs need another search.
-    pub(super) fn note_removal(&mut self, seen: &impl Fn(Id) -> bool) {
+    pub(super) fn handle_removal(&mut self, seen: &impl Fn(Id) -> bool) {
         for (index, pair) in self.pairs.iter().enumerate() {
             if pair.iter().any(|attempt| !seen(attempt.first)) {
                 self.unchecked.insert(index);

@@ -3,6 +3,9 @@
 //! A server that holds the first attempt finds its [`Receipt`] and writes nothing. Two servers that have not heard of
 //! each other both write. Their insertions are then one element, and their increments count once if they went to one
 //! counter.
+//!
+//! An *attempt* is one change that carries out the request. An operation is *settled* once all later changes have seen
+//! it. An *unkeyed* attempt is a late increment that had no key, and to which a replay has given one.
 
 use std::collections::BTreeMap;
 

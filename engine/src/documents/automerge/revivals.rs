@@ -1,8 +1,13 @@
 //! Finds a delete that only the engine's own changes have undone.
 //!
-//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But a
-//! [correction](super::repeats), or the bare record of a replay, adds nothing that a client has written. If only such
-//! changes keep the document alive, a server deletes it again.
+//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But two kinds of
+//! change are *silent*, which means that they add nothing that a client has written:
+//!
+//! - a [correction](super::repeats), which removes what a retried request has written twice;
+//! - a replay that has no operations, and only records that it has happened.
+//!
+//! If only silent changes keep the document alive, a server deletes it again. A [`Stamp`] identifies a change, and says
+//! which others it has seen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +28,8 @@ pub(super) struct Revivals {
 }
 
 impl Revivals {
-    /// Call for each change. A change is *silent* if it adds nothing that a client has written.
-    pub(super) fn note(&mut self, stamp: &Stamp, is_silent: bool) {
+    /// Records a change. Call it for each one that is applied.
+    pub(super) fn handle_change(&mut self, stamp: &Stamp, is_silent: bool) {
         if is_silent {
             self.silent.insert((stamp.author, stamp.progress.seq));
         }

@@ -5,6 +5,9 @@
 //! [`chunk::parse`] judges every other change.
 //!
 //! A reader here returns `None` for bytes that it does not accept. A column can hold nulls, which read as `Some(None)`.
+//!
+//! A change stores its operations as a table, column by column, and each *row* is one operation. Its *predecessor* is
+//! the operation whose value it replaces, removes or increments.
 
 use std::sync::Arc;
 

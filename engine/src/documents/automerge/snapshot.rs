@@ -1,5 +1,10 @@
 //! Reduces a state to what later changes can still need, and encodes it.
 //!
+//! The *cut* is the point in the history up to which a snapshot reaches. A full state has two trees: the *merged* tree
+//! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads.
+//! [`tree`](super::tree) explains their positions and markers, and what it means to cover a write. A *stamp* says what
+//! a change has seen.
+//!
 //! A snapshot is a chain of Automerge changes that rebuild the plain tree, so earlier releases can load it as a base.
 //! The last change is empty, and its message holds the rest of the state.
 //!
@@ -28,7 +33,7 @@ use crate::identity::ChangeHash;
 use crate::time::Wall;
 
 /// Starts the message of the last change.
-const MARK: &str = "knot state 1 ";
+const STATE_PREFIX: &str = "knot state 1 ";
 /// The author of the changes that hold no values.
 const FILLER: [u8; 16] = [0; 16];
 const OPERATIONS_MAX: u64 = 10 * CHANGE_OPS_MAX;
@@ -54,7 +59,7 @@ struct Pruned {
     positions: BTreeMap<Id, Position>,
 }
 
-/// `state` holds exactly the changes before the cut, and `later` are the known changes after it.
+/// Encodes a snapshot. `state` holds exactly the changes before the cut, and `later` are the known changes after it.
 pub(super) fn encode(state: &FullState, later: &[&Applied]) -> Option<Bytes> {
     let history = &state.history;
     let is_settled = settled(history, later)?;
@@ -74,7 +79,7 @@ pub(super) fn encode(state: &FullState, later: &[&Applied]) -> Option<Bytes> {
 
     let replayed = state.replayed.clone();
     let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes: state.may_lack_notes };
-    let message = format!("{MARK}{}", pack(&rest));
+    let message = format!("{STATE_PREFIX}{}", pack(&rest));
     Some(changes(&plain.ops(), history.last_op(), &message).concat().into())
 }
 
@@ -152,8 +157,10 @@ pub(super) fn has_notes(bytes: &[u8]) -> bool {
     chunks(bytes).last().flatten().and_then(packed_rest).is_some()
 }
 
-/// Such a snapshot holds only the plain tree, and no clocks. Covering by the wrong clock does no harm, because legacy
-/// writes inside values that legacy writes removed are never shown.
+/// Loads a snapshot of an earlier release, which holds only the plain tree.
+///
+/// It has no clocks, so each operation counts as having seen all others. That hides no conflict: reads never show a
+/// write inside a removed value if an earlier release has made both the write and the removal.
 fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<FullState> {
     let mut state = FullState { may_lack_notes: true, ..FullState::new(History::from_unstamped_cut(genesis, cut)?) };
     ops.retain(|op| apply_plain(&mut state.plain, op).is_some());
@@ -182,7 +189,7 @@ fn chunks(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
 
 /// The packed [`Rest`] in a change's message, if it has one.
 fn packed_rest(change: &[u8]) -> Option<&str> {
-    std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(MARK)
+    std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(STATE_PREFIX)
 }
 
 /// The top-level maps of all lives that the stamps name.

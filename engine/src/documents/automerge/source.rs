@@ -1,4 +1,7 @@
-//! The bytes that a document's state was built from. The state at any earlier cut can be rebuilt from them.
+//! The *source* of a document: the snapshot and encoded changes that its state was built from.
+//!
+//! A state cannot undo a change. To drop an invalid change, or to take a snapshot at an earlier point (a *cut*), the
+//! document builds a new state from its source. The *genesis* is the implicit first change.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -26,6 +29,7 @@ pub(super) struct Source {
 pub(super) struct Applied {
     pub(super) chunk: Bytes,
     pub(super) header: ChangeHeader,
+    /// Whether it was written for the merge rules of this release, or for those of an earlier one.
     pub(super) rules: Rules,
     pub(super) only_increments: bool,
 }
@@ -78,8 +82,9 @@ impl Source {
         self.bytes + self.changes.len() * CHANGE_BYTES
     }
 
-    /// Records a change that is in no state. It must not be [`Rules::Legacy`].
+    /// Records a change without applying it to a full state. Only a full state can take one with [`Rules::Legacy`].
     pub(super) fn push_unapplied(&mut self, chunk: Bytes, header: ChangeHeader, rules: Rules) {
+        assert_ne!(rules, Rules::Legacy, "the flat form declines the edits of earlier releases");
         self.push(Applied { chunk, header, rules, only_increments: false });
     }
 
@@ -105,11 +110,11 @@ impl Source {
     }
 
     /// Builds the state of the selected changes, which must include their ancestors.
-    pub(super) fn replay(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<FullState, Quarantine> {
+    pub(super) fn build_state(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<FullState, Quarantine> {
         self.rebuilt(is_selected).map(|(_, state)| state)
     }
 
-    /// Like [`Source::replay`], with the source of that state.
+    /// Like [`Source::build_state`], with the source of that state.
     pub(super) fn rebuilt(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<(Self, FullState), Quarantine> {
         let (mut source, mut state) = match self.snapshot.as_deref() {
             Some((cut, kept)) => {

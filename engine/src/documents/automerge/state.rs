@@ -1,8 +1,14 @@
-//! Applies changes.
+//! The *full state* of a document, which can merge concurrent changes, and how a change is applied to it.
 //!
 //! Each change goes into two trees. The *merged* tree holds what the authors meant, and is what reads show. The *plain*
 //! tree holds the operations as Automerge understands them. It validates changes, and tells the next writer what an
 //! earlier release would read.
+//!
+//! The trees differ where a change's [note](super::note) gives an operation a *role*. For example, a move is a delete
+//! and an inserted *copy* in the plain tree, but only a new position, a *marker*, in the merged tree.
+//!
+//! A change's *stamp* says which changes it has seen, and which creations of the document, or *lives*, it continues. A
+//! *shape* is the hash of a value, and an *identity* is the hash that equal concurrent insertions share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,11 +33,15 @@ pub(super) struct FullState {
     pub(super) merged: Tree,
     pub(super) plain: Tree,
     pub(super) copies: Copies,
+    /// The idempotency keys of the applied requests.
     pub(super) receipts: Receipts,
+    /// The concurrent attempts of one request, which may have doubled array elements.
     pub(super) repeats: Repeats,
+    /// The engine's own changes that may have undone a delete.
     pub(super) revivals: Revivals,
+    /// How far the late changes of each author were replayed.
     pub(super) replayed: BTreeMap<Author, Replayed>,
-    /// While they are wanted: the increments without a receipt. Never stored.
+    /// The increments without an idempotency key, if a replay has asked to collect them. They are never stored.
     pub(super) unkeyed: Option<Vec<Increment>>,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
@@ -108,8 +118,12 @@ impl FullState {
         let Self { history, merged, plain, copies, receipts, repeats, revivals, replayed, unkeyed, may_lack_notes } =
             self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
+
+        // The plain tree goes first, and drops the invalid operations.
         let count = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
+
+        // The merged tree follows the note, if there is a usable one.
         let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
         let mut merging = Merging { tree: merged, copies, root, first, seen: &seen, increment: None };
         let note = note.map(|(_, note)| note);
@@ -123,13 +137,15 @@ impl FullState {
         };
         // Concurrent increments count once by their receipts.
         if let Some(note) = note.as_ref().filter(|_| merging.increment.is_none()) {
-            repeats.note(note, &stamp, first, header.wall, &seen);
+            repeats.handle_change(note, &stamp, first, header.wall, &seen);
         }
         if ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|it| !it.overwrites.is_empty()) {
-            repeats.note_removal(&seen);
+            repeats.handle_removal(&seen);
         }
         let is_bare_record = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
-        revivals.note(&stamp, is_bare_record || note.is_some() && repeats.is_correction(first));
+        revivals.handle_change(&stamp, is_bare_record || note.is_some() && repeats.is_correction(first));
+
+        // Remember the replayed changes and the request, so that neither counts twice.
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
             record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
@@ -157,7 +173,7 @@ impl FullState {
     }
 }
 
-/// `None` if the change does not follow the applied ones.
+/// Computes a change's stamp, and the rules that it was written for. `None` if it does not follow the applied changes.
 pub(super) fn stamp(
     history: &History,
     header: &ChangeHeader,
@@ -228,6 +244,8 @@ struct Merging<'a, S> {
 impl<S: Fn(Id) -> bool> Merging<'_, S> {
     fn apply(&mut self, ops: &[Op], note: &Note) -> Option<()> {
         note.references().all(self.seen).then_some(())?;
+
+        // Overwrite the old values.
         let by = Writer { id: self.first, is_legacy: false };
         let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, OpAction::Increment(_)));
         let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_own(**pred));
@@ -235,6 +253,8 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             self.tree.overwrite(id, by)?;
             self.tree.cover(id, self.seen);
         }
+
+        // Apply each operation with its roles.
         let mut left = note.roles.as_slice();
         let mut inserted = Vec::new();
         for (index, op) in (0..).zip(ops) {
@@ -245,6 +265,8 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
                 inserted.push((op.id, roles));
             }
         }
+
+        // An identity can depend on an element's contents, so it is computed last.
         ops.iter().for_each(|op| self.set_shapes(op.id));
         for (id, roles) in inserted {
             self.identify(id, roles)?;
@@ -269,7 +291,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
                 OpRole::Copy(values) => drop(self.copies.values.insert(op.id, values.clone())),
                 OpRole::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
                 OpRole::Increment { counter, by } => self.add(op.id, *counter, *by)?,
-                OpRole::Move { insertions, supersedes, to } => self.mark(op.id, insertions, supersedes, to)?,
+                OpRole::Move { insertions, supersedes, to } => self.add_marker(op.id, insertions, supersedes, to)?,
                 OpRole::Loses => self.tree.overwrite(op.id, Writer { id: op.id, is_legacy: false })?,
                 OpRole::Follows(_) | OpRole::Identity(_) => {}
             }
@@ -299,7 +321,8 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         self.tree.increment(counter, by, Some(Writer { id, is_legacy: false }))
     }
 
-    fn mark(&mut self, id: Id, insertions: &[Id], supersedes: &[Id], to: &Target) -> Option<()> {
+    /// Adds the marker of a move, which supersedes the earlier markers of its element.
+    fn add_marker(&mut self, id: Id, insertions: &[Id], supersedes: &[Id], to: &Target) -> Option<()> {
         let OpKey::After(after) = to.key else { return None };
         let identity = self.tree.position(*insertions.first()?)?.identity;
         let marker =

@@ -9,6 +9,12 @@
 //! move creates a *marker*: a position that only names the element (Kleppmann, "Moving Elements in List CRDTs", 2020).
 //!
 //! All mutations commute, and each costs a few lookups, apart from covering. Order is computed when reading.
+//!
+//! For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers `x`, but not `y`. That
+//! write is *stranded*, and reads list the object as a conflict.
+//!
+//! Concurrent values *unite* if they read as one, as two objects in one field do. A *legacy* write comes from an
+//! earlier release. An *attempt* is one of the changes that carry out a retried request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,12 +102,13 @@ pub(super) struct Position {
     pub(super) values: Vec<Id>,
 }
 
-/// Whether another insertion can have a position's identity.
+/// Whether another insertion can have a position's identity. A position that can share it is *tagged*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Tag {
     /// Only in a list that unites with this one.
     #[default]
     None,
+    /// A concurrent insertion with this identity is the same element.
     Current,
     /// A writer saw this element removed and gave its identity to a new one. If a concurrent replacement brings this
     /// element back, it is a separate one.

@@ -2,6 +2,13 @@
 //!
 //! [`read`](super::read) builds a view, [`edit`](super::edit) changes it, and [`write`](super::write) turns the changed
 //! view into operations.
+//!
+//! Each value is an [`Item`] with the ids of the operations that wrote it. Its *rivals* are the concurrent values that
+//! reads list as conflicts. If A sets a field to 1 and B concurrently to 2, one value is the item and the other its
+//! rival.
+//!
+//! An array element has a *position* for each insertion, and a *marker* for each move. Insertions with the same
+//! *identity* hash are one element.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +67,7 @@ pub(super) enum ElementOrigin {
     Stored(Box<StoredElement>),
     /// Inserted by the edit, as an element that equals no other.
     Added,
-    /// Inserted by a difference. An equal insertion after the same element is the same element.
+    /// Inserted by a PUT or merge patch. An equal insertion after the same element is the same element.
     Differed,
     /// Inserted by the edit. An insertion for the same reason is the same element.
     Given(Digest),
@@ -88,7 +95,7 @@ pub(super) struct Rival {
     pub(super) written_by: Id,
     /// `None` for a value that lost against a concurrent one. Otherwise the write went into a removed value.
     pub(super) removed_by: Option<Id>,
-    /// It holds an uncovered write that has a note.
+    /// It holds a write that no overwrite has seen, and that does not come from an earlier release.
     pub(super) is_current: bool,
     /// It read like the winner before the edit.
     pub(super) was_equal: bool,
@@ -247,7 +254,7 @@ impl Object {
     }
 }
 
-/// Receives each place with rivals: its path, the value that it shows, and the rivals.
+/// Receives each field or element with rivals: its path, the value that it shows, and the rivals.
 type RivalVisitor<'a, 'f> = dyn FnMut(&[PathStep<'a>], Option<&'a Item>, &'a [Rival]) + 'f;
 
 #[derive(Clone, Copy)]

@@ -1,11 +1,18 @@
 //! Turns an edited [view](super::view) into operations and their [note](super::note).
 //!
+//! The *view* is the document as JSON, with the ids of its stored values. A full state has two trees: the *merged* tree
+//! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. The operations
+//! update the plain tree, and the *note* gives them *roles* where the merged tree differs.
+//!
 //! The writer walks the view beside the plain tree, and makes the plain tree read as the view. Usually the two differ
 //! only by the edit, and each operation means what it says. After a move, or a merge that Automerge would read
 //! differently, the writer also deletes and copies plain values. The note marks those operations as copies.
 //!
 //! If the copies do not fit into one change, the writer leaves the plain tree alone and puts the edit's values into the
 //! scratch field. Earlier releases then miss the edit until a later change has room for it.
+//!
+//! The *scratch field* has the empty name, and the change deletes its own values there again. A *host* is a plain value
+//! that already shows an item of the view. A *rival* is a value that has lost a conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +26,7 @@ use super::tree::Node;
 use super::view::{Array, Content, Element, ElementOrigin, Item, Object, StoredElement};
 use super::written::Written;
 
-/// `first` is the id of the first operation. Without `updates_plain`, all values go into the scratch field.
+/// Writes the operations, from the id `first` on. Without `updates_plain`, all values go into the scratch field.
 pub(super) fn document(
     state: &FullState,
     root: &Object,
@@ -44,7 +51,7 @@ struct ViewWriter<'a> {
 }
 
 /// A field or element in both trees.
-struct Spot {
+struct Destination {
     merged: Target,
     /// `None` for the scratch field.
     plain: Option<Target>,
@@ -70,7 +77,7 @@ impl ViewWriter<'_> {
         for (key, item) in &object.fields {
             let held = self.live(&held.remove(key).unwrap_or_default());
             let plain = hosts.last().map(|host| Target::field(*host, key));
-            self.item(item, &Spot { merged: Target::field(map, key), plain, held });
+            self.item(item, &Destination { merged: Target::field(map, key), plain, held });
         }
         for values in held.into_values() {
             self.delete(&self.live(&values));
@@ -98,7 +105,7 @@ impl ViewWriter<'_> {
             cursor.plain_after = Some(position);
             let after = Target { container: cursor.list, key: OpKey::After(cursor.after) };
             let Some(stored) = as_stored(element) else {
-                self.item(&element.item, &Spot { merged: after, plain, held });
+                self.item(&element.item, &Destination { merged: after, plain, held });
                 cursor.after = Some(id);
                 if !self.written.is_own(list) {
                     let shape = || element.item.shape();
@@ -123,7 +130,7 @@ impl ViewWriter<'_> {
                 (cursor.after, cursor.list) = (Some(stored.position.0), stored.position.1);
             }
             cursor.identity = stored.identity;
-            self.item(&element.item, &Spot { merged: self.element_target(stored), plain, held });
+            self.item(&element.item, &Destination { merged: self.element_target(stored), plain, held });
         }
         held.iter().for_each(|(_, values)| self.delete(values));
     }
@@ -131,10 +138,10 @@ impl ViewWriter<'_> {
     /// Pairs the most unmoved elements with plain elements that show them. Both indexes ascend.
     fn shown_in_order(&self, array: &Array, held: &[(Id, Vec<Id>)]) -> Vec<(usize, usize)> {
         let winners = held.iter().enumerate().filter_map(|(at, (_, values))| Some((*values.last()?, at)));
-        let places: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
+        let held_at: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
         let pairs = array.elements.iter().enumerate().filter_map(|(index, element)| {
             let stored = as_stored(element).filter(|stored| !stored.is_moved)?;
-            stored.values.iter().find_map(|value| places.get(value)).map(|at| (index, *at))
+            stored.values.iter().find_map(|value| held_at.get(value)).map(|at| (index, *at))
         });
         ascending(&pairs.collect::<Vec<_>>())
     }
@@ -145,8 +152,8 @@ impl ViewWriter<'_> {
         Target { container, key: OpKey::Element(insertion) }
     }
 
-    fn item(&mut self, item: &Item, spot: &Spot) {
-        let Some(stored) = item.stored.first().copied() else { return self.new_item(item, spot) };
+    fn item(&mut self, item: &Item, destination: &Destination) {
+        let Some(stored) = item.stored.first().copied() else { return self.new_item(item, destination) };
         // An equal container that does not unite with the winner would become a conflict once the winner is edited.
         let outdated = item.rivals.iter().filter(|rival| {
             let is_twin = rival.was_equal && rival.removed_by.is_none() && rival.item.atom().is_container();
@@ -158,7 +165,7 @@ impl ViewWriter<'_> {
         let values: Vec<Id> = item.stored.iter().chain(losers).copied().collect();
 
         let id = self.written.next();
-        let hosts = match (&spot.plain, self.hosts(item, &values, &spot.held)) {
+        let hosts = match (&destination.plain, self.hosts(item, &values, &destination.held)) {
             (None, _) => Vec::new(),
             (Some(_), Some((hosts, surplus))) => {
                 if let (Content::Incremented { by, .. }, Some(host)) = (&item.content, hosts.last()) {
@@ -168,14 +175,14 @@ impl ViewWriter<'_> {
                 hosts
             }
             (Some(plain), None) => {
-                self.put(Some(plain), item.atom(), &spot.held);
+                self.put(Some(plain), item.atom(), &destination.held);
                 self.written.role(id, OpRole::Copy(values));
                 vec![id]
             }
         };
         if let Content::Incremented { by, .. } = item.content {
             self.written.has_effect = true;
-            if spot.plain.is_none() {
+            if destination.plain.is_none() {
                 self.put(None, Atom::Null, &[]);
             }
             if hosts != [stored] {
@@ -185,17 +192,17 @@ impl ViewWriter<'_> {
         self.contents(item, stored, &hosts);
     }
 
-    fn new_item(&mut self, item: &Item, spot: &Spot) {
+    fn new_item(&mut self, item: &Item, destination: &Destination) {
         self.written.has_effect = true;
         let id = self.written.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
-        self.put(spot.plain.as_ref(), atom, &spot.held);
-        if spot.plain.as_ref() != Some(&spot.merged) {
-            self.written.role(id, OpRole::Put(spot.merged.clone()));
+        self.put(destination.plain.as_ref(), atom, &destination.held);
+        if destination.plain.as_ref() != Some(&destination.merged) {
+            self.written.role(id, OpRole::Put(destination.merged.clone()));
         }
         // The edit adds to a number that only the rules of an earlier release gave.
         if let Content::Incremented { by, .. } = item.content {
-            let (copy, target) = (self.written.next(), spot.plain.clone().map(|target| target.written_by(id)));
+            let (copy, target) = (self.written.next(), destination.plain.clone().map(|target| target.written_by(id)));
             match target {
                 Some(target) => self.written.push(target, OpAction::Set(item.atom()), vec![id]),
                 None => self.put(None, Atom::Null, &[]),
@@ -206,7 +213,8 @@ impl ViewWriter<'_> {
         self.contents(item, id, &[id]);
         // Only a conflict that an earlier release found gives a new value rivals.
         for loser in &item.rivals {
-            let beside = Spot { merged: spot.merged.clone().written_by(id), plain: None, held: Vec::new() };
+            let beside =
+                Destination { merged: destination.merged.clone().written_by(id), plain: None, held: Vec::new() };
             let id = self.written.next();
             self.new_item(&loser.item, &beside);
             self.written.role(id, OpRole::Loses);
@@ -221,8 +229,14 @@ impl ViewWriter<'_> {
         }
     }
 
-    /// Splits the plain values of a place into those that show the item and those that must go. `None` if they do not
-    /// show it, or if overwriting them would miss one of its `values`.
+    /// Decides whether the plain tree can keep its values for an item. `held` are the live plain values of the item's
+    /// field or element. `values` are the merged values of the item and of its live rivals.
+    ///
+    /// Returns the hosts, and the plain values to delete. Returns `None` if the item needs a new copy, for one of two
+    /// reasons:
+    ///
+    /// - The plain winner does not read as the item.
+    /// - No remaining plain value stands for one of `values`, so an earlier release could not overwrite that one.
     fn hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
         let FullState { plain, copies, .. } = self.state;
         let winner = *held.last()?;

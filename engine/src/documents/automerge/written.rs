@@ -1,4 +1,9 @@
 //! The operations of a change and their [note](super::note), while a writer collects them.
+//!
+//! The operations update the *plain tree*, which is what Automerge reads. The *note* gives an operation a *role* where
+//! it means something else, and lists the *merged* values, those that reads show, which the change overwrites. The
+//! *scratch field* takes operations that Automerge must not show. An element's *identity* is a hash that equal
+//! concurrent insertions share, and its *shape* is the hash of its value.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +73,7 @@ impl Written {
     }
 
     /// Chooses the identity of the element that `id` inserts into an existing array. It can depend on the identity of
-    /// the element before it, and on its own shape. `take` claims an identity, unless another element has it.
+    /// the element before it, and on its own shape. `take` reserves an identity, unless another element has it.
     pub(super) fn identify(
         &mut self,
         id: Id,

@@ -3,6 +3,14 @@
 //! It keeps their heads, each author's last change and the dependencies of later changes. Existing changes may be
 //! concurrent with the cut, since continuous edits on several servers leave no clean split. Future changes must descend
 //! from the whole cut, or need the full log: see [`Log::suffices_for`].
+//!
+//! ```text
+//!   a1 -- a2 -- a3 --|-- a4      The cut after a3 keeps a3, which is its head, and a2, on which b1 depends.
+//!           '--------|-- b1      It drops a1. a4 descends from the cut, and b1 is concurrent with it.
+//! ```
+//!
+//! An *index* counts from the start of the full log, so a cut does not change it. A *position* counts the entries in
+//! memory from 1, and the kept changes come first. Position 0 is the *genesis*, the implicit first change.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +40,8 @@ pub(super) struct Landmark {
 
 /// Distance of the first in-memory landmark from the end.
 const LANDMARKS_AFTER: usize = 16;
+/// Each further landmark is this many times as far from the end.
+const LANDMARKS_GROWTH: usize = 4;
 /// Adjacent changes may be concurrent, so several are named.
 const LANDMARKS_BESIDE: usize = 3;
 /// Limits of a cut that comes from a peer.
@@ -211,7 +221,7 @@ impl Log {
         while let Some(last) = self.entries.len().checked_sub(back).filter(|last| *last > self.kept) {
             let beside = self.entries.get(last - LANDMARKS_BESIDE.min(last)..last).unwrap_or_default();
             landmarks.extend(beside.iter().map(|entry| entry.hash));
-            back *= 4;
+            back *= LANDMARKS_GROWTH;
         }
 
         landmarks.extend(self.cut_heads().into_iter().filter(|head| *head > 0).map(|head| *self.hash_at(head)));
@@ -259,19 +269,21 @@ impl Log {
             let deps = self.deps_at(position).iter().filter_map(|dep| log.position(self.hash_at(*dep))).collect();
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
-            if !log.contains(&entry.hash) {
-                log.append(LogEntry { author, ..entry.clone() }, deps);
-                // The copied decision is a position in the old log, so derive it again.
+            if log.append_if_new(LogEntry { author, ..entry.clone() }, deps) {
+                // The copied `LogEntry::decision` is a position in the old log, so derive it again.
                 log.note_effect(entry.effect);
             }
         }
         log
     }
 
-    fn append_if_new(&mut self, entry: LogEntry, deps: Vec<u32>) {
-        if !self.contains(&entry.hash) {
+    /// Appends the entry unless the log has its change. Returns whether it did.
+    fn append_if_new(&mut self, entry: LogEntry, deps: Vec<u32>) -> bool {
+        let is_new = !self.contains(&entry.hash);
+        if is_new {
             self.append(entry, deps);
         }
+        is_new
     }
 
     pub(super) fn track_concurrent(&mut self, position: u32, deps: &[u32]) {

@@ -1,6 +1,10 @@
-//! What the changes of a log say about the document's deadline, where their lifetimes do not.
+//! Finds out from a document's change graph which of its concurrent heads decides its deadline.
 //!
-//! A *decision* is a change whose author has set or removed the deadline. Other edits only repeat what they knew.
+//! A *decision* is a change whose author has set or removed the deadline. Other edits only repeat what they knew. For
+//! example, a document has an hour left. Server A sets its TTL to a minute, while server B edits a field and repeats
+//! the hour. Only A has decided, so its change *overrules* B's, although B's deadline is later.
+//!
+//! A *position* numbers the changes of a log in causal order. A *live* head is one that is not quarantined.
 
 use super::{Log, LogEntry, position_of};
 use crate::documents::ChangeKind;
@@ -32,7 +36,7 @@ impl LogEntry {
 }
 
 impl Log {
-    /// Describes the change that was pushed last.
+    /// Records what the change that was pushed last does to the deadline.
     pub(crate) fn note_effect(&mut self, effect: DeadlineEffect) {
         let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
 
@@ -48,8 +52,10 @@ impl Log {
         }
     }
 
-    /// What `other` has done to the deadline that `head` has not seen, if `head` itself has only repeated an older
-    /// state. Both are heads. `None` is always safe, because the later of two deadlines then counts.
+    /// The effect of the decision with which the head `other` overrules the head `head`, if it does. That requires that
+    /// `head` has not seen the decision, and only repeats an older one.
+    ///
+    /// `None` is always safe, because the later of two deadlines then counts.
     pub(crate) fn overruling(&self, head: &ChangeHash, other: &ChangeHash) -> Option<DeadlineEffect> {
         let own = self.entry_of(head)?;
         let theirs = self.entry_of(other)?;
@@ -83,7 +89,8 @@ impl Log {
         self.live_heads.iter().all(|head| self.is_expiry_at(*head))
     }
 
-    /// Whether the `others`, or ancestors that `timed` have not seen, remove the deadline. Both are heads.
+    /// Whether an edit has removed the deadline concurrently with the `timed` heads, which have one. The search starts
+    /// at the `others`, the heads without a deadline.
     pub(crate) fn removes_deadline(&self, timed: &[ChangeHash], others: &[ChangeHash]) -> bool {
         let is_edit = |entry: &LogEntry| entry.kind == ChangeKind::Edit;
         self.has_unseen(others, timed, |entry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps, is_edit)

@@ -1,4 +1,5 @@
-//! Finds changes by actor and sequence number, which a [`Cut`](super::Cut) preserves.
+//! Finds changes by their *dot*: the actor and sequence number. Unlike a hash, a dot can still be checked after a
+//! [`Cut`](super::Cut) has dropped its change from the log.
 
 use super::Log;
 use crate::documents::Actor;

@@ -3,6 +3,9 @@
 //! Myers' algorithm searches a grid for a path from (0, 0) to the ends of both lists. A step in `x` removes an old
 //! element, a step in `y` inserts a new one, and a step in both is free if the two elements are equal. Round `d` finds
 //! the furthest point that `d` differences reach on each *diagonal*, the points with one value of `x - y`.
+//!
+//! For `[1, 2, 3]` and `[1, 3, 4]`, round 0 passes the 1 and stops at (1, 1). Round 1 removes the 2 and passes the 3,
+//! to (3, 2). Round 2 inserts the 4 and reaches the end. The free steps give the result: 1 and 3.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +52,7 @@ pub(in crate::documents::automerge) fn ascending(pairs: &[Pair]) -> Vec<Pair> {
         longest.push(pairs[index]);
         next = previous[index];
     }
+    assert_eq!(longest.len(), ends.len(), "each link leads to a subsequence that is one shorter");
     longest.reverse();
     longest
 }

@@ -1,4 +1,9 @@
 //! Collects operations, and writes them column by column.
+//!
+//! Automerge stores a change as a table with one row for each operation. A row names its map or list (the *container*),
+//! a field or list position in it (the *key*), an action, a value, and the operations that it overwrites (its
+//! *predecessors*). Neighbouring rows are alike, so most columns are run-length encoded: `7, 7, 7, 1, 2` becomes `3, 7,
+//! -2, 1, 2`.
 
 use super::{
     COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, LIST_HEAD, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED,

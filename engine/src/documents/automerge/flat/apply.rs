@@ -1,11 +1,19 @@
-//! Applies a change to the slots of the one head that it follows.
+//! Applies a change to the flat form of a document, whose only head it must follow.
 //!
-//! The operations say what happens in the plain tree. The change is accepted only if its note makes exactly the same
-//! happen in the merged tree, and leaves one value in each slot. Otherwise the result is `None`, which is no verdict.
+//! The flat form has one *slot* for each field and element, and must give the same result as a full state. A full state
+//! has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and so an
+//! earlier release, reads. A change's operations say what happens in the plain tree. Its *note* gives an operation
+//! *roles* where the merged tree differs, and lists the merged values that it overwrites.
+//!
+//! This module accepts a change only if the same happens in both trees, and one value remains in each slot. Otherwise
+//! it returns `None`. That does not make the change invalid: the caller builds the full state, which decides.
+//!
+//! A *serial* is a short number for an operation's id. A value is *copied* if its ids in the two trees differ. An
+//! element's *identity* is a hash that equal concurrent insertions share.
 
 use super::ids::Serial;
 use super::read::Subtree;
-use super::slots::{ElementPosition, Identity, Size, SlotIndex, Slots, Twin};
+use super::slots::{ElementPosition, IdPair, Identity, Size, SlotIndex, Slots};
 use crate::documents::DOCUMENT_BYTES_MAX;
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::note::{self, Note, OpRole};
@@ -20,7 +28,8 @@ const PASSES_MAX: usize = 8;
 /// The roles of one operation.
 type Roles<'a> = &'a [(u32, OpRole)];
 
-/// The note with the id of its operation, or `Some(None)`. [`change`] confirms that the last two operations carry it.
+/// Reads the note, with the id of its operation. Returns `Some(None)` if the change has none, and `None` if it needs a
+/// full state. [`change`] confirms that the last two operations carry the note.
 pub(super) fn note(change: &Encoded<'_>) -> Option<Option<(Id, Note)>> {
     if !change.has_predecessors() {
         return Some(None);
@@ -29,7 +38,7 @@ pub(super) fn note(change: &Encoded<'_>) -> Option<Option<(Id, Note)>> {
     Some(Some((change.first.plus(change.len().checked_sub(NOTE_OPS)?)?, note)))
 }
 
-/// Without a note, the change must be the document's first or be empty.
+/// Applies all operations. Without a note, the change must be the document's first or be empty.
 pub(super) fn change(slots: &mut Slots, change: &Encoded<'_>, note: Option<&Note>) -> Option<()> {
     let count = change.len().checked_sub(if note.is_some() { NOTE_OPS } else { 0 })?;
     let first = slots.number(change.first, change.len())?;
@@ -48,6 +57,8 @@ pub(super) fn change(slots: &mut Slots, change: &Encoded<'_>, note: Option<&Note
         let Size { nodes, bytes } = applying.slots.size();
         (bytes <= DOCUMENT_BYTES_MAX && applying.steps <= PASSES_MAX * (nodes + count as usize)).then_some(())?;
     }
+
+    // The last two operations must set and delete the note's text, in the field with the empty name.
     if let Some(note) = note {
         let scratch = |effect, predecessor| Row { container: None, address: RowKey::Field(""), effect, predecessor };
         let (set, id) = (rows.next()?, Reference { actor: 0, counter: change.first.counter + count });
@@ -68,7 +79,7 @@ struct Applying<'a> {
     has_note: bool,
     /// The merged values that the note must overwrite.
     overwritten: Vec<Serial>,
-    /// Those of all operations but increments.
+    /// The plain values that the operations replace or remove.
     predecessors: Vec<Serial>,
     inserted: Vec<Insertion<'a>>,
     /// The elements that searches have passed.
@@ -93,9 +104,9 @@ impl<'a> Applying<'a> {
             // An earlier release has its own rules for counters.
             (RowAction::Set(Literal::Counter(_)), _, _) if !self.has_note => None,
             (RowAction::Set(literal), RowKey::Field(key), None) => {
-                let is_copied = self.slots.twin(container).is_copied();
+                let is_copied = self.slots.id_pair(container).is_copied();
                 skip_target(roles, is_copied, || self.at(container).field_targets(key))?.is_empty().then_some(())?;
-                self.slots.add_field(container, key, Twin::of(serial), literal).map(drop)
+                self.slots.add_field(container, key, IdPair::same(serial), literal).map(drop)
             }
             (RowAction::Set(literal), RowKey::After(after), None) => {
                 self.insert(serial, container, after, literal, roles)
@@ -135,62 +146,68 @@ impl<'a> Applying<'a> {
         let is_moved = after
             .and_then(|after| self.slots.element_position(after))
             .is_some_and(|it| it.shown_at != it.insertion.plain);
-        let twin = self.slots.twin(list);
-        let roles = skip_target(roles, twin.is_copied() || is_moved, || self.at(list).insertion_targets(after))?;
-        let element_position = |identity| ElementPosition { insertion: Twin::of(serial), shown_at: serial, identity };
-        if twin.merged >= self.first {
+        let id_pair = self.slots.id_pair(list);
+        let roles = skip_target(roles, id_pair.is_copied() || is_moved, || self.at(list).insertion_targets(after))?;
+        let element_position =
+            |identity| ElementPosition { insertion: IdPair::same(serial), shown_at: serial, identity };
+
+        // A list that this change has created must be filled in order.
+        if id_pair.merged >= self.first {
             (roles.is_empty() && at == self.slots.children(list).len()).then_some(())?;
             let identity =
                 if self.has_note { Identity::Initial(u32::try_from(at + 1).ok()?) } else { Identity::Unique };
-            return self.slots.add_element(list, at, element_position(identity), Twin::of(serial), literal).map(drop);
+            return self
+                .slots
+                .add_element(list, at, element_position(identity), IdPair::same(serial), literal)
+                .map(drop);
         }
         self.slots.list_identities(list)?;
         let element =
-            self.slots.add_element(list, at, element_position(Identity::Unique), Twin::of(serial), literal)?;
+            self.slots.add_element(list, at, element_position(Identity::Unique), IdPair::same(serial), literal)?;
         self.inserted.push(Insertion { element, after, roles });
         Some(())
     }
 
     /// Replaces, removes or increments the value in a slot.
     fn rewrite(&mut self, serial: Serial, slot: SlotIndex, effect: RowAction<'_>, roles: Roles<'_>) -> Option<()> {
-        let twin = self.slots.twin(slot);
-        let merged = self.slots.ids().id(twin.merged);
+        let id_pair = self.slots.id_pair(slot);
+        let merged = self.slots.ids().id(id_pair.merged);
         // If the change also removed the counter, the increment would be a conflict.
         let adds = |role: &OpRole, by: i64| self.count == 1 && *role == OpRole::Increment { counter: merged, by };
         match (effect, self.slots.literal(slot), roles) {
-            (RowAction::Increment(by), Literal::Counter(total), []) if self.count == 1 && !twin.is_copied() => {
-                self.slots.count(slot, twin.plain, total.wrapping_add(by))
+            (RowAction::Increment(by), Literal::Counter(total), []) if self.count == 1 && !id_pair.is_copied() => {
+                self.slots.count(slot, id_pair.plain, total.wrapping_add(by))
             }
             (RowAction::Increment(by), Literal::Counter(total), [(_, role)]) if adds(role, by) => {
-                self.slots.count(slot, twin.plain, total.wrapping_add(by))
+                self.slots.count(slot, id_pair.plain, total.wrapping_add(by))
             }
             (
                 RowAction::Set(Literal::Counter(total)),
                 Literal::Integer(from),
                 [(_, OpRole::Copy(values)), (_, role)],
             ) if values[..] == [merged] && adds(role, total.wrapping_sub(from)) => {
-                self.predecessors.push(twin.plain);
+                self.predecessors.push(id_pair.plain);
                 self.slots.count(slot, serial, total)
             }
             (RowAction::Set(literal), _, _) => {
-                let is_copied = self.slots.twin(self.slots.parent(slot)).is_copied()
+                let is_copied = self.slots.id_pair(self.slots.parent(slot)).is_copied()
                     || self
                         .slots
                         .element_position(slot)
                         .is_some_and(|element_position| element_position.insertion.is_copied());
                 skip_target(roles, is_copied, || self.at(slot).targets())?.is_empty().then_some(())?;
-                self.overwrite(twin);
-                self.slots.replace(slot, Twin::of(serial), literal, self.first)
+                self.overwrite(id_pair);
+                self.slots.replace(slot, IdPair::same(serial), literal, self.first)
             }
             (RowAction::Delete, _, []) => {
-                self.overwrite(twin);
+                self.overwrite(id_pair);
                 self.slots.remove(slot, self.first, &mut self.steps)
             }
             (RowAction::Increment(_) | RowAction::Delete, _, _) => None,
         }
     }
 
-    fn overwrite(&mut self, value: Twin) {
+    fn overwrite(&mut self, value: IdPair) {
         self.overwritten.push(value.merged);
         self.predecessors.push(value.plain);
     }
@@ -203,7 +220,7 @@ impl<'a> Applying<'a> {
         }
         if note.recreates {
             // The merged tree gets a new top-level map, so the plain one must lose all its old values.
-            let is_new = |field: SlotIndex| self.slots.twin(field).merged >= self.first;
+            let is_new = |field: SlotIndex| self.slots.id_pair(field).merged >= self.first;
             self.slots.children(SlotIndex::ROOT).iter().all(is_new).then(|| self.overwritten.clear())?;
         }
         named.sort_unstable();

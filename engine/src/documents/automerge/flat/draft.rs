@@ -1,7 +1,11 @@
 //! Applies a request to a flat document, and describes only the parts that it touches.
 //!
 //! [`edit`](crate::documents::automerge::edit) defines what a request means. This module gives the same result where
-//! no value has a rival. It returns `None` for a move, and for every request that is invalid or unusual.
+//! nothing conflicts. It returns `None` for a move, and for every request that is invalid or unusual.
+//!
+//! That description is a *draft*. For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
+//! `Object({"b": Array([Kept(0..1), Inserted(6)])})`. The `differ*` functions compute it for a PUT or merge patch.
+//! After `None`, the caller builds the full state, which decides.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -36,7 +40,7 @@ pub(super) enum Draft<'a> {
     Array(Vec<Piece<'a>>),
 }
 
-/// The numbers are indexes in the stored list.
+/// A part of an edited array. The numbers are indexes in the stored list.
 pub(super) enum Piece<'a> {
     Kept(Range<usize>),
     Stored(usize, Draft<'a>),
@@ -85,12 +89,13 @@ pub(super) fn recreation<'a>(root: Subtree<'_>, edit: &'a Edit) -> Option<Draft<
     Some(without_others(root, drafts))
 }
 
+/// Completes the drafts of a map by removing every field that they do not name.
 fn without_others<'a>(map: Subtree<'_>, mut drafts: BTreeMap<Cow<'a, str>, Draft<'a>>) -> Draft<'a> {
     map.children().for_each(|field| _ = drafts.entry(field.key().to_owned().into()).or_insert(Draft::Removed));
     Draft::Object(drafts)
 }
 
-/// `level` counts the containers around the value.
+/// Compares a stored value with the requested one. `level` counts the containers around the value.
 fn differ<'a>(stored: Subtree<'_>, value: &'a Value, body: Body, level: usize) -> Option<Draft<'a>> {
     match (stored.literal(), value) {
         (Literal::Map, Value::Object(fields)) => differ_fields(stored, fields, body, level),

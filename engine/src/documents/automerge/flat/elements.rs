@@ -1,7 +1,8 @@
-//! [Aligns](align) a stored list with a new array, and builds values only for the part that differs.
+//! [Aligns](align) a list of the flat form with a new array: decides which old element each new one is.
 //!
-//! The alignment first pairs the elements at both ends that are the same. This module does that on the slots, and
-//! passes the elements in between to [`align`].
+//! Two elements are the same if they are equal, or have the same unique *identifier*, such as an `id` field. This
+//! module pairs such elements at both ends without building their JSON, and passes only the rest to [`align`]. If `[a,
+//! b, c, d]` becomes `[a, x, d]`, the rest is `[b, c]` and `[x]`.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -31,6 +32,8 @@ pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(El
     if list.len() == new.len() && rest().all(|(old, new)| old.equals(new, Equality::Value)) {
         return Some(None);
     }
+
+    // An identifier that either array repeats identifies nothing.
     let repeated = LazyCell::new(|| {
         let old = repeats(list.children().filter_map(Identifier::of_stored));
         &old | &repeats(new.iter().filter_map(Identifier::of))
@@ -42,6 +45,8 @@ pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(El
         let is_same = is_equal || Identifier::of_stored(old) == Identifier::of(new) && is_unique(new);
         is_same.then_some((ElementSource::Stays(from), is_equal))
     };
+
+    // Pair the common start, and then the common end.
     let mut sources: Vec<(ElementSource, bool)> = Vec::with_capacity(new.len());
     sources.extend((0..equal).map(|at| (ElementSource::Stays(at), true)));
     sources.extend((equal..).map(|at| (at, at)).map_while(pair));
@@ -62,6 +67,7 @@ pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(El
     Some(Some(sources))
 }
 
+/// The identifiers that occur more than once.
 fn repeats<'a>(identifiers: impl Iterator<Item = Identifier<'a>>) -> BTreeSet<Identifier<'a>> {
     let mut sorted: Vec<Identifier<'a>> = identifiers.collect();
     sorted.sort_unstable();

@@ -1,8 +1,13 @@
-//! Builds the slots of a full state, if its two trees show the same values and none has a rival.
+//! Turns a full state into the *slots* of the flat form: one for each field and element.
+//!
+//! A full state has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
+//! so an earlier release, reads. This module walks the *view*, which is the merged tree as JSON, beside the plain tree.
+//! It returns `None` unless both show the same values, and none has a *rival* that lost a conflict. A `host` is the
+//! plain map or list that corresponds to a container of the view.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::slots::{ElementPosition, Identity, Size, SlotIndex, Slots, Twin};
+use super::slots::{ElementPosition, IdPair, Identity, Size, SlotIndex, Slots};
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::{Atom, Id};
 use crate::documents::automerge::read;
@@ -11,7 +16,8 @@ use crate::documents::automerge::state::FullState;
 use crate::documents::automerge::tree::Node;
 use crate::documents::automerge::view::{Array, Content, ElementOrigin, Item, Object};
 
-/// `is_seen` must hold for every id that the slots name.
+/// Builds the slots. `is_seen` tells whether the document's head has seen an operation, and must hold for every id that
+/// the slots name.
 pub(super) fn slots(state: &FullState, is_seen: impl Fn(Id) -> bool) -> Option<Slots> {
     let view = read::document(state);
     let mut walk = FlattenWalk { state, found: Vec::new(), unvisited: VecDeque::new() };
@@ -24,6 +30,8 @@ pub(super) fn slots(state: &FullState, is_seen: impl Fn(Id) -> bool) -> Option<S
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
+
+    // Slots store short numbers for ids, which must be assigned in ascending order.
     let mut ids: Vec<Id> = walk.found.iter().flat_map(PendingSlot::ids).collect();
     ids.sort_unstable();
     ids.dedup();
@@ -55,6 +63,7 @@ struct PendingSlot<'a> {
     literal: Literal<'a>,
 }
 
+/// Where a slot is in its container. [`ElementPosition`] explains the fields of an element.
 enum Heading<'a> {
     Field(&'a str),
     Element { insertion: [Id; 2], shown_at: Id, identity: Digest },
@@ -132,14 +141,14 @@ impl PendingSlot<'_> {
 
     fn add_to(&self, slots: &mut Slots, parent: SlotIndex) -> Option<SlotIndex> {
         let serial = |id: Id| slots.ids().serial(id);
-        let twin = |[plain, merged]: [Id; 2]| Some(Twin { plain: serial(plain)?, merged: serial(merged)? });
-        let value = twin(self.value)?;
+        let id_pair = |[plain, merged]: [Id; 2]| Some(IdPair { plain: serial(plain)?, merged: serial(merged)? });
+        let value = id_pair(self.value)?;
         match self.heading {
             Heading::Field(key) => slots.add_field(parent, key, value, self.literal),
             Heading::Element { insertion, shown_at, identity } => {
                 let identity = Identity::Known(identity);
                 let element_position =
-                    ElementPosition { insertion: twin(insertion)?, shown_at: serial(shown_at)?, identity };
+                    ElementPosition { insertion: id_pair(insertion)?, shown_at: serial(shown_at)?, identity };
                 slots.add_element(parent, slots.children(parent).len(), element_position, value, self.literal)
             }
         }

@@ -1,4 +1,8 @@
 //! Numbers the ids of a flat document, so that a value can name an id in four bytes.
+//!
+//! An id is an operation's counter and author. The operations of a change have consecutive counters, so the table
+//! stores only where each *run* begins. With the runs `(1, 1@a)` and `(4, 9@b)`, serial 3 is `3@a` and serial 5 is
+//! `10@b`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
-//! Reads the value in a slot as JSON.
+//! Reads a *slot* of the flat form, which is a field or element, as JSON.
+//!
+//! It also gives writers a slot's *targets*: the container and key that an operation names to write there. A full state
+//! has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and so an
+//! earlier release, reads. Ids can differ between them, so targets come in pairs, the plain one first.
 
 use serde::{Serialize, Serializer};
 use serde_json::{Number, Value};
@@ -109,7 +113,7 @@ impl<'a> Subtree<'a> {
         }
     }
 
-    /// As [`Item::shape`](crate::documents::automerge::view::Item::shape).
+    /// Hashes the value with its contents, as [`Item::shape`](crate::documents::automerge::view::Item::shape) does.
     pub(super) fn shape(self) -> Digest {
         let literal = self.literal();
         if literal == Literal::Map {
@@ -132,13 +136,13 @@ impl<'a> Subtree<'a> {
         }
     }
 
-    /// The same for a new field of this map.
+    /// The targets of a new field of this map.
     pub(super) fn field_targets(self, key: &str) -> [Target; 2] {
         let key = OpKey::Field(key.into());
         self.targets_at([key.clone(), key])
     }
 
-    /// The same for a new element of this list.
+    /// The targets of a new element of this list.
     pub(super) fn insertion_targets(self, after: Option<SlotIndex>) -> [Target; 2] {
         let element_position = after.and_then(|after| self.slots.element_position(after));
         let positions = [
@@ -149,8 +153,8 @@ impl<'a> Subtree<'a> {
     }
 
     fn targets_at(self, [plain, merged]: [OpKey; 2]) -> [Target; 2] {
-        let twin = self.slots.twin(self.index);
-        [(twin.plain, plain), (twin.merged, merged)]
+        let id_pair = self.slots.id_pair(self.index);
+        [(id_pair.plain, plain), (id_pair.merged, merged)]
             .map(|(container, key)| Target { container: self.slots.ids().id(container), key })
     }
 

@@ -5,6 +5,11 @@
 //!
 //! A creation writes the values of a container one after the other, so the container stores only their range. It is
 //! *opened*, and gets a list of its own, when a change adds or removes one of them.
+//!
+//! Slots keep the ids that later changes can name, as short numbers called *serials*. A full state has two trees: the
+//! *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. A
+//! value has an id in each. An element also has a *position*, the id of its insertion, and an *identity*, a hash that
+//! equal concurrent insertions share.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
@@ -24,7 +29,7 @@ pub(super) const SCALAR_BYTES: usize = 8;
 pub(super) struct Slots {
     slots: Vec<Slot>,
     ids: Ids,
-    /// By the serial of a value or position in the plain tree. The root stands for none.
+    /// The slot of each value and position of the plain tree, by its serial. The root stands for no slot.
     by_serial: Vec<SlotIndex>,
     opened: Vec<Opened>,
     /// The field names and texts, those of removed slots included.
@@ -34,7 +39,7 @@ pub(super) struct Slots {
     opened_entries: usize,
 }
 
-/// Of a slot.
+/// The index of a slot in the array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SlotIndex(u32);
 
@@ -48,7 +53,7 @@ pub(super) struct Size {
 /// The ids of one value or position in the two trees of a full state. They differ after a move, and after the first
 /// increment of an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Twin {
+pub(super) struct IdPair {
     pub(super) merged: Serial,
     pub(super) plain: Serial,
 }
@@ -57,7 +62,7 @@ pub(super) struct Twin {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct ElementPosition {
     /// The position that holds its values.
-    pub(super) insertion: Twin,
+    pub(super) insertion: IdPair,
     /// The merged position that shows it: the insertion, or the marker of a move.
     pub(super) shown_at: Serial,
     pub(super) identity: Identity,
@@ -74,7 +79,7 @@ pub(super) enum Identity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Slot {
     parent: SlotIndex,
-    value: Twin,
+    value: IdPair,
     label: Label,
     content: Stored,
     depth: u8,
@@ -101,6 +106,7 @@ enum Stored {
     List(Members),
 }
 
+/// A range of `Slots::slots`, or of the bytes of `Slots::text`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct SlotSpan {
     start: u32,
@@ -119,7 +125,7 @@ struct Opened {
     slots: VecDeque<SlotIndex>,
     /// Where the last search ended. A change names the elements of a list in ascending order.
     cursor: usize,
-    /// Those of the elements, once one has been inserted.
+    /// The identities of a list's elements. They are computed at the first insertion.
     identities: Option<BTreeSet<Digest>>,
 }
 
@@ -135,8 +141,8 @@ impl SlotIndex {
     pub(super) const ROOT: Self = Self(0);
 }
 
-impl Twin {
-    pub(super) const fn of(serial: Serial) -> Self {
+impl IdPair {
+    pub(super) const fn same(serial: Serial) -> Self {
         Self { merged: serial, plain: serial }
     }
 
@@ -175,7 +181,7 @@ impl Default for Slots {
     fn default() -> Self {
         let root = Slot {
             parent: SlotIndex::ROOT,
-            value: Twin::of(Serial::ROOT),
+            value: IdPair::same(Serial::ROOT),
             label: Label::Field(SlotSpan::EMPTY),
             content: Stored::Map(Members::Range(SlotSpan::EMPTY)),
             depth: 0,
@@ -200,7 +206,7 @@ impl Slots {
         self.slot(index).parent
     }
 
-    pub(super) fn twin(&self, index: SlotIndex) -> Twin {
+    pub(super) fn id_pair(&self, index: SlotIndex) -> IdPair {
         self.slot(index).value
     }
 
@@ -219,7 +225,7 @@ impl Slots {
         }
     }
 
-    /// Empty for an element.
+    /// The name of a field. It is empty for an element.
     #[inline]
     pub(super) fn key(&self, index: SlotIndex) -> &str {
         if let Label::Field(key) = self.slot(index).label { self.text(key) } else { "" }
@@ -230,7 +236,7 @@ impl Slots {
         if let Label::Element(element_position) = self.slot(index).label { Some(element_position) } else { None }
     }
 
-    /// A scalar has none.
+    /// The fields or elements of a container. A scalar has none.
     #[inline]
     pub(super) fn children(&self, index: SlotIndex) -> ChildSlots<'_> {
         match self.members(index) {
@@ -249,7 +255,7 @@ impl Slots {
     /// The slot whose live value has this id in the plain tree.
     #[inline]
     pub(super) fn with_value(&self, plain: Serial) -> Option<SlotIndex> {
-        self.live(plain).filter(|index| self.twin(*index).plain == plain)
+        self.live(plain).filter(|index| self.id_pair(*index).plain == plain)
     }
 
     /// The element with this position in the plain tree.
@@ -260,7 +266,7 @@ impl Slots {
         })
     }
 
-    /// Of an element, which may be removed.
+    /// The identity of an element, even of a removed one.
     pub(super) fn identity(&self, index: SlotIndex) -> Digest {
         self.element_position(index).map_or_else(Digest::default, |element_position| match element_position.identity {
             Identity::Initial(number) => Digest::initial(number),
@@ -269,7 +275,7 @@ impl Slots {
         })
     }
 
-    /// Those of a list's elements.
+    /// The identities of a list's elements.
     pub(super) fn identities(&self, list: SlotIndex) -> Cow<'_, BTreeSet<Digest>> {
         match self.opened(list).and_then(|opened| opened.identities.as_ref()) {
             Some(identities) => Cow::Borrowed(identities),
@@ -338,7 +344,7 @@ impl Slots {
 
 /// Writing. After `None`, the slots are unusable.
 impl Slots {
-    /// See [`Ids::extend`].
+    /// Assigns serials to `count` ids from `first` on; see [`Ids::extend`].
     pub(super) fn number(&mut self, first: Id, count: u32) -> Option<Serial> {
         let serial = self.ids.extend(first, count)?;
         reserve(&mut self.by_serial, count as usize + 1);
@@ -359,7 +365,7 @@ impl Slots {
         &mut self,
         map: SlotIndex,
         key: &str,
-        value: Twin,
+        value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
         matches!(self.slot(map).content, Stored::Map(_)).then_some(())?;
@@ -375,7 +381,7 @@ impl Slots {
         list: SlotIndex,
         at: usize,
         element_position: ElementPosition,
-        value: Twin,
+        value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
         matches!(self.slot(list).content, Stored::List(_)).then_some(())?;
@@ -384,7 +390,7 @@ impl Slots {
         Some(index)
     }
 
-    /// The place of an element in its list. Adds the elements that the search has passed to `steps`.
+    /// The index of an element in its list. Adds the elements that the search has passed to `steps`.
     pub(super) fn rank(&mut self, element: SlotIndex, steps: &mut usize) -> Option<usize> {
         let opened = match self.members(self.parent(element))? {
             Members::Range(range) => return Some(element.0.checked_sub(range.start)? as usize),
@@ -400,7 +406,7 @@ impl Slots {
         Some(*cursor)
     }
 
-    /// Call before inserting into a list that an earlier change has created.
+    /// Caches the identities of a list. Call it before inserting into a list that an earlier change has created.
     pub(super) fn list_identities(&mut self, list: SlotIndex) -> Option<()> {
         if let Cow::Owned(identities) = self.identities(list) {
             self.open(list)?.identities = Some(identities);
@@ -415,8 +421,15 @@ impl Slots {
         self.open(self.parent(element))?.identities.as_mut()?.insert(identity).then_some(())
     }
 
-    /// `None` if the old value holds one that is as new as `first`: that write would be a conflict.
-    pub(super) fn replace(&mut self, index: SlotIndex, value: Twin, literal: Literal<'_>, first: Serial) -> Option<()> {
+    /// Replaces the value of a slot. `first` is the first operation of the current change. Returns `None` if that
+    /// change has written into the old value, because such a write would be a conflict.
+    pub(super) fn replace(
+        &mut self,
+        index: SlotIndex,
+        value: IdPair,
+        literal: Literal<'_>,
+        first: Serial,
+    ) -> Option<()> {
         self.clear(index, first)?;
         let content = self.store(literal, self.slot(index).depth)?;
         *self.by_serial.get_mut(value.plain.0 as usize)? = index;
@@ -425,7 +438,7 @@ impl Slots {
         Some(())
     }
 
-    /// Fails like [`Slots::replace`].
+    /// Removes a field or element. Fails like [`Slots::replace`].
     pub(super) fn remove(&mut self, index: SlotIndex, first: Serial, steps: &mut usize) -> Option<()> {
         let parent = self.parent(index);
         let at = match self.slot(index).label {
@@ -453,7 +466,7 @@ impl Slots {
         parent: SlotIndex,
         at: usize,
         label: Label,
-        value: Twin,
+        value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
         let (index, depth) = (SlotIndex(u32::try_from(self.slots.len()).ok()?), self.slot(parent).depth + 1);
@@ -518,7 +531,7 @@ impl Slots {
 
     /// Drops the value of a slot, with its contents.
     fn clear(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
-        (self.twin(index).plain < first).then_some(())?;
+        (self.id_pair(index).plain < first).then_some(())?;
         self.size.bytes -= bytes(self.literal(index));
         (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, first))
     }

@@ -1,6 +1,11 @@
 //! Turns a [draft](super::draft) into the operations that the [full writer](crate::documents::automerge::write) gives.
 //!
 //! That writer walks the document in key order and list order, and deletes the removed values of each container last.
+//!
+//! A *draft* lists the fields and elements that an edit touches. A full state has two trees: the *merged* tree holds
+//! what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. Targets and ids
+//! therefore come in pairs. An operation names the plain one, and gets a *role* in the change's note if the merged one
+//! differs.
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
@@ -18,7 +23,7 @@ use crate::documents::automerge::rows::Literal;
 use crate::documents::automerge::view::Item;
 use crate::documents::automerge::written::Written;
 
-/// Also returns the size that the document will have. `first` is the id of the first operation.
+/// Returns the operations, and the size that the document will have. `first` is the id of the first operation.
 pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreates: bool) -> Option<(Written, Size)> {
     let mut writer = FlatWriter { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
     writer.stored(root, draft)?;
@@ -82,6 +87,8 @@ impl FlatWriter {
             |piece: &Piece<'_>| if let Piece::Stored(at, Draft::Removed) = piece { Some(*at) } else { None };
         let removed: Vec<Subtree<'_>> =
             pieces.iter().filter_map(is_removed).filter_map(|at| list.element(at)).collect();
+
+        // Elements with one identity read as one, so a new element must avoid those of the elements that stay.
         let stored = LazyCell::new(|| {
             let freed: BTreeSet<Digest> = removed.iter().map(|element| list.slots.identity(element.index)).collect();
             (list.slots.identities(list.index), freed)
@@ -112,8 +119,10 @@ impl FlatWriter {
     }
 
     fn increment(&mut self, stored: Subtree<'_>, by: i64) -> Option<()> {
-        let ([target, _], twin, id) = (stored.targets(), stored.slots.twin(stored.index), self.written.next());
-        let [plain, counter] = [twin.plain, twin.merged].map(|serial| stored.slots.ids().id(serial));
+        let ([target, _], id_pair, id) = (stored.targets(), stored.slots.id_pair(stored.index), self.written.next());
+        let [plain, counter] = [id_pair.plain, id_pair.merged].map(|serial| stored.slots.ids().id(serial));
+
+        // Automerge cannot add to an integer, so the plain tree gets a counter with the total instead.
         if let Literal::Integer(from) = stored.literal() {
             self.written.push(target, OpAction::Set(Atom::Counter(from.checked_add(by)?)), vec![plain]);
             self.written.role(id, OpRole::Copy(vec![counter]));
@@ -127,13 +136,13 @@ impl FlatWriter {
         Some(())
     }
 
-    /// Returns the value's id in the plain tree.
+    /// Records that a value is overwritten, and returns its id in the plain tree.
     fn overwrite(&mut self, stored: Subtree<'_>) -> Id {
         let (slots, index) = (stored.slots, stored.index);
-        let (twin, Size { nodes, bytes }) = (slots.twin(index), slots.size_of(index));
+        let (id_pair, Size { nodes, bytes }) = (slots.id_pair(index), slots.size_of(index));
         self.size = Size { nodes: self.size.nodes - nodes, bytes: self.size.bytes - bytes };
-        self.overwritten.insert(slots.ids().id(twin.merged));
-        slots.ids().id(twin.plain)
+        self.overwritten.insert(slots.ids().id(id_pair.merged));
+        slots.ids().id(id_pair.plain)
     }
 
     /// Writes a value and its contents, depth first.

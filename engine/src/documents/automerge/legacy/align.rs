@@ -1,4 +1,8 @@
-//! The array difference of 4847fd2, which pairs unequal elements by identifying field, position or similarity.
+//! Decides which old element each element of a new array is. It pairs equal elements first, and then the others by
+//! identifying field, position or similarity.
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,9 @@
 //! Preserves counters across moves.
 //!
 //! A move deletes an object and reinserts it from JSON, where counters are plain numbers.
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 

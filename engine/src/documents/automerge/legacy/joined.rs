@@ -6,6 +6,9 @@
 //!
 //! The operations of a class are *copies* of each other. An `index` selects a change of the [`Region`], and a `number`
 //! an operation of a change.
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;

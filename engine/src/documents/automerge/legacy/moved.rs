@@ -3,6 +3,9 @@
 //! Automerge expresses a move as a delete and an insert, which would lose writes to the deleted element.
 //! [`Moves`] guesses which deletes and inserts were moves. [`carry`] then merges what was written to the deleted
 //! element (*theirs*) into the inserted one (*ours*).
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,19 +162,19 @@ fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, Changed<'_>> {
 
 /// Pairs by equality, then identity. Returns the unpaired rest of `before`.
 fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut Vec<Move>) -> Vec<(OpId, Value)> {
-    let mut places: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
+    let mut inserted: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
     for (id, value) in after.iter().rev() {
-        places.entry(value.to_string()).or_default().push(id.clone());
+        inserted.entry(value.to_string()).or_default().push(id.clone());
     }
     let mut changed = Vec::new();
     for (from, before) in before {
-        match places.get_mut(&before.to_string()).and_then(Vec::pop) {
+        match inserted.get_mut(&before.to_string()).and_then(Vec::pop) {
             Some(to) => moves.push(Move { from, to, before }),
             None => changed.push((from, before)),
         }
     }
 
-    let left: BTreeSet<OpId> = places.into_values().flatten().collect();
+    let left: BTreeSet<OpId> = inserted.into_values().flatten().collect();
     after.retain(|(id, _)| left.contains(id));
     let mut gone = Vec::new();
     for (from, before) in changed {
@@ -344,7 +347,7 @@ struct Locations(BTreeMap<OpId, (Option<OpId>, Prop)>);
 
 impl Locations {
     fn from_document(doc: &Automerge) -> Self {
-        let mut places = BTreeMap::new();
+        let mut locations = BTreeMap::new();
         let mut next = vec![(ObjId::Root, ObjType::Map)];
         while let Some((container, kind)) = next.pop() {
             let within: Vec<(ObjId, Prop, Option<ObjType>)> = if kind == ObjType::List {
@@ -357,12 +360,12 @@ impl Locations {
 
             for (id, prop, kind) in within {
                 if let (Some(kind), Some(operation)) = (kind, operation(&id)) {
-                    places.insert(operation, (self::operation(&container), prop));
+                    locations.insert(operation, (self::operation(&container), prop));
                     next.push((id, kind));
                 }
             }
         }
-        Self(places)
+        Self(locations)
     }
 
     fn pointer(&self, id: &OpId) -> String {

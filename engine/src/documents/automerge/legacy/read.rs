@@ -2,6 +2,9 @@
 //!
 //! Of concurrent values, the greatest operation id wins. If the winner is a map, all concurrent maps read as their
 //! union, recursively.
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use std::collections::BTreeSet;
 
@@ -196,7 +199,7 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
         let parent = self.pointer.len();
         pointer_push(&mut self.pointer, token);
         if candidates.len() > 1 {
-            self.note(candidates, level + 1);
+            self.record_conflict(candidates, level + 1);
         }
 
         if let Some(winner) = candidates.last() {
@@ -216,7 +219,7 @@ impl<'a, R: ReadDoc> Conflicts<'a, R> {
     }
 
     /// Lists a conflict, the winner first, unless all candidates read the same. All maps count as one value.
-    fn note(&mut self, candidates: &[Candidate], level: usize) {
+    fn record_conflict(&mut self, candidates: &[Candidate], level: usize) {
         let mut maps_shown = false;
         let mut values = Vec::new();
         for held in candidates.iter().rev() {

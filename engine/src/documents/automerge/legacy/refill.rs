@@ -1,6 +1,10 @@
 //! Writes the merged value of a moved element into the temporary Automerge document. On error, callers must roll back.
 //!
-//! In a union of maps, a field is written to the map with the greatest id and removed from the rest.
+//! That document exists only for one read. Concurrent maps in one field read as their union, so a field is written to
+//! the map with the greatest id and removed from the rest.
+//!
+//! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
+//! values.
 
 use automerge::hydrate::{Map as StoredMap, MapValue, Value as Stored};
 use automerge::transaction::{Transactable, Transaction};

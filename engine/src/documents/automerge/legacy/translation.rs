@@ -1,7 +1,14 @@
 //! Applies the operations of an earlier release to the merged tree.
 //!
-//! Their author read the plain tree, so they may name copies. Those operations go to the values that the copies stand
-//! for. Without copies, the merged tree gets the same operations as the plain one.
+//! A full state has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
+//! so an earlier release, reads.
+//!
+//! The plain tree can hold *copies*. For example, it shows a move as a delete and an inserted copy, while the merged
+//! tree keeps the element, the copy's *origin*. If an earlier release then edits the copy, this module redirects the
+//! edit to the origin. Without copies, both trees get the same operations.
+//!
+//! Overwriting a container also *covers* what the author had seen inside it, so that only concurrent writes in there
+//! become conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

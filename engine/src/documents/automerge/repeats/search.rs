@@ -1,4 +1,8 @@
-//! Finds the elements that retries have doubled or revived.
+//! Finds the *surplus* array elements: those that retries have doubled or revived.
+//!
+//! An *attempt* is a change that carries out a request with an idempotency key. It is a *difference* if its server
+//! compared the client's array with its own, as for a PUT. Suppose that A holds `[a, b]`, B holds `[a]`, and both
+//! receive `[a, b, c]`. Both add `c`. B, the *copier*, also adds a copy of the `b` that A, the *holder*, already had.
 //!
 //! Two equal values of an array are *one value* if two attempts of a request have each added one, or if one attempt has
 //! added it only because its server lacked the one that the other server held. That relation is transitive: the retries
@@ -9,6 +13,8 @@
 //!   know different requests do not remove each other's choice.
 //!
 //! An element goes if all its values are revived or doubled, and it has no conflict.
+//!
+//! Values compare by their *shape*, a hash of their contents. The change that removes the elements is a *correction*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

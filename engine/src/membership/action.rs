@@ -1,4 +1,7 @@
 //! Outputs and errors of the membership protocol.
+//!
+//! A *stream* is a peer session, and a *seed* is a configured address to join through. A *boot* is one run of a node. A
+//! node raises its *incarnation* to refute a suspicion. A *record* is a member's description of itself.
 
 use std::sync::Arc;
 

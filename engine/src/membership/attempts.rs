@@ -15,7 +15,7 @@ pub(super) struct Attempts(BTreeMap<Address, Dial>);
 #[derive(Clone, Debug)]
 struct Dial {
     node: NodeId,
-    /// A refusal says nothing about a later boot.
+    /// The run of the member that was dialed. A refused connection says nothing about a later run.
     boot: Boot,
     since: Instant,
 }

@@ -1,6 +1,8 @@
-//! Tracks missing members and vacated addresses.
+//! Tracks missing members and vacated addresses, for the operator's reports.
 //!
-//! Operators need to see a missing member even after it is reaped, but not connection errors for a vacated address.
+//! A member is *missing* if it has failed or stopped, and is not retired. Operators need to see it even after it is
+//! *reaped*, which drops it from the member table. An address is *vacated* once its member has moved or retired.
+//! Connection errors there are expected, so operators need not see them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -140,7 +142,7 @@ impl Departures {
 
         self.vacate(known.vacated);
         let own = self.own.clone();
-        self.note_move(&known.own, &own);
+        self.record_move(&known.own, &own);
     }
 
     /// Marks a member as present, retired or missing, by the status that it has had from `since` on.
@@ -166,7 +168,7 @@ impl Departures {
         self.mark_missing(Missing { record, stopped: entry.status == Status::Left, since });
     }
 
-    pub(super) fn note_move(&mut self, from: &[Address], to: &[Address]) {
+    pub(super) fn record_move(&mut self, from: &[Address], to: &[Address]) {
         let left = from.iter().filter(|address| !to.contains(address)).cloned();
         self.vacate(left);
     }

@@ -1,4 +1,8 @@
 //! Connects to members, with backoff, and looks for better routes to connected ones.
+//!
+//! A *stream* is a peer session. The [`Mesh`] chooses the *neighbours*, with which this node keeps one. A member lists
+//! its addresses best first, so a route is *better* if it uses an earlier address, or replaces a circuit. A member is
+//! *live* while it is alive or suspect.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
 //! What this node knows about one member: the state that gossip replicates, and its own contact with the member.
+//!
+//! A *record* is a member's description of itself. A *boot* is one run of a node, and its *incarnation* is a counter
+//! that only the node raises, to *outbid* what others say about it. An *accuser* is a node that suspects the member.
+//! Messages travel as datagrams or on a *stream*, a peer session. Datagrams are *verified* once one has arrived from
+//! the member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,6 +208,8 @@ impl Entry {
     }
 
     pub(super) fn set_record(&mut self, record: Arc<Record>) {
+        assert_eq!(record.node, self.node, "an entry stays with its member");
+
         self.name_hash = name_hash(&record.name);
         self.record = record;
     }

@@ -1,4 +1,7 @@
-//! Reasons for status changes.
+//! Explains to operators why a member's status has changed.
+//!
+//! A node *accuses* a member when it cannot reach it, and a running member *refutes* that. A [`Standing`] is the status
+//! that an update reports, with its accuser.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! The gossip queue: one slot per member, least transmitted first.
+//!
+//! When a member's state changes, the node queues it here. Outgoing messages *piggyback* as many queued updates as fit.
+//! An update leaves the queue after a number of transmissions that grows with the logarithm of the cluster's size. A
+//! *full* update carries the member's whole description, and a *brief* one only its version and status.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +76,7 @@ impl Queue {
 
         planted!(core.faults, NewsUntold, return updates);
         updates.extend(self.take(core, budget, now));
+        assert!(updates.len() <= UPDATES_MAX, "peers reject a message with more updates");
         updates
     }
 

@@ -42,14 +42,14 @@ impl LocalHealth {
         sometimes!("sick as can be", self.penalty == PENALTY_MAX);
     }
 
-    pub(super) fn note_answer(&mut self, target: NodeId, now: Instant) {
+    pub(super) fn record_answer(&mut self, target: NodeId, now: Instant) {
         self.penalty = self.penalty.saturating_sub(1);
-        self.note(ProbeOutcome { at: now, target, answered: true });
+        self.record(ProbeOutcome { at: now, target, answered: true });
     }
 
     /// Adds no penalty: one silent member has probably failed.
-    pub(super) fn note_miss(&mut self, target: NodeId, now: Instant) {
-        self.note(ProbeOutcome { at: now, target, answered: false });
+    pub(super) fn record_miss(&mut self, target: NodeId, now: Instant) {
+        self.record(ProbeOutcome { at: now, target, answered: false });
     }
 
     /// Whether so many members are silent that this node is more likely partitioned than they are down.
@@ -70,7 +70,7 @@ impl LocalHealth {
         missed.len() >= PARTITION_TARGETS_MIN && missed.len() > answered
     }
 
-    fn note(&mut self, outcome: ProbeOutcome) {
+    fn record(&mut self, outcome: ProbeOutcome) {
         if self.outcomes.len() >= OUTCOMES_MAX {
             self.outcomes.pop_front();
         }
@@ -91,7 +91,7 @@ mod tests {
         let mut health = LocalHealth::default();
         (0..100).for_each(|_| health.lower());
         assert_eq!(health.slowdown(), 9);
-        (0..100).for_each(|_| health.note_answer(NodeId([1; 16]), at(0)));
+        (0..100).for_each(|_| health.record_answer(NodeId([1; 16]), at(0)));
         assert_eq!(health.slowdown(), 1);
     }
 
@@ -99,12 +99,12 @@ mod tests {
     fn three_silent_members_suggest_a_partition_until_one_answers() {
         let mut health = LocalHealth::default();
         for member in [1, 2, 2, 1] {
-            health.note_miss(NodeId([member; 16]), at(1));
+            health.record_miss(NodeId([member; 16]), at(1));
         }
         assert!(!health.seems_partitioned(at(2)), "repeated misses of one member count once");
-        health.note_miss(NodeId([3; 16]), at(2));
+        health.record_miss(NodeId([3; 16]), at(2));
         assert!(health.seems_partitioned(at(600)), "misses since the last answer do not age");
-        health.note_answer(NodeId([1; 16]), at(600));
+        health.record_answer(NodeId([1; 16]), at(600));
         assert!(!health.seems_partitioned(at(600)));
     }
 }

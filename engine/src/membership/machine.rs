@@ -1,4 +1,18 @@
 //! The interface of membership. It routes each input to the parts, and their results back.
+//!
+//! The [parent module](super) explains the protocol, SWIM, and its parts. These terms recur here:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | record | a member's description of itself |
+//! | boot | one run of a node |
+//! | stream | a peer session |
+//! | live | alive or suspect |
+//! | restored | known only from this node's previous run |
+//! | listed, reaped | in the member table; dropped from it, some time after failing or leaving |
+//! | stranger | a connected peer that is not in the table |
+//! | standing | the status that an update reports, with its accuser |
+//! | contest | a probe that verifies another node's report of a failure |
 
 mod accuse;
 mod install;
@@ -269,7 +283,7 @@ impl Membership {
 
     /// Reports an authentic datagram from the current boot of `peer`.
     pub fn on_datagram_verified(&mut self, peer: NodeId, _now: Instant) {
-        self.mesh.note_datagram();
+        self.mesh.record_datagram();
         if let Some(entry) = self.core.table.get_mut(&peer) {
             entry.link_mut().datagrams = true;
         }

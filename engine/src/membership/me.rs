@@ -1,4 +1,8 @@
 //! This node's own entry in the cluster: its record, its status, and the limits on raising its incarnation.
+//!
+//! The *incarnation* counts the node's starts and refutations. The node *outbids* what others say about it by
+//! publishing a higher one. A *boot* is one run of a node, so another boot that keeps outbidding this one is a
+//! duplicate process.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -15,7 +19,7 @@ const DUPLICATE_BOOTS_MAX: usize = 64;
 #[derive(Clone, Debug)]
 pub(super) struct Me {
     member: Member,
-    /// This node's term of the view hash.
+    /// What this node adds to the hash of the member table.
     hash: u64,
     /// The highest start count that peers can force during this run.
     starts_max: u32,
@@ -60,6 +64,8 @@ impl Me {
     /// Replaces the record with one of a higher incarnation.
     pub(super) fn raise(&mut self, record: Arc<Record>) {
         assert!(record.incarnation > self.record.incarnation, "an incarnation only rises");
+        assert!(record.node == self.record.node && record.boot == self.record.boot, "a run keeps its identity");
+
         self.member.record = record;
         self.update_hash();
     }
@@ -73,8 +79,8 @@ impl Me {
         (next.starts <= self.starts_max).then_some(next)
     }
 
-    /// Notes that another boot has outbid this one. Returns how often it had done so before.
-    pub(super) fn note_duplicate(&mut self, boot: Boot) -> u8 {
+    /// Records that another boot has outbid this one. Returns how often it had done so before.
+    pub(super) fn record_duplicate(&mut self, boot: Boot) -> u8 {
         let before = self.duplicate_boots.get(&boot).map_or(0, |count| count.saturating_add(1));
         if before > 0 || self.duplicate_boots.len() < DUPLICATE_BOOTS_MAX {
             self.duplicate_boots.insert(boot, before);

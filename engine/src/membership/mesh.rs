@@ -5,6 +5,9 @@
 //!
 //! Ids are hashes and form a ring. A node's successors, in its zone and overall, keep the graph connected. The
 //! successors of a few hashed points keep its diameter small. A join or leave affects only a few nodes.
+//!
+//! A *stream* is a peer session. The mesh of a large cluster is *partial*. There, this module also picks the targets of
+//! gossip, and decides when differing *views*, the hashes of two member tables, call for a *sync* of those tables.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,7 +97,7 @@ impl Mesh {
         }
     }
 
-    pub(super) fn note_datagram(&mut self) {
+    pub(super) fn record_datagram(&mut self) {
         self.datagrams = true;
     }
 

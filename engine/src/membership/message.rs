@@ -1,4 +1,7 @@
 //! Membership messages, encoded with postcard. No type is recursive and every list is bounded.
+//!
+//! A *record* is a member's description of itself. Its version is an *incarnation*, which only that member raises, and
+//! a *boot*, which identifies one run. A *sync* exchanges the parts of two member tables that differ.
 
 use std::sync::Arc;
 

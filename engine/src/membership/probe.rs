@@ -4,6 +4,10 @@
 //! asks a few other members, the *helpers*, to ping it too. Each helper replies with a vouch or a nack.
 //!
 //! The [`Prober`] changes no member's status. It returns a [`Finding`], and its caller raises the suspicion.
+//!
+//! A *vouch* says that the target has answered the helper, and a *nack* that it has not. Pings travel as datagrams or
+//! on a *stream*, a peer session. In a *partial mesh*, which large clusters use, most pairs have no stream. *Local
+//! health* falls when this node misses replies, and then stretches its timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,6 +39,10 @@ const DATAGRAMS_MISSED_MAX: u8 = 5;
 /// Consecutive lost datagram probes before trying the next address.
 const UNANSWERED_MAX: u8 = 3;
 const UNANSWERED_KEPT_MAX: usize = 1_024;
+/// A new sample makes up one part in this many of the smoothed round-trip time, as in TCP.
+const RTT_SMOOTHING: u32 = 8;
+/// The direct phase lasts this many round trips, within the configured bounds.
+const TIMEOUT_RTTS: u32 = 4;
 
 /// The probes in progress, and whose turn is next.
 #[derive(Clone, Debug)]
@@ -247,7 +255,7 @@ impl Prober {
         if entry.refuses_connections() {
             sometimes!("probe refused");
             self.pending.remove(&seq);
-            cx.health.note_miss(target, now);
+            cx.health.record_miss(target, now);
             return Some(Finding::Unanswered { node: target, refused: true });
         }
 
@@ -284,7 +292,7 @@ impl Prober {
         if probe.nacks < probe.helpers || probe.helpers == 0 {
             cx.health.lower();
         }
-        cx.health.note_miss(probe.target, now);
+        cx.health.record_miss(probe.target, now);
 
         let entry = cx.core.table.get(&probe.target)?;
         let heard = entry.contact().last_seen.is_some_and(|seen| seen > probe.sent + probe.timeout);
@@ -308,7 +316,7 @@ impl Prober {
             sometimes!("probe settled by refusal");
             self.pending.remove(&seq);
             cx.core.timers.disarm(&Timer::ProbeEnd(seq));
-            cx.health.note_miss(node, now);
+            cx.health.record_miss(node, now);
             Some(Finding::Unanswered { node, refused: true })
         } else {
             self.probe(cx, node, ProbeKind::Urgent, now);
@@ -352,7 +360,7 @@ impl Prober {
         // An urgent probe races both transports, so its reply by stream says nothing about datagrams.
         if via == Via::Stream && !probe.urgent {
             miss_datagram(cx.core, from);
-            self.note_unanswered(cx, from);
+            self.record_unanswered(cx, from);
         }
         let Some(entry) = cx.core.table.get_mut(&from) else {
             return;
@@ -364,13 +372,14 @@ impl Prober {
         // In the indirect phase, the reply may belong to a later ping, so its delay is no round trip.
         if !probe.indirect {
             let sample = now.since(probe.sent);
-            entry.contact_mut().rtt = Some(entry.contact().rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
+            entry.contact_mut().rtt =
+                Some(entry.contact().rtt.map_or(sample, |rtt| (rtt * (RTT_SMOOTHING - 1) + sample) / RTT_SMOOTHING));
             cx.clock.compare(cx.core, &from, clock, sample, now);
         }
     }
 
     /// Counts a lost datagram probe. After several, moves on to the member's next datagram address.
-    fn note_unanswered(&mut self, cx: &mut Lower<'_>, node: NodeId) {
+    fn record_unanswered(&mut self, cx: &mut Lower<'_>, node: NodeId) {
         let Some(entry) = cx.core.table.get_mut(&node) else { return };
         let link = entry.link_mut();
         link.unanswered += 1;
@@ -388,7 +397,7 @@ impl Prober {
         let probe = self.pending.remove(&seq)?;
         cx.core.timers.disarm(&Timer::ProbeDirect(seq));
         cx.core.timers.disarm(&Timer::ProbeEnd(seq));
-        cx.health.note_answer(probe.target, now);
+        cx.health.record_answer(probe.target, now);
         Some(probe)
     }
 
@@ -436,7 +445,7 @@ impl Prober {
             // Indirect acknowledgements may always beat the stream, so they count as datagram losses too.
             if let Some(probe) = self.finish(cx, seq, now).filter(|probe| !probe.urgent) {
                 miss_datagram(cx.core, probe.target);
-                self.note_unanswered(cx, probe.target);
+                self.record_unanswered(cx, probe.target);
             }
         }
     }
@@ -547,7 +556,7 @@ fn members_in_small_zones(core: &Core) -> usize {
 
 fn timeout_of(core: &Core, entry: &Entry) -> Duration {
     let most = timeout_max(core, entry);
-    entry.contact().rtt.map_or(most, |rtt| (rtt * 4).clamp(core.config.probe_timeout_min, most))
+    entry.contact().rtt.map_or(most, |rtt| (rtt * TIMEOUT_RTTS).clamp(core.config.probe_timeout_min, most))
 }
 
 fn timeout_max(core: &Core, entry: &Entry) -> Duration {

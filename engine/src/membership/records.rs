@@ -1,4 +1,4 @@
-//! Record interning.
+//! Interns the records in which members describe themselves, so that simulated engines share one copy of each.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! Stream routes.
+//! How a peer session, or *stream*, reaches a member, and which addresses would be better. A member lists its addresses
+//! best first.
 
 use crate::identity::Address;
 

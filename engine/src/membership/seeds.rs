@@ -1,4 +1,7 @@
 //! Connects to seeds: often while this node is isolated, and rarely afterwards.
+//!
+//! A *seed* is a configured address through which a node joins its cluster. A node is *isolated* while it has no peer
+//! session, or *stream*, with a member.
 
 use super::action::Action;
 use super::core::{Core, Timer};

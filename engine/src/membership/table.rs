@@ -2,6 +2,9 @@
 //!
 //! Ids form a ring. A *run* is a sorted vector of the members whose ids share a prefix. A *bucket* is the unit of a
 //! sync; unlike runs, buckets are the same on all nodes.
+//!
+//! A *sync* exchanges the buckets whose hashes differ. A member is *live* while it is alive or suspect, and *restored*
+//! if it is known only from this node's previous run.
 
 use std::collections::BTreeMap;
 
@@ -140,7 +143,7 @@ impl MemberTable {
 
         let run_at = self.run_of(&entry.node());
         if let Some(run) = self.runs.get_mut(run_at) {
-            let at = search(run, &entry.node()).unwrap_or_else(|at| at);
+            let at = search(run, &entry.node()).expect_err("the member's old entry was removed");
             if run.len() == run.capacity() {
                 // Grow slowly: these vectors dominate memory in large clusters.
                 run.reserve_exact(1 + run.len() / 8);

@@ -1,4 +1,15 @@
 //! Raises, confirms and expires suspicions.
+//!
+//! ```text
+//!   alive --a probe fails--> suspect --timeout, or connections refused--> failed
+//!     ^                         |
+//!     '---the member refutes----'
+//! ```
+//!
+//! Each node whose probe fails is an *accuser*, and further accusers *confirm* the suspicion, which shortens its
+//! timeout. A [`Standing`] is the status that an update reports, with its accuser. A *restored* member is known only
+//! from this node's previous run. In a *partial mesh*, which large clusters use, a node has sessions with only a few
+//! members.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
 //! Applies a member's new state and its side effects.
+//!
+//! The callers have decided that the state replaces the one in the member table. A *record* is a member's description
+//! of itself, and a *boot* is one run of it. A *restored* member is known only from this node's previous run. A
+//! *stranger* is a peer with a session, or *stream*, but no entry in the table. To *reap* a member is to drop its
+//! entry, some time after it has failed or left.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,7 +153,7 @@ impl Membership {
         }
 
         if let Some(previous) = &difference.moved_from {
-            self.departures.note_move(&previous.addresses, &record.addresses);
+            self.departures.record_move(&previous.addresses, &record.addresses);
         }
         self.update_departures(&node, seconds_before(now, standing.age_s), now);
 

@@ -1,5 +1,13 @@
 //! Applies and sends updates: gossip, refutation and table sync.
 //!
+//! An update *claims* a status for one version of a member's *record*, its description of itself. A version is an
+//! *incarnation* (counts of starts and refutations) and a *boot* (the random id of one run). The higher version wins.
+//! For example, a node that hears "suspect at 3.0" about itself *outbids* that with "alive at 3.1".
+//!
+//! Probes carry a *view*, the hash of the sender's member table. If views keep differing, a *sync* compares the hashes
+//! of the tables' *buckets*, and exchanges those that differ. A *reaped* member was dropped from the table, and a
+//! *restored* one is known only from this node's previous run.
+//!
 //! A record is *first-hand* if its member sent it, and *second-hand* if another member gossiped it. A member *disowns*
 //! a version that is too high to outbid, by insisting on its first-hand record.
 
@@ -63,7 +71,7 @@ impl Membership {
     fn on_peer_update(&mut self, from: NodeId, mut state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
         let Some(entry) = self.core.table.get(&node) else {
-            self.on_unlisted_update(from, state, standing, now);
+            self.on_unknown_member(from, state, standing, now);
             return;
         };
         let held = entry.version();
@@ -117,7 +125,7 @@ impl Membership {
     }
 
     /// Adds a member to the table, unless it is due to be reaped or has been.
-    fn on_unlisted_update(&mut self, from: NodeId, state: MemberState, standing: Standing, now: Instant) {
+    fn on_unknown_member(&mut self, from: NodeId, state: MemberState, standing: Standing, now: Instant) {
         if self.is_past_retention(&standing) {
             return;
         }
@@ -218,7 +226,7 @@ impl Membership {
             return;
         }
 
-        let is_alive = self.core.me.note_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
+        let is_alive = self.core.me.record_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
         planted!(self.core.faults, DoubleIgnored, let is_alive = false);
         let yields = is_alive && boot > self.core.me.record.boot;
         planted!(self.core.faults, FencedAtOnce, let yields = true);

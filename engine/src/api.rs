@@ -1,4 +1,7 @@
-//! Requests, outputs and events.
+//! The types that a driver exchanges with the engine: requests, outputs and events.
+//!
+//! No call waits. A request returns an id, and an [`Event`] with that id answers it later. In the same way, the engine
+//! asks for I/O with an [`Output`], and the driver answers with a [`SessionEvent`] or a [`StorageEvent`].
 
 use std::time::Duration;
 
@@ -115,7 +118,8 @@ pub enum Output<D> {
     Persist {
         /// Identifies the batch in the [`StorageEvent`] that answers it.
         batch: BatchId,
-        /// After refusing a batch, storage must refuse the rest of its epoch, which may depend on it.
+        /// Groups batches that may depend on each other. After refusing a batch, storage must refuse all later ones
+        /// with the same epoch.
         epoch: u32,
         /// First rewrite the recovered data: after a crash it may exist only in the page cache.
         rewrite_tail: bool,
@@ -129,7 +133,7 @@ pub enum Output<D> {
         /// The range and its byte limit.
         query: Query,
     },
-    /// Run the job on any thread and return its verdict.
+    /// Run this computation on any thread, and pass its result, the *verdict*, back to the engine.
     Verify(Job<D>),
     /// Pass it to the application. It needs no answer.
     Event(Event),

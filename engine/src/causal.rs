@@ -13,6 +13,9 @@
 //!
 //! A token names documents by keyed hashes and is signed with the cluster key. A server therefore checks only what the
 //! cluster has issued, and can do so before it knows the client. `docs/protocol.md` has the format.
+//!
+//! A token *covers* a state of a document if it makes a server wait for that state. Its *issuer* is the cluster,
+//! standalone server or leaf that has signed it.
 
 use std::cmp::Reverse;
 
@@ -126,7 +129,10 @@ impl CausalToken {
     pub(crate) fn seal(&self, issuer: IdPrefix, key: IdPrefix, secret: &[u8; 32]) -> String {
         let mut bytes = [&[VERSION][..], &issuer, &key, &encode(&self.fitting())].concat();
         bytes.extend(signature(secret, &bytes));
-        BASE64URL_NOPAD.encode(&bytes)
+
+        let text = BASE64URL_NOPAD.encode(&bytes);
+        assert!(text.len() <= TOKEN_BYTES_MAX, "a server accepts the length of its own tokens");
+        text
     }
 
     /// The entries that fit into a token's text. Of those older than the latest [`DOCUMENTS_COVERED`], system documents

@@ -9,6 +9,9 @@
 //!     | <------------------ Room  | <---------------- Room  |     returns credit
 //!     | End   ------------------> | End   ----------------> |     from any party
 //! ```
+//!
+//! The *carrier* is the server that the manual calls a relay. Each message is a *step*. `Room` returns *credit*: the
+//! number of further bytes that the other end may send.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

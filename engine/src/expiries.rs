@@ -1,4 +1,5 @@
-//! Remembers which updates of the change feed were expiries. [`Summary`](crate::Summary) is frozen, so it cannot say so.
+//! Remembers which updates of the change feed were expiries. A new field for that would break the released
+//! [`Summary`](crate::Summary).
 
 use std::collections::VecDeque;
 

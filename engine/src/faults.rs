@@ -2,6 +2,9 @@
 //!
 //! A bug takes effect only if the crate is built with the feature `planted` and the bug is passed to
 //! [`Engine::new`](crate::Engine::new).
+//!
+//! In this crate, a `Fault` is such a bug, not an injected failure such as a crash. The description of each says what
+//! the buggy engine does. To see its code, search for its name in a `planted!` line.
 
 use std::fmt;
 
@@ -422,7 +425,8 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Planted bugs that show only when a server or leaf returns. [`Fault`] is frozen, so they have a type of their own.
+/// Planted bugs that show only when a server or leaf returns. A new variant would break the released [`Fault`], so
+/// later bugs have types of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReturnFault {
@@ -527,9 +531,10 @@ impl PromiseFault {
     ];
 }
 
-/// The enabled bugs; none by default.
+/// The planted bugs that are enabled; none by default.
 ///
-/// The simulator also keeps here the thresholds that it lowers. Like the bugs, they need the feature `planted`.
+/// This type also carries the simulator's overrides, such as a lower limit on the size of documents. Bugs and overrides
+/// take effect only with the feature `planted`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// One bit for each bug: first those of [`Fault`], then those of the other enums.

@@ -1,6 +1,9 @@
 //! Coverage marks: states that a simulation campaign must reach.
 //!
 //! With the feature `marks`, [`sometimes!`](crate::sometimes) counts hits per thread. Otherwise it compiles to nothing.
+//!
+//! The table below pairs each mark's name with the behaviour that a run has tested if it reaches the mark. To see the
+//! exact condition, search the engine for the name.
 
 use std::cell::Cell;
 
@@ -187,8 +190,8 @@ macro_rules! sometimes {
     };
     ($name:literal, $reached:expr) => {
         if $crate::marks::ENABLED && $reached {
-            const PLACE: u32 = $crate::marks::place($name);
-            $crate::marks::hit(PLACE);
+            const INDEX: u32 = $crate::marks::place($name);
+            $crate::marks::hit(INDEX);
         }
     };
 }
@@ -199,13 +202,13 @@ macro_rules! sometimes {
 /// If it is not listed.
 #[must_use]
 pub const fn place(name: &str) -> u32 {
-    let mut place = 0;
+    let mut index = 0;
     let mut rest = MARKS;
     while let Some((mark, others)) = rest.split_first() {
         if equal(mark.name.as_bytes(), name.as_bytes()) {
-            return place;
+            return index;
         }
-        place += 1;
+        index += 1;
         rest = others;
     }
     panic!("no such mark is listed in marks.rs")
@@ -239,9 +242,9 @@ thread_local! {
 }
 
 /// Counts a mark on this thread.
-pub fn hit(place: u32) {
+pub fn hit(index: u32) {
     HITS.with(|hits| {
-        if let Some(count) = hits.get(place as usize) {
+        if let Some(count) = hits.get(index as usize) {
             count.set(count.get().saturating_add(1));
         }
     });

@@ -1,4 +1,7 @@
 //! Retention settings and reports. See `docs/decisions/bounded-history.md`.
+//!
+//! A *stability round* is the exchange in which the members prove which changes they all hold. A node trims and purges
+//! only those changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -12,6 +12,10 @@
 //! A node accepts all of its cluster keys and sends with the key that the peer last used, or else its first. Counters
 //! and windows survive key rotation. Unauthenticated input creates no state and gets no reply. Switching back to an
 //! earlier key allows no replay.
+//!
+//! A *boot* is one run of a node. The table of peers is a cache with an entry for each boot. An entry becomes
+//! *inactive* when its node restarts or is forgotten, and a full table *evicts* the oldest inactive entry. That has
+//! nothing to do with evicting a server from the cluster.
 
 mod key;
 mod window;
@@ -79,11 +83,11 @@ pub struct Datagrams {
     keys: Option<KeyRing>,
     me: Endpoint,
     peers: BTreeMap<Endpoint, PeerKeys>,
-    /// The one boot of each node in `peers` that is not retired.
+    /// The one boot of each node in `peers` that is active.
     active: BTreeMap<NodeId, Boot>,
     /// Eviction candidates, oldest first.
-    retired: BTreeMap<u64, Endpoint>,
-    retirements: u64,
+    inactive: BTreeMap<u64, Endpoint>,
+    deactivations: u64,
     /// Above the counters of all evicted peers, to prevent nonce reuse.
     first_counter: u64,
 }
@@ -102,8 +106,8 @@ struct PeerKeys {
     receiving: Vec<Receiving>,
     /// The cluster key of the peer's latest authentic datagram.
     last_key: Option<KeyId>,
-    /// Its key in [`Datagrams::retired`], if it may be evicted.
-    retired: Option<u64>,
+    /// Its key in [`Datagrams::inactive`], if it may be evicted.
+    inactive: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -131,8 +135,8 @@ impl Datagrams {
             me: Endpoint { node: me, boot },
             peers: BTreeMap::new(),
             active: BTreeMap::new(),
-            retired: BTreeMap::new(),
-            retirements: 0,
+            inactive: BTreeMap::new(),
+            deactivations: 0,
             first_counter: 0,
         }
     }
@@ -162,6 +166,7 @@ impl Datagrams {
         let (header, body) = datagram.split_at_mut_checked(HEADER_BYTES)?;
         let tag = sending.cipher.seal(counter, header, body)?;
         datagram.put_slice(&tag);
+        assert!(datagram.len() <= DATAGRAM_BYTES_MAX, "the limit of a body leaves room for header and tag");
         Some(datagram.freeze())
     }
 
@@ -246,44 +251,45 @@ impl Datagrams {
 
     /// Marks the state of `node` as evictable. Counters and replay windows survive until space is needed.
     pub fn forget(&mut self, node: NodeId) {
-        self.retire_active_boot(node);
+        self.deactivate(node);
     }
 
-    /// Gets or creates a peer's state and retires its other boots.
+    /// Gets or creates a peer's state and deactivates its other boots.
     fn activate(&mut self, them: Endpoint) -> Option<&mut PeerKeys> {
         let Endpoint { node, boot } = them;
         if self.active.get(&node) != Some(&boot) {
-            self.retire_active_boot(node);
+            self.deactivate(node);
             if !self.peers.contains_key(&them) {
                 self.make_room()?;
             }
 
             let peer = self.peers.entry(them).or_default();
-            if let Some(turn) = peer.retired.take() {
-                self.retired.remove(&turn);
+            if let Some(order) = peer.inactive.take() {
+                self.inactive.remove(&order);
             }
             self.active.insert(node, boot);
+            assert_eq!(self.active.len() + self.inactive.len(), self.peers.len(), "a peer is active or inactive");
         }
         self.peers.get_mut(&them)
     }
 
-    fn retire_active_boot(&mut self, node: NodeId) {
+    fn deactivate(&mut self, node: NodeId) {
         let Some(boot) = self.active.remove(&node) else { return };
         let endpoint = Endpoint { node, boot };
-        let peer = self.peers.get_mut(&endpoint).expect("only retired peers are evicted");
+        let peer = self.peers.get_mut(&endpoint).expect("only inactive peers are evicted");
 
-        self.retirements += 1;
-        peer.retired = Some(self.retirements);
-        self.retired.insert(self.retirements, endpoint);
+        self.deactivations += 1;
+        peer.inactive = Some(self.deactivations);
+        self.inactive.insert(self.deactivations, endpoint);
     }
 
-    /// If the table is full, evicts the peer that was retired first. Returns `None` if all peers are active.
+    /// If the table is full, evicts the peer that became inactive first. Returns `None` if all peers are active.
     fn make_room(&mut self) -> Option<()> {
         if self.peers.len() < PEERS_MAX {
             return Some(());
         }
 
-        let (_, oldest) = self.retired.pop_first()?;
+        let (_, oldest) = self.inactive.pop_first()?;
         if let Some(sending) = self.peers.remove(&oldest).and_then(|peer| peer.sending) {
             self.first_counter = self.first_counter.max(sending.next);
         }
@@ -333,13 +339,13 @@ enum Cipher {
 impl Cipher {
     fn new(key: Option<&ClusterKey>, from: Endpoint, to: Endpoint) -> Self {
         let Some(key) = key else {
-            // The rotation gives the two directions different marks.
-            let mut mark = from.boot.0;
-            mark.rotate_left(1);
-            for (byte, other) in mark.iter_mut().zip(to.boot.0) {
+            // The rotation gives the two directions different tags.
+            let mut tag = from.boot.0;
+            tag.rotate_left(1);
+            for (byte, other) in tag.iter_mut().zip(to.boot.0) {
                 *byte ^= other;
             }
-            return Self::Bare(mark);
+            return Self::Bare(tag);
         };
 
         let parts = [&from.node.0[..], &to.node.0, &from.boot.0, &to.boot.0];
@@ -352,7 +358,7 @@ impl Cipher {
             Self::Sealing(cipher) => {
                 cipher.encrypt_inout_detached(&nonce(counter).into(), header, body.into()).map(Into::into).ok()
             }
-            Self::Bare(mark) => Some(*mark),
+            Self::Bare(tag) => Some(*tag),
         }
     }
 
@@ -361,7 +367,7 @@ impl Cipher {
             Self::Sealing(cipher) => {
                 cipher.decrypt_inout_detached(&nonce(counter).into(), header, body.into(), tag.into()).is_ok()
             }
-            Self::Bare(mark) => mark == tag,
+            Self::Bare(expected) => expected == tag,
         };
         if verified { Ok(()) } else { Err(DatagramDrop::Forged) }
     }

@@ -2,6 +2,17 @@
 //!
 //! A frame is `kind (1 byte) | body (postcard)`. Unknown kinds are skipped for forward compatibility. No type is
 //! recursive or zero-sized, so decoded size is linear in input size.
+//!
+//! Repair sorts documents by a keyed hash of their id, the *hashed name*. A *range* is all documents whose hashed names
+//! share a prefix, and each next byte selects one of its 256 *subranges*. A *sum* adds up the hashes of the names and
+//! heads in a range, so equal sums mean equal data. A *window* is one page of the changes that a repair fetches.
+//!
+//! | Request | Answer | Purpose |
+//! |---|---|---|
+//! | `Push`, `Relay` | `Held`, if asked for | deliver new changes |
+//! | `Roots` | | detect a difference |
+//! | `Compare` | `Differences` | locate it |
+//! | `Want` | `Window` | fetch the missing changes |
 
 pub(crate) mod hint;
 pub(crate) mod history;
@@ -52,6 +63,7 @@ pub(crate) fn changes_bytes(DocumentChanges { document, changes }: &DocumentChan
     name_bytes(document) + changes.iter().map(|change| size_of::<Bytes>() + change.len()).sum::<usize>()
 }
 
+/// The approximate size of a document's name. Every scope counts at least as much as the longest valid zone name.
 pub(crate) fn name_bytes(id: &DocumentId) -> usize {
     let zone = match id.scope() {
         Scope::Global => 0,

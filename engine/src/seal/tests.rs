@@ -192,12 +192,12 @@ fn many_boots_of_one_node_stay_bounded() {
         alice.seal(BOB, Boot(node(boot).0), b"").unwrap();
     }
     assert_eq!(alice.peers.len(), PEERS_MAX);
-    assert_eq!(alice.retired.len(), PEERS_MAX - 1);
+    assert_eq!(alice.inactive.len(), PEERS_MAX - 1);
     for _ in 0..3 {
         alice.seal(BOB, Boot(node(PEERS_MAX).0), b"").unwrap();
         alice.seal(BOB, Boot(node(PEERS_MAX + 1).0), b"").unwrap();
     }
-    assert_eq!(alice.retired.len(), PEERS_MAX - 1);
+    assert_eq!(alice.inactive.len(), PEERS_MAX - 1);
 }
 
 #[test]

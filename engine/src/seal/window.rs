@@ -1,4 +1,7 @@
-//! Replay protection.
+//! Rejects a datagram that has arrived before, with the sliding window of IPsec.
+//!
+//! Each datagram has a counter. The window remembers the highest one, and which of the counters just below it have
+//! arrived. It therefore accepts reordered datagrams, but each only once.
 
 /// Window width, including the highest counter. Older counters are rejected.
 pub const REPLAY_WINDOW: u64 = 2_048;
@@ -90,6 +93,8 @@ impl ReplayWindow {
 
     /// Clears the bits that the counters above `highest`, up to `counter`, take over from older counters.
     fn slide(&mut self, highest: u64, counter: u64) {
+        assert!(counter > highest, "the window only moves forward");
+
         if counter < WORD_BITS {
             // The bitmap has not wrapped yet.
             return;

@@ -38,6 +38,8 @@ impl FrameEncoder {
 
     /// Returns the header and the content to send. `frame` must not exceed [`FRAME_BYTES_MAX`].
     pub(super) fn encode<'a>(&'a mut self, frame: &'a [u8]) -> ([u8; LENGTH_BYTES + CODEC_BYTES], &'a [u8]) {
+        assert!(frame.len() <= FRAME_BYTES_MAX, "the session has refused a longer frame");
+
         if self.scratch.len() > SCRATCH_BYTES_KEPT {
             self.scratch = Vec::new();
         }

@@ -1,4 +1,6 @@
-//! Cryptographic primitives for snow, with injected randomness.
+//! The cryptographic primitives for `snow`, the crate that implements the Noise handshake.
+//!
+//! They draw randomness from a seed instead of the operating system, so that the engine stays deterministic.
 
 use blake2::{Blake2s256, Digest};
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit};

@@ -1,4 +1,8 @@
-//! The messages that spare a repair its comparison of sums. They share one frame kind.
+//! Hints: the messages that let a repair skip the costly comparison of all ranges. They share one frame kind.
+//!
+//! A node first asks its peer what has changed since it last held all of that peer's data. The answer lists those
+//! documents, the *news*. The question can carry a *settled root*, which leaves out the latest changes. If the peer's
+//! is equal, the two differ only by pushes in flight. `engine/repair/hints.rs` has the protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,7 +15,7 @@ const KIND: u8 = 14;
 /// The first [`WIRE_VERSION`](super::WIRE_VERSION) that has these messages.
 pub(crate) const FIRST_VERSION: u16 = 2;
 
-/// The sender's sequence numbers above `after`, up to `until`.
+/// A part of the answering node's change feed: the sequence numbers above `after`, up to `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Positions {
     pub(crate) after: u64,
@@ -31,7 +35,7 @@ pub(crate) enum Hint {
     AskRoot { number: u64 },
     /// Answers [`Self::AskRoot`].
     Root { number: u64, root: Sum },
-    /// From now on, windows on this session should have no more than about this size.
+    /// From now on, each page of changes that a repair receives on this session should have at most about this size.
     LimitWindows { bytes: u32 },
 }
 

@@ -1,4 +1,13 @@
-//! The messages of bounded history. They share one frame kind, which earlier versions skip.
+//! The messages with which nodes agree on what to trim and purge. They share one frame kind, which earlier releases
+//! skip.
+//!
+//! - **Stability rounds.** A node enters the next round once it holds all that every member held on entering this one.
+//!   In a small cluster, a report lists a round for each member. A large cluster forms a tree, and sends *tallies*
+//!   along it: the sum of some members' ids, with a round that they have all entered.
+//! - **Purges.** Each actor writes one document, so a purge records the document's actors, as ranges of their numbers.
+//!   Nodes compare these sets by one hash sum for each *bucket* of actors.
+//! - **Bases.** If two nodes have trimmed a document so that they cannot exchange changes, the base with the higher
+//!   *rank* wins.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,7 +36,7 @@ pub(crate) enum HistoryMessage {
     PurgedPage { ranges: Vec<ActorRange>, next: Option<u128> },
     /// The nodes' bases are incompatible; `rank` is the sender's.
     Diverged { document: DocumentId, rank: Rank },
-    /// The sender retires, and asks whether the receiver stays. Not sent to release 4847fd2.
+    /// The sender retires, and asks whether the receiver stays. Not sent to release 0.1.0.
     Retiring { attempt: u64 },
     /// Answers [`Self::Retiring`]: the sender stays.
     Staying { attempt: u64 },
@@ -35,7 +44,7 @@ pub(crate) enum HistoryMessage {
     TreeProgress { root: Sum, list: RoundList, purged: u64, branch: Branch },
 }
 
-/// Beside the other members, a report has its sender's round and up to four marks.
+/// Beside the other members, a report has its sender's round and up to four special entries.
 const OWN_ENTRIES_MAX: usize = 5;
 
 /// What a node tells one neighbour about the tree of rounds.

@@ -2,6 +2,9 @@
 //!
 //! Each code has two standard sentences. Its summary claims only what was observed, so it also fits an unproven
 //! finding. Its remedy assumes that the cause is proven.
+//!
+//! A *finding* is one fault between a pair of servers. In the sentences, `{at}` is the server to look at first, and
+//! `{peer}` is the other one.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,7 @@
-//! The evidence that tells similar faults apart. It travels beside an [`Observation`], whose fields are fixed.
+//! The *clues*: the evidence that tells similar faults apart, such as routes and the answers of name servers.
+//!
+//! A *probe* tests one address: the *prober* connects, and the *responder* at the target answers. Its main results are
+//! an [`Observation`]. New fields would break that released type, so the clues travel beside it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -4,6 +4,9 @@
 //!   working direction is only degraded, since two servers share one session.
 //! - A finding names one cause only with a [proof](symptom::Proof). Any other states a [symptom](symptom::Symptom), and
 //!   lists at least two [suspects], each with a command that confirms it.
+//!
+//! A *probe* tests one address, and its *observation* (`seen`) records the results. A *finding* is one fault that they
+//! show, and a *suspect* is a possible cause. The *greeting* is a probe's first authenticated exchange.
 
 mod direction;
 mod peer;

@@ -1,4 +1,4 @@
-//! What a server says about itself.
+//! What a server says about itself in the *greeting*, the first authenticated exchange of a network check.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Gathers the [`Surroundings`] of a probe on a real machine.
+//! Gathers the [`Surroundings`] of a probe: what this machine knows about routes, interfaces and name servers.
 //!
 //! After a probe that worked, it only asks the kernel. After a failure, it also sends a few packets: to the address and
 //! port that failed, and to the machine's name servers. All of them are sent at once.

@@ -1,4 +1,8 @@
 //! What the probes saw, without interpretation.
+//!
+//! A *probe* tests one address. The *prober* connects and *greets* the *responder*: both prove the key and say who they
+//! are. It then sends data, and may *hold* the stream idle to see whether something cuts it. It also sends UDP pings,
+//! whose replies are *pongs*.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

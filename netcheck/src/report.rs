@@ -2,6 +2,9 @@
 //!
 //! One fault, such as a firewall in front of a zone, causes a finding in every pair that it affects. A *problem* states
 //! those findings once, and names all of their servers.
+//!
+//! A *finding* is one fault of one pair. If its cause is not proven, its remedy lists *candidates*: the faults that
+//! fit, likeliest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -193,7 +196,7 @@ impl Problem {
 }
 
 /// Returns the code of `cause`, with a question mark if the cause is not proven.
-fn marked(cause: Cause, candidates: &[&str]) -> String {
+fn code_label(cause: Cause, candidates: &[&str]) -> String {
     [cause.code(), if candidates.is_empty() { "" } else { "?" }].concat()
 }
 
@@ -205,7 +208,7 @@ fn label<'a>(servers: &BTreeSet<Server<'a>>, everyone: &BTreeSet<Server<'a>>) ->
     let is_whole_zone =
         !zone.is_empty() && has_other_zones && everyone.iter().filter(|server| server.zone == zone).eq(servers);
 
-    let names = listed(&servers.iter().map(|server| server.name).collect::<Vec<_>>());
+    let names = join_names(&servers.iter().map(|server| server.name).collect::<Vec<_>>());
     match servers.len() {
         0 | 1 => names,
         _ if is_whole_zone => format!("every server of zone {zone}"),
@@ -214,7 +217,7 @@ fn label<'a>(servers: &BTreeSet<Server<'a>>, everyone: &BTreeSet<Server<'a>>) ->
 }
 
 /// Joins names into "a, b and c", or into "a, b, c, d and 3 more".
-fn listed(items: &[&str]) -> String {
+fn join_names(items: &[&str]) -> String {
     match items {
         [] | [_] => items.concat(),
         [first @ .., last] if items.len() <= LISTED_MAX => format!("{} and {last}", first.join(", ")),
@@ -257,7 +260,7 @@ impl fmt::Display for Diagnosis {
             self.round_trip_ms.map(|millis| format!("{millis:.1} ms")),
             self.loss(),
             self.bytes_per_s.map(|rate| format!("{} kB/s", rate.div_ceil(1_000))),
-            self.findings.first().map(|finding| marked(finding.cause, &finding.candidates())),
+            self.findings.first().map(|finding| code_label(finding.cause, &finding.candidates())),
         ];
         for detail in details.iter().flatten() {
             write!(f, "  {detail}")?;
@@ -269,7 +272,7 @@ impl fmt::Display for Diagnosis {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let candidates = self.candidates();
-        writeln!(f, "{}: {}", marked(self.cause, &candidates), printable(&self.summary))?;
+        writeln!(f, "{}: {}", code_label(self.cause, &candidates), printable(&self.summary))?;
 
         for evidence in self.evidence.iter().take(LISTED_MAX) {
             writeln!(f, "  seen: {}", printable(evidence))?;

@@ -178,6 +178,8 @@ impl Runs {
     /// Finds or creates the run `id`. A run is admitted or refused as a whole, so that the rate limit never looks like
     /// loss.
     fn enter(&mut self, id: [u8; 8], from: SocketAddr) -> &mut Run {
+        assert_eq!(self.order.len(), self.by_id.len(), "each known run is queued once");
+
         if self.order.len() > RUNS_MAX
             && let Some(oldest) = self.order.pop_front()
         {

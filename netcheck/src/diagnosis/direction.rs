@@ -2,6 +2,9 @@
 //!
 //! The *prober* is the server that ran the probe, and the *target* is the server that it meant to reach. Each end of a
 //! pair can have both roles.
+//!
+//! A *finding* reports one fault. With a *proof*, it names the cause. Otherwise it states a *symptom*, and lists the
+//! *suspects* that can cause it. A *pong* is the reply to a UDP ping.
 
 use std::fmt::Display;
 use std::net::IpAddr;

@@ -1,4 +1,8 @@
 //! Whether the right server answered, and whether the two can work together.
+//!
+//! A [`Direction`] is one probe from the *prober* to the *target*, and `seen` is what it observed. The *welcome* is the
+//! authenticated reply in which the answering server describes itself. It can prove a cause, whereas a `suspected`
+//! finding only lists the possible ones.
 
 use super::direction::{Direction, Side};
 use super::symptom::{Proof, Symptom};

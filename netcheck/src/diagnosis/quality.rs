@@ -1,4 +1,8 @@
 //! Defects of a path that carries some traffic.
+//!
+//! A [`Direction`] is one probe from the *prober* to the *target*, and `seen` is what it observed. The *greeting* is
+//! its first authenticated exchange over TCP, and `echoes` are the results of its UDP pings if any was answered. Most
+//! rules have no proof, so their `suspected` findings state a symptom and list its possible causes.
 
 use super::direction::{CONNECT_TIMEOUT_US, Direction, Side};
 use super::symptom::{Proof, Symptom};

@@ -1,6 +1,10 @@
 //! Describes the step at which a stream failed to open. The first failing step hides the later ones.
 //!
 //! This module picks a symptom and a stable code for what was seen. [`suspects`](super::suspects) says what may cause it.
+//!
+//! A [`Direction`] is one probe from the *prober* to the *target*, and `seen` is what it observed. The *greeting* is
+//! its first authenticated exchange, and a *pong* is the authenticated reply to a UDP ping. A [`Side`] names the server
+//! to look at first.
 
 use super::direction::{Direction, Side};
 use super::symptom::{Proof, Symptom};

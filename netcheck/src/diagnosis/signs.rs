@@ -2,6 +2,10 @@
 //!
 //! Each sign is a method of [`Direction`], which the tables of [suspects](super::suspects) refer to by name. The
 //! *dialed* address is the IP address that the probe tried to connect to.
+//!
+//! A *symptom* is what went wrong in a probe, and a *suspect* is a fault that can cause it. The *prober* has run the
+//! probe against the *target*. `seen` is its observation, `parallel` are all probes in that direction, and `opposite`
+//! those in the other. A *pong* is the authenticated reply to a UDP ping.
 
 use std::net::IpAddr;
 

@@ -9,15 +9,15 @@
 /// Defines a module's table of suspects. Each row has this form, where `when` and `unless` are optional:
 ///
 /// ```text
-/// "claim" check "command" fix "remedy" causes [Symptom weight, ..] when [sign factor, ..] unless [sign factor, ..];
+/// "fault" check "command" fix "remedy" causes [Symptom weight, ..] when [sign factor, ..] unless [sign factor, ..];
 /// ```
 ///
 /// A factor under `when` applies if its sign holds, and a factor under `unless` applies if its sign does not.
 macro_rules! suspects {
-    ($($claim:literal check $check:literal fix $fix:literal causes [$($symptom:ident $weight:literal),+]
+    ($($fault:literal check $check:literal fix $fix:literal causes [$($symptom:ident $weight:literal),+]
         $(when [$($sign:ident $factor:literal),+])? $(unless [$($absent:ident $otherwise:literal),+])?;)*) => {
         pub(super) const SUSPECTS: &[super::Suspect] = &[$(super::Suspect {
-            claim: $claim,
+            fault: $fault,
             check: $check,
             fix: $fix,
             causes: &[$((super::Symptom::$symptom, $weight)),+],
@@ -50,7 +50,7 @@ const ALWAYS_LISTED: usize = 3;
 
 /// This entry follows a single suspect, which would look certain on its own.
 const UNKNOWN: Suspect = Suspect {
-    claim: "a fault that netcheck does not know",
+    fault: "a fault that netcheck does not know",
     check: "`tcpdump -ni any port {port}` on both",
     fix: "compare what is sent with what arrives",
     causes: &[],
@@ -59,7 +59,7 @@ const UNKNOWN: Suspect = Suspect {
 
 /// One possible fault. Its texts have placeholders such as `{port}`, which [`fill_placeholders`] replaces.
 struct Suspect {
-    claim: &'static str,
+    fault: &'static str,
     /// The command that confirms it, and where to run it.
     check: &'static str,
     fix: &'static str,
@@ -86,8 +86,8 @@ pub(super) fn remedy(direction: &Direction<'_>, symptom: Symptom) -> String {
     }
 
     candidates::join(ranked.iter().map(|entry| {
-        let Suspect { claim, check, fix, .. } = entry.suspect;
-        fill_placeholders(&format!("{claim} ({check}): {fix}"), direction)
+        let Suspect { fault, check, fix, .. } = entry.suspect;
+        fill_placeholders(&format!("{fault} ({check}): {fix}"), direction)
     }))
 }
 

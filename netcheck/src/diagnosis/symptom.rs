@@ -14,9 +14,11 @@ pub(super) enum Stage {
     Proxy,
     Tls,
     Http,
+    /// The first authenticated exchange.
     Greeting,
     Pings,
     Transfer,
+    /// Keeping the stream idle, to see whether something cuts it.
     Hold,
 }
 

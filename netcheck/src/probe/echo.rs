@@ -163,6 +163,7 @@ impl Echo {
         {
             ping.round_trip_us = Some(micros(ping.sent_at.elapsed()));
             self.answered += 1;
+            assert!(self.answered <= self.sent.len(), "each ping counts once");
         }
     }
 

@@ -1,6 +1,8 @@
 //! Interfaces, switches, tunnels and their capacity.
 //!
-//! The [parent module](super) explains the rows, their weights and their factors.
+//! Each row is a possible fault between the prober `{from}` and the target `{to}`. `causes` gives its weight for each
+//! symptom. A factor multiplies that weight `when` its fact holds, or `unless` it does, and 0 rules the fault out. The
+//! [parent module](super) lists the heaviest faults first.
 
 suspects! {
     "an interface of {from} is down, or has no carrier"

@@ -1,6 +1,8 @@
 //! Routes, in both directions.
 //!
-//! The [parent module](super) explains the rows, their weights and their factors.
+//! Each row is a possible fault between the prober `{from}` and the target `{to}`. `causes` gives its weight for each
+//! symptom. A factor multiplies that weight `when` its fact holds, or `unless` it does, and 0 rules the fault out. The
+//! [parent module](super) lists the heaviest faults first.
 
 suspects! {
     "the route {network} on {from} sends the traffic into {interface}, which does not lead to {to}: a bridge, VPN or old route overlaps its network"

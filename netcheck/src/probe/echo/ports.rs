@@ -2,6 +2,8 @@
 //!
 //! ECMP and bonds choose a path by a hash of the ports, so all pings of one socket take the same path. This step sends
 //! two pings from each of 32 other source ports. A port that loses one sends more, which tells a bad path from chance.
+//!
+//! An [`Echo`] sends the pings of one socket. All pings of a probe carry one id, its *run*, and a one-byte number.
 
 use std::io;
 use std::net::SocketAddr;

@@ -543,7 +543,7 @@ impl Accounts {
     }
 }
 
-/// Users, roles and groups. Changing a role requires `ManageRoles`, and changing a group `ManageGroups`.
+/// Users, roles and groups.
 impl Accounts {
     /// Creates a user, and returns the user's id.
     pub async fn create_user(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
@@ -698,7 +698,7 @@ impl Accounts {
     }
 }
 
-/// Templates and variables. Changing them requires `ManageTemplates` and `ManageVariables` respectively.
+/// Templates and variables.
 impl Accounts {
     /// Validates a template against the variables that exist. The result is empty if it is valid.
     pub fn complaints(&self, template: &Template) -> Vec<Complaint> {

@@ -3,11 +3,11 @@
 //! An operation that changes a record has five steps:
 //!
 //! ```text
-//! let (_lock, by) = &store.lock_requiring(by, ManageNotes).await?; // 1. lock, and check the permission again
-//! let note = store.directory().documents(NOTES)...;                // 2. validate against the directory
-//! store.save(Scope::Global, &id, &note).await?;                    // 3. write only the changed fields
-//! audit.record(by, "note.update", details, &[]).await;             // 4. audit
-//! store.caught_up().await?;                                        // 5. let the next request see the write
+//! let (_lock, by) = &store.lock_rechecking(by, ManageNotes).await?; // 1. lock, and check the permission again
+//! let note = store.directory().documents(NOTES)...;                 // 2. validate against the directory
+//! store.save(Scope::Global, &id, &note).await?;                     // 3. write only the changed fields
+//! audit.record(by, "note.update", details, &[]).await;              // 4. audit
+//! store.caught_up().await?;                                         // 5. let the next request see the write
 //! ```
 //!
 //! If the required right depends on the record, the operation calls `lock_for`, and checks the returned caller itself.
@@ -82,15 +82,20 @@ impl IndexedStore {
         Ok((lock, Caller { permissions, ..by.clone() }))
     }
 
-    /// Like [`IndexedStore::lock_for`], and fails unless the caller holds `permission` once it has the lock.
-    pub(crate) async fn lock_requiring(
+    /// Like [`IndexedStore::lock_for`], and fails if the caller has lost `permission` since the request began.
+    ///
+    /// The API and the pages require the permission before they call an operation. A program that embeds the server
+    /// may act for a user who never had it.
+    pub(crate) async fn lock_rechecking(
         &self,
         by: &Caller,
         permission: Permission,
     ) -> Result<(WriteLock<'_>, Caller), AccountError> {
-        let (lock, by) = self.lock_for(by).await?;
-        by.require(permission)?;
-        Ok((lock, by))
+        let (lock, refreshed) = self.lock_for(by).await?;
+        if by.may(permission) {
+            refreshed.require(permission)?;
+        }
+        Ok((lock, refreshed))
     }
 
     /// Whether a role of the user requires a second factor. For a leaf, its cluster checks that.

@@ -139,7 +139,7 @@ impl Library {
         change: impl FnOnce(Template, Rules) -> Result<(Template, Rules), Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageTemplates).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageTemplates).await?;
 
         let is_new = id.is_none();
         let (template, patch) = self.plan_template(id, change).await?;
@@ -207,7 +207,7 @@ impl Library {
 
     pub(crate) async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageTemplates).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageTemplates).await?;
         let template = self.store.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
 
         self.store.merge(TEMPLATES, id, deletion(self.clock.now())).await?;
@@ -223,7 +223,7 @@ impl Library {
         change: impl FnOnce(TemplateVariable) -> Result<TemplateVariable, Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageVariables).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageVariables).await?;
 
         let is_new = id.is_none();
         let old = self.store.find(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
@@ -257,7 +257,7 @@ impl Library {
 
     pub(crate) async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageVariables).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageVariables).await?;
         let variable = self.store.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
 
         self.store.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.clock.now(), "value": null})).await?;

@@ -166,7 +166,8 @@ impl Factors {
     /// Removes another user's factor. It needs the same rights as setting that user's password.
     pub async fn reset(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        by.require(Permission::ManageUsers)?;
         if by.user() == Some(id) {
             return Err(Refusal::OwnFactor.into());
         }

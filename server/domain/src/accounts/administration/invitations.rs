@@ -122,10 +122,10 @@ impl Invitations {
         Ok(open)
     }
 
-    /// Ends an open invitation. The caller must have `ManageUsers`.
+    /// Ends an open invitation. Check first that the caller has `ManageUsers`.
     pub async fn revoke(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageUsers).await?;
         let invitation = self.find(id).await?.ok_or(Refusal::Unknown("invitation"))?;
 
         self.end(&invitation).await?;

@@ -41,7 +41,7 @@ impl Roles {
         change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageRoles).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageRoles).await?;
 
         let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
@@ -77,7 +77,7 @@ impl Roles {
 
     pub(crate) async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageRoles).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageRoles).await?;
         let role = self.store.directory().role(id).ok_or(Refusal::Unknown("role"))?.into_owned();
         {
             let directory = self.store.directory();
@@ -102,7 +102,7 @@ impl Roles {
         change: impl FnOnce(Group) -> Result<Group, Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageGroups).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageGroups).await?;
 
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
@@ -129,7 +129,7 @@ impl Roles {
 
     pub(crate) async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageGroups).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageGroups).await?;
         let group = self.store.directory().group(id).ok_or(Refusal::Unknown("group"))?.clone();
 
         self.store.merge(GROUPS, id, deletion(self.clock.now())).await?;

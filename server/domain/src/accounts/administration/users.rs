@@ -218,7 +218,7 @@ impl Users {
         let id = self.plan(by, self.store.fresh_id(), new.clone())?.id;
         let hash = self.credentials.hash(&new.password).await?;
 
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageUsers).await?;
         self.create_locked(by, id, new, hash).await
     }
 
@@ -405,7 +405,7 @@ impl Users {
 
     pub(crate) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
-        let (_lock, by) = &self.store.lock_requiring(by, Permission::ManageUsers).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageUsers).await?;
         let (user, tokens) = {
             let directory = self.store.directory();
             let user = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();

@@ -24,7 +24,6 @@ use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 use crate::records::fields::{set_patch, time};
-use crate::records::store::WriteLock;
 use crate::unicode::tidy;
 
 /// A token may have expired just after it authenticated the caller.
@@ -157,7 +156,7 @@ impl Tokens {
         grants: Option<Grants>,
         sealed: Option<Value>,
     ) -> Result<Token, AccountError> {
-        let (_lock, by) = &self.lock_for_owner(by).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::UseTokens).await?;
         self.check_new(by, &new)?;
         if let Some(grants) = &grants {
             grant::check_for_token(&Grants::new(), grants)?;
@@ -185,7 +184,7 @@ impl Tokens {
         change: TokenChange,
         change_grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
     ) -> Result<(), AccountError> {
-        let (_lock, by) = &self.lock_for_owner(by).await?;
+        let (_lock, by) = &self.store.lock_rechecking(by, Permission::UseTokens).await?;
         let old = self.manageable_token(by, id)?;
         if by.user() != Some(&old.user) {
             return Err(Refusal::Unknown("token").into());
@@ -222,16 +221,6 @@ impl Tokens {
         self.store.merge(TOKENS, id, Token::revocation(self.clock.now())).await?;
         self.audit.record(by, "token.revoke", format!("revoked the token {:?}", token.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
-    }
-
-    /// Takes the write lock, and fails if the caller has lost `UseTokens` since the request began. The API and the pages
-    /// require that permission, but a program that embeds the server may issue tokens to users who never had it.
-    async fn lock_for_owner(&self, by: &Caller) -> Result<(WriteLock<'_>, Caller), AccountError> {
-        if by.may(Permission::UseTokens) {
-            self.store.lock_requiring(by, Permission::UseTokens).await
-        } else {
-            self.store.lock_for(by).await
-        }
     }
 
     /// Finds a token that the caller owns or may manage. Any other token looks as if it did not exist.

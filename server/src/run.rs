@@ -1,4 +1,8 @@
 //! Assembles a server. A simulation runs several in one process.
+//!
+//! `assemble_and_run` binds the ports, opens the node, starts the accounts and spaces on top of it, and then serves
+//! HTTP. The caller supplies the *platform*: the network, store, clock and secrets. The *wiring* holds the remaining
+//! choices in which a simulated server differs from a real one.
 
 pub(crate) mod nomad;
 pub(crate) mod ports;
@@ -206,7 +210,7 @@ async fn assemble_and_run(
     let handle = node.handle();
     let arrivals = node.arrivals();
 
-    let (stopping, stopped) = watch::channel(false);
+    let (stop_http, http_stopping) = watch::channel(false);
     let accounts = accounts(&settings, &platform, &wiring, &handle)?;
     if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
@@ -217,18 +221,18 @@ async fn assemble_and_run(
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
     tasks.spawn(indexing.boxed());
 
-    let state = api_state(&settings, &platform, &spaces, &accounts, stopped.clone());
+    let state = api_state(&settings, &platform, &spaces, &accounts, http_stopping.clone());
     let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
-    let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, stopped));
+    let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, http_stopping));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
 
-    let (leave, left) = watch::channel(false);
-    let driving = node.spawn(left);
+    let (stop_node, node_stopping) = watch::channel(false);
+    let node_task = node.spawn(node_stopping);
     let stop = tokio::select! {
         biased;
         error = first_panic(&mut tasks) => return Err(error),
-        stop = stop_in_order(shutdown, stopping, http_task, leave, driving) => stop?,
+        stop = stop_in_order(shutdown, stop_http, http_task, stop_node, node_task) => stop?,
     };
 
     tasks.shutdown().await;

@@ -1,6 +1,6 @@
 //! Turns configured peers into seeds: one address for each server that they name.
 //!
-//! The engine counts a seed as met when any server answers there, and trims only after it has met all seeds. A name
+//! The engine counts a seed as met when any server answers there, and trims only after it has met enough seeds. A name
 //! with several addresses must therefore reach the engine as several seeds.
 //!
 //! | Peer | Seeds |

@@ -2,6 +2,8 @@
 //!
 //! The driver makes no protocol decisions and never blocks. Other tasks and threads do the I/O and report through one
 //! bounded channel.
+//! A *stream* is the connection under a peer session. A *load* is a read from storage for the engine. A *verification*
+//! is a computation that the engine hands to a worker, and its result is a *verdict*.
 //!
 //! [`Driver`] routes between the engine and these parts. Each part owns its state, and borrows the engine for a call.
 //!
@@ -14,9 +16,9 @@
 //! | [`Committer`] | the queue of batches |
 //! | [`Workers`] | whatever runs commits, loads and verifications |
 //! | [`Observers`] | discovery, stall detection, network checks and spare descriptors |
-//! | [`PersistentState`] | the driver's own records |
-//! | [`DamageWatch`] | the salvage mark |
-//! | [`Leaving`] | the progress of a goodbye or retirement |
+//! | [`PersistentState`] | the stored digests of answered handshakes |
+//! | [`DamageWatch`] | the flag that has the next start search for incomplete documents |
+//! | [`Leaving`] | the progress of a graceful stop or a retirement |
 //! | [`Upkeep`] | the schedule of periodic tasks |
 //!
 //! The [`Environment`] supplies the workers and the observers at startup.
@@ -89,7 +91,7 @@ use self::stream::{StreamError, StreamHandle};
 use self::streams::PeerStreams;
 pub(crate) use self::supervisor::Supervisor;
 use self::upkeep::Upkeep;
-use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, ValueGate, WallClock};
+use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, ValuePublisher, WallClock};
 use crate::links::{Links, Pipe};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
 use crate::netcheck::{Call, Checker, Netcheck};
@@ -131,7 +133,7 @@ pub(crate) struct Resources {
     pub(crate) supervisor: Supervisor,
     pub(crate) netcheck: Netcheck,
     pub(crate) tunnels: TunnelRouter,
-    pub(crate) values: ValueGate,
+    pub(crate) values: ValuePublisher,
 }
 
 /// The settings of all sessions with peers.
@@ -159,6 +161,7 @@ pub(crate) struct Driver {
     committer: Committer,
     workers: Box<dyn Workers>,
     observers: Observers,
+    /// Only the simulator sets it.
     tap: Option<Box<dyn FrameTap>>,
     resolver: Resolver<BoxedNetwork>,
     datagrams: Option<Arc<BoxedDatagrams>>,
@@ -172,6 +175,7 @@ pub(crate) struct Driver {
     histories: HashMap<ReadId, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>>,
     versions: HashMap<ReadId, oneshot::Sender<Result<VersionView, ReadError>>>,
     reviews: HashMap<ReadId, oneshot::Sender<Result<Vec<Reviewed>, ReviewError>>>,
+    /// The callers of `Handle::transfer` that wait to hear whether it is durable.
     transfers: HashMap<u64, oneshot::Sender<bool>>,
     log: RateLimited,
     pacing: Pacing,
@@ -256,7 +260,7 @@ impl Driver {
             let datagrams = Arc::new(datagrams);
             let bound = listener.local_addr().ok();
             self.resolver.bound_to(bound);
-            self.observers.seeds.home.bound = bound;
+            self.observers.seeds.own_addresses.bound = bound;
             if let (Some(checker), Some(bound)) = (&self.observers.checker, bound) {
                 checker.local.network.share(datagrams.clone(), bound);
             }
@@ -363,12 +367,12 @@ impl Driver {
         }
         self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
 
-        if self.upkeep.shares.take_due(now) {
+        if self.upkeep.every_second.take_due(now) {
             self.streams.share_answered(&self.persistent.answered, &mut self.engine, now);
             self.streams.keep_tunnels(&mut self.engine, now);
             self.check_storage(now);
         }
-        if self.upkeep.checks.take_due(now) {
+        if self.upkeep.every_ten_seconds.take_due(now) {
             self.observers.reserve.refill();
             self.upkeep.warn_of_shared_addresses(&self.engine, now);
         }
@@ -451,7 +455,7 @@ impl Driver {
         }
 
         let has_opened = matches!(event, SessionEvent::Opened(_));
-        self.note_session_event(session, &event, now);
+        self.observe_session_event(session, &event, now);
         self.engine.handle_session(session, event, now);
         if has_opened {
             self.observers.stalls.offer_detour(session, &mut self.engine, &mut self.streams, now);
@@ -467,7 +471,7 @@ impl Driver {
     fn on_storage(&mut self, event: StorageEvent, now: Instant) {
         if matches!(event, StorageEvent::Full(_)) {
             // The engine's list of damaged documents may not be stored.
-            self.damage.keep_mark();
+            self.damage.keep_salvage_flag();
         }
 
         self.report_damage(now);
@@ -476,7 +480,7 @@ impl Driver {
     }
 
     /// Records what the observers need to know of an event.
-    fn note_session_event(&mut self, session: SessionId, event: &SessionEvent, now: Instant) {
+    fn observe_session_event(&mut self, session: SessionId, event: &SessionEvent, now: Instant) {
         let Some(stream) = self.streams.get_mut(session) else { return };
         if let SessionEvent::Frame(frame) = event {
             stream.received_bytes += frame.len() as u64;
@@ -521,7 +525,8 @@ impl Driver {
         self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
     }
 
-    /// Tells the observers of stalls and cuts that an authenticated stream has ended.
+    /// Tells the observers that an authenticated stream has ended. That is a *cut* if it was the peer's active stream,
+    /// and this server did not close it.
     fn observe_end(&mut self, session: SessionId, stream: &StreamHandle, error: &StreamError, now: Instant) {
         let Some(peer) = stream.peer else { return };
         self.observers.stalls.handle_stream_end(session, peer, error, &self.engine, now);
@@ -690,6 +695,7 @@ impl Driver {
         }
     }
 
+    /// Sends a frame, unless [`Pacing`] holds it back.
     fn send_paced(&mut self, session: SessionId, frame: Bytes) {
         let now = self.now();
         if self.pacing.hold(session, &frame, now) {
@@ -728,6 +734,7 @@ impl Driver {
         }));
     }
 
+    /// Writes the answered handshakes without waiting for a batch of the engine.
     fn persist_state(&mut self) {
         let writes = self.persistent.take_writes();
         if !writes.is_empty() {
@@ -767,6 +774,7 @@ impl Driver {
         }
     }
 
+    /// Reports a server that has the cluster key, but the data of another cluster.
     fn on_foreign(&mut self, node: NodeId, theirs: ClusterId, ours: ClusterId) {
         if let Some(address) = self.streams.address_of(node) {
             let error = format!(
@@ -787,7 +795,7 @@ impl Driver {
         let node = change.node;
 
         let name_of = |node| self.engine.member(&node).map(|member| member.record.name.clone());
-        let why = self.resources.transitions.note(change, (self.resources.wall)(), name_of);
+        let why = self.resources.transitions.record(change, (self.resources.wall)(), name_of);
         tracing::info!(name, zone, %node, from, to, why, "member");
     }
 
@@ -825,10 +833,10 @@ impl Driver {
 
             Event::Member(change) => self.on_member_changed(change),
             Event::AddressMoved { node, addresses } => {
-                tracing::info!(%node, addresses = listed(&addresses), "member moved")
+                tracing::info!(%node, addresses = comma_separated(&addresses), "member moved")
             }
             Event::NameTaken { name, addresses } => {
-                let addresses = listed(&addresses);
+                let addresses = comma_separated(&addresses);
                 tracing::warn!(name, addresses, "several servers have one name; give each its own `name` in [server]");
             }
 
@@ -872,7 +880,7 @@ fn reply<T>(sender: Option<oneshot::Sender<T>>, answer: T) {
     }
 }
 
-fn listed(addresses: &[Address]) -> String {
+fn comma_separated(addresses: &[Address]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

@@ -7,7 +7,7 @@
 //! | `Channels` | the commands, the queues of edits, and the feeds |
 //! | `BulkWindow` | the room for bulk edits in flight |
 //! | `TokenWaiters` | the limit on requests that wait for a causal token |
-//! | `StoredValues` | reads that bypass the engine, and the documents that lack a stored value |
+//! | `StoredValues` | reads that bypass the engine, and the documents for the *backfill*, which stores missing values |
 //! | `Meter` | the sizes of collections |
 //!
 //! The other parts in this table reach the driver through `Channels`. [`ChangeStream`], [`Conflicts`] and the backfill
@@ -18,7 +18,7 @@
 //! queue. The handle records each edit of a request in that request's causal token.
 //!
 //! Other tasks read the engine's memory with `queries`. They use `look` for the few calls that borrow the engine
-//! mutably, such as the check of a causal token, which may load a log.
+//! mutably, such as the check of a causal token, which may load a document's history.
 //!
 //! The feed, the pages and the in-memory indexes all follow one change stream. Followers of system collections use
 //! `system_changes`, which other writes rarely wake.
@@ -76,7 +76,7 @@ pub use self::sizes::CollectionSizes;
 use self::sizes::Meter;
 pub use self::values::DocumentJson;
 use self::values::StoredValues;
-pub(crate) use self::values::ValueGate;
+pub(crate) use self::values::ValuePublisher;
 use crate::links::Links;
 use crate::netcheck::Netcheck;
 use crate::storage::{Storage, StoreStats};
@@ -251,7 +251,7 @@ impl Handle {
         Ok(read.and_then(|view| {
             let serde_json::Value::String(json) = view.value else { return Err(ReadError::Unreadable) };
             let Summary { id, etag, modified, changes, .. } = view.summary;
-            self.note_loaded(id);
+            self.record_miss(id);
             Ok(DocumentJson { etag, modified, json: json.into(), may_expire: true, may_conflict: changes > 1 })
         }))
     }
@@ -329,7 +329,8 @@ impl Handle {
         self.look(move |engine, now| engine.dismiss(number, now)).await
     }
 
-    /// Applies a transfer to a document. Returns whether the whole transfer is durable.
+    /// Applies a transfer, which is a change to a document from outside the cluster's own protocols. Returns whether
+    /// the whole transfer is durable.
     pub async fn transfer(&self, id: DocumentId, transfer: Transfer) -> Result<bool, Stopped> {
         self.channels.ask(|answer| Command::Transfer(id, transfer, answer)).await
     }
@@ -436,7 +437,8 @@ impl Handle {
         self.runs.get_or_init(|| Arc::new(Runs::begin(storage, engine)));
     }
 
-    /// The runs that give meaning to feed positions. If none was recorded, positions last only until a restart.
+    /// The runs, or process lifetimes, that positions in the change feed refer to. If none was recorded, positions last
+    /// only until a restart.
     pub fn runs(&self, engine: &ServerEngine) -> Arc<Runs> {
         self.runs.get_or_init(|| Arc::new(Runs::unrecorded(engine))).clone()
     }
@@ -468,8 +470,8 @@ impl Handle {
         self.channels.open_queues()
     }
 
-    pub(crate) fn value_gate(&self, storage: Arc<dyn Storage>) -> ValueGate {
-        self.stored_values.gate(storage)
+    pub(crate) fn value_publisher(&self, storage: Arc<dyn Storage>) -> ValuePublisher {
+        self.stored_values.publisher(storage)
     }
 
     /// Like [`Handle::stored_json`], but the values do not count as served.
@@ -490,7 +492,7 @@ impl Handle {
     }
 
     /// Tells the backfill that the engine has read a document that may lack a stored value.
-    fn note_loaded(&self, id: DocumentId) {
-        self.stored_values.note_loaded(id);
+    fn record_miss(&self, id: DocumentId) {
+        self.stored_values.record_miss(id);
     }
 }

@@ -131,7 +131,7 @@ struct OpenStream {
     link: Link,
     /// The dialed address, or the remote host.
     address: String,
-    line: TunnelOpener,
+    tunnel_opener: TunnelOpener,
 }
 
 impl LinkProblem {
@@ -199,13 +199,13 @@ impl Links {
     }
 
     /// Records a new stream, whose handshake is still to come.
-    pub(crate) fn handle_opened(&self, session: SessionId, pipe: Pipe, address: String, line: TunnelOpener) {
-        self.state().streams.insert(session, OpenStream { link: Link { pipe, key: None }, address, line });
+    pub(crate) fn handle_opened(&self, session: SessionId, pipe: Pipe, address: String, tunnel_opener: TunnelOpener) {
+        self.state().streams.insert(session, OpenStream { link: Link { pipe, key: None }, address, tunnel_opener });
     }
 
     /// The handle through which tunnels are opened on `session`.
-    pub(crate) fn line(&self, session: SessionId) -> Option<TunnelOpener> {
-        self.state().streams.get(&session).map(|stream| stream.line.clone())
+    pub(crate) fn tunnel_opener(&self, session: SessionId) -> Option<TunnelOpener> {
+        self.state().streams.get(&session).map(|stream| stream.tunnel_opener.clone())
     }
 
     /// Records the key on which the handshake has agreed.

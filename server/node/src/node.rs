@@ -150,7 +150,7 @@ impl Node {
         let supervisor = Supervisor::default();
         let resources = Resources {
             network: options.network,
-            values: handle.value_gate(storage.clone()),
+            values: handle.value_publisher(storage.clone()),
             storage,
             wall: options.wall,
             seed,
@@ -201,7 +201,8 @@ impl Node {
     }
 }
 
-/// Reads meta and document records. After a salvage, also scans the changes.
+/// Reads the server's own rows and the metadata of each document. If damage has cost rows, it also scans the changes,
+/// so that the engine finds the incomplete documents.
 fn recover(storage: &dyn Storage) -> Result<Recovered, OpenError> {
     // Everything in an open store is durable.
     let mut recovered = Recovered::new(false);

@@ -17,6 +17,18 @@
 //! | `migration` | copies the tree into segments while the server runs, and switches |
 //! | `offline` | opens what is left of a folder for `knot store`, read-only |
 //! | `layout` | tells which format a folder has, and does the renames that change it |
+//!
+//! These words have one meaning throughout the store:
+//!
+//! | Word | Meaning |
+//! |---|---|
+//! | row | one key and value in a table |
+//! | a document's record | its row in the table `Documents`, which holds its name and heads |
+//! | place | the key of that record, which is also part of the keys of the document's other rows |
+//! | scrub | to verify checksums in the background |
+//! | salvage | to keep the intact rows of damaged files |
+//! | salvage flag | a row that has the next start search for documents that have lost rows |
+//! | consent | the file `accept-data-loss`, with which an operator allows a start that loses data |
 
 mod background;
 mod check;
@@ -66,7 +78,7 @@ pub use self::secrets::{
 };
 pub use self::segments::{SegmentFile, SegmentFolder};
 pub use self::stats::{StoreStats, SyncTimes};
-pub(crate) use self::store::salvaged_mark;
+pub(crate) use self::store::salvage_flag;
 pub use self::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, for_each_row, read_meta};
 pub use self::tree::{CACHE_BYTES, RedbStorage, salvage};
 #[expect(deprecated, reason = "keeps a released name at its path")]

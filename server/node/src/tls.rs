@@ -107,9 +107,9 @@ pub fn client_tls(extra: &[PathBuf]) -> Result<Arc<ClientConfig>, TlsError> {
 /// Like [`client_tls`], but also accepts the first certificate in `own`, whatever its names and dates. An unreadable
 /// `own` is ignored.
 pub fn local_client_tls(extra: &[PathBuf], own: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
-    let listed = certificates_in_all(extra)?;
+    let trusted_exactly = certificates_in_all(extra)?;
     let own = own.and_then(|path| certificates(path).ok()?.into_iter().next());
-    let verifier = ExactVerifier::new(trusted_roots(extra)?, listed, own.into_iter().collect(), provider())?;
+    let verifier = ExactVerifier::new(trusted_roots(extra)?, trusted_exactly, own.into_iter().collect(), provider())?;
     client_config(Arc::new(verifier))
 }
 

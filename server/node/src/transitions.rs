@@ -1,4 +1,9 @@
 //! Member status history, as observed since startup.
+//!
+//! Each change comes with its *evidence*, the reason for which the engine has made it. The *witnesses* are the members
+//! that the evidence names, such as those whose probes went unanswered.
+//!
+//! The same shared state tells the API how a request to retire this server has ended.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -166,7 +171,7 @@ impl Transitions {
     }
 
     /// Records a change and returns its explanation.
-    pub(crate) fn note(&self, change: MemberChange, at: Wall, name_of: impl Fn(NodeId) -> Option<String>) -> String {
+    pub(crate) fn record(&self, change: MemberChange, at: Wall, name_of: impl Fn(NodeId) -> Option<String>) -> String {
         let transition = Transition::new(change, at, name_of);
         let why = transition.why();
 
@@ -218,20 +223,20 @@ mod tests {
     fn history_is_bounded_and_newest_first() {
         let transitions = Transitions::default();
         let watched = transitions.watch();
-        transitions.note(change(1, Status::Alive, Evidence::Met), Wall(1), named);
-        transitions.note(change(2, Status::Alive, Evidence::Met), Wall(2), named);
-        transitions.note(change(1, Status::Left, Evidence::Goodbye), Wall(3), named);
+        transitions.record(change(1, Status::Alive, Evidence::Met), Wall(1), named);
+        transitions.record(change(2, Status::Alive, Evidence::Met), Wall(2), named);
+        transitions.record(change(1, Status::Left, Evidence::Goodbye), Wall(3), named);
         let seen: Vec<_> = transitions.of(node(1)).iter().map(|one| (one.to, one.at)).collect();
         assert_eq!(seen, [(Status::Left, Wall(3)), (Status::Alive, Wall(1))]);
         assert_eq!(*watched.borrow(), 3);
         for at in 0..2_000 {
-            transitions.note(change(3, Status::Alive, Evidence::Denied), Wall(at), named);
+            transitions.record(change(3, Status::Alive, Evidence::Denied), Wall(at), named);
         }
         let of_three: Vec<_> = transitions.of(node(3)).iter().map(|one| one.at.0).collect();
         assert_eq!(of_three, (1_936..2_000).rev().collect::<Vec<_>>());
         assert_eq!(transitions.of(node(1)).len(), 2, "one that comes and goes does not push out others");
         for number in 10..2_010 {
-            transitions.note(change(number, Status::Alive, Evidence::Met), Wall(0), named);
+            transitions.record(change(number, Status::Alive, Evidence::Met), Wall(0), named);
         }
         assert_eq!(transitions.pick(|_| true).len(), TOTAL_MAX);
         assert!(transitions.of(node(1)).is_empty());

@@ -7,23 +7,23 @@
 //! - All tunnels of a session share a budget of bytes in flight, which shrinks when they make the session's queue grow.
 //!
 //! Two servers without a direct session use a third one as a *relay*, which joins two tunnels. Circuits are not used,
-//! because the engine forwards them, and chooses their carrier without regard to zones. Unlike a carrier, a relay sees
-//! the bytes.
+//! because the engine forwards them, and chooses their relay without regard to zones. Unlike the relay of a circuit,
+//! that of a tunnel sees the bytes.
 //!
 //! A tunnel ends with its session. `docs/protocol.md` describes the frames.
 
 mod budget;
 mod frame;
-mod line;
 mod multiplexer;
 mod routes;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
-pub use self::line::Tunnel;
-pub(crate) use self::line::{Offer, SessionTunnels, TunnelOpener};
 pub(crate) use self::multiplexer::Violation;
 pub(crate) use self::routes::TunnelRouter;
+pub use self::tunnel::Tunnel;
+pub(crate) use self::tunnel::{Offer, SessionTunnels, TunnelOpener};
 use crate::handle::Stopped;
 
 /// Why no tunnel was opened. The server in question is "it" in the messages.

@@ -54,6 +54,7 @@ pub(super) fn engine_config<N>(
         },
         limits: Limits::default(),
     };
+    // A simulation may change these settings.
     (wiring.tune)(&mut tuned);
     tuned
 }
@@ -118,7 +119,8 @@ pub(crate) fn identity_provider(settings: &SignOnSettings, network: BoxedNetwork
     Ok(Provider::new(settings.registration.clone(), Transport::new(dial, tls)))
 }
 
-/// Starts the uplink of a leaf, or else the hub that answers leaves.
+/// On a leaf, starts the *uplink*, which syncs with the origin. On any other server, starts the *hub*, which answers
+/// the uplinks of leaves.
 pub(super) fn start_leaf_role(
     settings: &Settings,
     platform: &Platform<BoxedNetwork>,
@@ -161,6 +163,7 @@ pub(super) fn api_state<N>(
     stopping: watch::Receiver<bool>,
 ) -> ApiState {
     let config = &settings.config;
+    // The path prefixes under which peers may open their WebSocket.
     let mut stream_prefixes = Vec::new();
     for url in config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr).filter_map(Endpoint::websocket) {
         // A proxy may or may not strip the prefix.

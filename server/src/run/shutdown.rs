@@ -36,28 +36,28 @@ pub(super) async fn drain(mut shutdown: watch::Receiver<bool>, handle: Handle, d
 
 /// Waits for `shutdown` or the end of the driver, and then stops the HTTP server before the driver.
 ///
-/// `stopping` ends the task `http`, and `leave` ends the task `driving`.
+/// `stop_http` ends the task `http`, and `stop_node` ends the task `node_task`.
 pub(super) async fn stop_in_order(
     shutdown: impl Future<Output = ()>,
-    stopping: watch::Sender<bool>,
+    stop_http: watch::Sender<bool>,
     mut http: JoinHandle<()>,
-    leave: watch::Sender<bool>,
-    mut driving: JoinHandle<Stop>,
+    stop_node: watch::Sender<bool>,
+    mut node_task: JoinHandle<Stop>,
 ) -> Result<Stop, RunError> {
     let panicked = |error: JoinError| RunError::Panicked(error.to_string());
     let stop = tokio::select! {
         biased;
-        stop = &mut driving => Some(stop.map_err(panicked)?),
+        stop = &mut node_task => Some(stop.map_err(panicked)?),
         () = shutdown => None,
         ended = &mut http => return Err(RunError::Panicked(format!("the HTTP server ended: {ended:?}"))),
     };
 
     // Requests in flight still need the driver.
-    stopping.send_replace(true);
+    stop_http.send_replace(true);
     http.await.map_err(panicked)?;
-    leave.send_replace(true);
+    stop_node.send_replace(true);
     match stop {
         Some(stop) => Ok(stop),
-        None => driving.await.map_err(panicked),
+        None => node_task.await.map_err(panicked),
     }
 }

@@ -34,10 +34,15 @@ pub(super) struct Acceptor {
     identity: watch::Receiver<PeerIdentity>,
     inputs: mpsc::Sender<Input>,
     random: Random,
+    /// Limits the handshakes in progress on the cluster port.
     half_open: HalfOpen,
+    /// Limits the handshakes in progress on WebSockets.
     behind_proxies: HalfOpen,
+    /// The handshakes that were answered before, so that a replay is refused.
     answered: Answered,
+    /// Spare file descriptors, for when the process has run out.
     reserve: Reserve,
+    /// Answers the probes of network checks.
     probes: Option<Responder>,
     /// The id of the next session. Incoming streams have odd ids.
     next: Arc<AtomicU64>,
@@ -82,6 +87,7 @@ impl Acceptor {
         }
     }
 
+    /// Accepts the WebSockets that the HTTP server has upgraded.
     pub(super) async fn take_arrivals(mut self, mut arrivals: mpsc::Receiver<Arrival>) {
         while let Some(Arrival { stream, from }) = arrivals.recv().await {
             let permit = self.behind_proxies.enter(from.ip());

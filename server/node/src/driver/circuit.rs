@@ -1,4 +1,10 @@
 //! A relayed stream: an in-memory pipe between a session and the engine.
+//!
+//! The session reads and writes the *near* end of the pipe as if it were a socket. A task turns the bytes at the *far*
+//! end into *steps*, the messages of a circuit, which the engine exchanges with the relay.
+//!
+//! A sender begins with one window of *credit*. Each `Step::Bytes` uses up its `weight`, and the receiver returns that
+//! much in a `Step::Room` once it has passed the bytes to its session.
 
 use std::time::Duration;
 

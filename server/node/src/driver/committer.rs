@@ -1,4 +1,7 @@
 //! Group commit: the single writer persists all queued batches with one sync.
+//!
+//! A batch of the engine can depend on the batches before it in the same *epoch*. Once a full disk has refused one, the
+//! committer therefore skips the rest of that epoch.
 
 use std::sync::Arc;
 
@@ -34,7 +37,7 @@ impl Committer {
         defect: Option<Defect>,
     ) -> (Self, CommitLoop) {
         let (batches, waiting) = mpsc::channel(QUEUE_MAX);
-        (Self { batches }, CommitLoop { waiting, storage, inputs, refused: None, failed: false, defect })
+        (Self { batches }, CommitLoop { waiting, storage, inputs, refused_epoch: None, failed: false, defect })
     }
 
     /// Returns false if the queue is full or closed.
@@ -54,8 +57,9 @@ pub(crate) struct CommitLoop {
     storage: Arc<dyn Storage>,
     inputs: mpsc::Sender<Input>,
     /// Batches up to this epoch depend on a refused batch.
-    refused: Option<u32>,
+    refused_epoch: Option<u32>,
     failed: bool,
+    /// The planted bug, in a simulation.
     defect: Option<Defect>,
 }
 
@@ -83,7 +87,7 @@ impl CommitLoop {
             Ok(()) => persisted(&group),
             Err(StorageError::Full) => {
                 let (id, epoch) = last_of_engine(&group)?;
-                self.refused = Some(epoch);
+                self.refused_epoch = Some(epoch);
                 tracing::warn!("no room on disk: writes are refused until space is freed");
                 Some(StorageEvent::Full(id))
             }
@@ -97,7 +101,8 @@ impl CommitLoop {
 
     /// Skipping a batch is safe, because the engine is told of the failure or refusal, and acknowledges none of it.
     fn may_write(&self, batch: &Batch) -> bool {
-        let follows_refusal = batch.id.is_some() && self.refused.is_some_and(|refused| batch.epoch <= refused);
+        let follows_refusal =
+            batch.id.is_some() && self.refused_epoch.is_some_and(|refused_epoch| batch.epoch <= refused_epoch);
         !self.failed && !follows_refusal
     }
 

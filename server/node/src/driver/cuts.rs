@@ -1,4 +1,7 @@
 //! Notices streams that the path ends again and again at about the same age. A network check is too short to see that.
+//!
+//! A *cut* is the end of a stream that this server did not close. For example, a proxy that limits connections to a
+//! minute cuts every stream at an age of 60 s.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,6 +43,7 @@ impl Cuts {
 }
 
 impl LastCut {
+    /// Whether the next cut could still come. The pattern has ended once twice the age has passed without one.
     fn is_recent(&self, now: Instant) -> bool {
         now.since(self.at) < 2 * self.age + AGE_MIN
     }

@@ -25,6 +25,7 @@ pub(super) struct PendingEdits {
 
 #[derive(Debug)]
 enum Waiter {
+    /// An edit that came through the queue of commands, in order with reads.
     Command(oneshot::Sender<Outcome>),
     /// An application's edit, with the causal token to extend if the client has one.
     Single(oneshot::Sender<EditAnswer>, Option<(DocumentId, CausalToken)>),
@@ -39,6 +40,7 @@ enum Waiter {
 struct OpenGroup {
     outcomes: Vec<Option<Outcome>>,
     unanswered: usize,
+    /// The group's share of the limit on bulk edits in flight. Dropping it lets the next group in.
     _room: OwnedSemaphorePermit,
     answer: oneshot::Sender<Vec<Outcome>>,
 }
@@ -89,6 +91,7 @@ impl PendingEdits {
     }
 
     pub(super) fn handle_outcome(&mut self, id: EditId, outcome: Outcome, engine: &mut ServerEngine, now: Instant) {
+        // The new value of a counter, if the edit has asked for it.
         let total = engine.take_total(id);
         let Some(waiter) = self.waiters.remove(&id) else { return };
 

@@ -1,5 +1,8 @@
 //! Graceful leave. A retiring server first waits until a peer that stays has all its data, and then marks its data folder,
 //! so that an automatic restart does not undo the retirement.
+//!
+//! That wait is the *drain*, and a plain stop skips it. Both end with the *goodbye*, in which the engine tells its
+//! peers that the server leaves.
 
 use std::time::Duration;
 
@@ -61,7 +64,7 @@ impl Leaving {
         }
 
         // The last member hands nothing over, so its data must stay usable. The driver waits for this one sync, because
-        // the mark must be durable before a peer hears the goodbye.
+        // the record of the retirement must be durable before a peer hears the goodbye.
         if retire
             && !engine.is_last_member()
             && let Err(error) = resources.storage.mark_retired()

@@ -15,13 +15,13 @@ use super::resolver::Resolver;
 use super::seeds::Seeds;
 use super::stalls::Stalls;
 use super::streams::PeerStreams;
-use super::upkeep::{SHARE_INTERVAL, Ticker};
+use super::upkeep::{FAST_INTERVAL, Ticker};
 use crate::handle::ServerEngine;
 use crate::links::LinkProblem;
 use crate::net::BoxedNetwork;
 use crate::netcheck::{Checker, ClusterNetwork, EngineSnapshot, LocalProber, MembershipView, Symptoms};
 
-/// An observer that was not started ignores what the driver tells it.
+/// A simulated node starts no observer. An observer that was not started ignores what the driver tells it.
 pub(crate) struct Observers {
     /// Spare file descriptors.
     pub(super) reserve: Reserve,
@@ -31,14 +31,16 @@ pub(crate) struct Observers {
     pub(super) seeds: Seeds,
     /// Samples the progress of replication.
     pub(super) stalls: Stalls,
+    /// Notices streams that keep ending at the same age.
     pub(super) cuts: Cuts,
+    /// Schedules the periodic work of all observers.
     samples: Option<Ticker>,
 }
 
 impl Observers {
     /// Starts every observer that applies. Most need a cluster.
     pub(super) fn all(startup: &Startup<'_>) -> Self {
-        let mut observers = Self { samples: Some(Ticker::new(SHARE_INTERVAL)), ..Self::none(startup) };
+        let mut observers = Self { samples: Some(Ticker::new(FAST_INTERVAL)), ..Self::none(startup) };
         if let Some(config) = &startup.resources.session {
             observers.reserve = Reserve::take();
             observers.checker = Some(start_checker(config, startup));
@@ -77,7 +79,7 @@ impl Observers {
         now: Instant,
     ) {
         if self.samples.as_mut().is_some_and(|samples| samples.take_due(now)) {
-            self.publish_standing(engine);
+            self.publish_snapshot(engine);
             self.seeds.refresh(engine, resolver, now);
             self.stalls.sample(engine, streams, now);
         }
@@ -103,7 +105,7 @@ impl Observers {
 
     /// What a network check needs to know about the cluster.
     pub(super) fn view(&self, engine: &ServerEngine, problems: &[LinkProblem], now: Instant) -> MembershipView {
-        self.publish_standing(engine);
+        self.publish_snapshot(engine);
         let symptoms = Symptoms {
             stalled: self.stalls.published().iter().map(|stall| (stall.node, stall.reason)).collect(),
             cuts: self.cuts.repeated(now),
@@ -112,13 +114,14 @@ impl Observers {
             refused_hosts: problems.iter().filter_map(|problem| problem.address.parse().ok()).collect(),
             peers_that_are_self: self.seeds.peers_that_are_self.clone(),
             unanswered: self.seeds.unanswered.clone(),
-            bound: self.seeds.home.bound,
+            bound: self.seeds.own_addresses.bound,
             mismatch: self.seeds.mismatch.clone(),
         };
         MembershipView::from_engine(engine, &self.seeds.all(), symptoms, now)
     }
 
-    fn publish_standing(&self, engine: &ServerEngine) {
+    /// Updates the copy of the engine's state from which the checker answers probes.
+    fn publish_snapshot(&self, engine: &ServerEngine) {
         if let Some(checker) = &self.checker {
             checker.local.snapshot.send_replace(EngineSnapshot::from_engine(engine));
         }

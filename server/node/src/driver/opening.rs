@@ -30,6 +30,7 @@ pub(super) struct StreamOpener {
     network: BoxedNetwork,
     dialer: Dialer,
     inputs: mpsc::Sender<Input>,
+    /// The handshakes that were answered before, so that a replay is refused.
     answered: Answered,
     random: Random,
     /// How this node introduces itself in a handshake.
@@ -82,6 +83,7 @@ impl StreamOpener {
         engine: &ServerEngine,
         now: Instant,
     ) -> StreamHandle {
+        // A seed such as `wss://knot.internal at 10.0.0.2` is pinned to one IP of its name.
         let (unpinned, ip) = discovery::unpin(&address);
         let endpoint: Result<Endpoint, String> = unpinned.parse();
         let is_websocket = endpoint.as_ref().is_ok_and(|endpoint| endpoint.websocket().is_some());
@@ -91,6 +93,7 @@ impl StreamOpener {
         let protocol = Session::new(Role::Initiator, config, self.random.bytes());
 
         let mut network = self.network.clone();
+        // After a stall, small TCP segments may pass a path that drops large packets.
         if observers.stalls.needs_small_segments(&address, engine, now) {
             network = network.with_small_segments();
         }
@@ -135,7 +138,7 @@ impl StreamOpener {
         handle
     }
 
-    /// Starts either end of a session that `carrier` forwards.
+    /// Starts one end of a session that the relay `carrier` forwards. The end that `opens` it begins the handshake.
     pub(super) fn open_circuit(
         &mut self,
         session: SessionId,
@@ -168,7 +171,7 @@ impl StreamOpener {
         self.config.clone().for_handshake(self.identity.borrow().clone())
     }
 
-    /// Passes a step that has arrived from the carrier to its session.
+    /// Passes a message of a circuit, which has arrived from the relay, to its session.
     pub(super) fn feed_circuit(&mut self, session: SessionId, step: Step) {
         if self.circuits.get(&session).is_some_and(|circuit| !circuit.send(step)) {
             self.close_circuit(session);

@@ -4,6 +4,8 @@
 //! [`HOLD`], and a peer stores several with one fsync. It never holds a push that a client waits for, or one after a pause.
 //!
 //! A pause is a time without edits that is longer than the edits before it took, within [`PAUSE_MIN`] and [`HOLD`].
+//!
+//! For example, if edits were in progress for 3 ms, the next edit follows a pause if it comes more than 3 ms later.
 
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ const HOLD: Duration = Duration::from_millis(10);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Edits without a pause that begin a burst.
 const BURST_EDITS: u32 = 8;
+/// The count of edits stops here, so that three pauses in a row end even the longest burst.
+const COUNTED_EDITS_MAX: u32 = 4 * BURST_EDITS;
 /// Bytes of pushes that may be held.
 const HELD_BYTES_MAX: usize = 256 << 10;
 
@@ -39,7 +43,7 @@ impl Pacing {
     pub(super) fn handle_edit(&mut self, now: Instant) {
         self.busy_since.get_or_insert(now);
         let follows_pause = self.pause_at.take().is_some_and(|at| now > at);
-        self.edits = if follows_pause { self.edits / 2 } else { (self.edits + 1).min(4 * BURST_EDITS) };
+        self.edits = if follows_pause { self.edits / 2 } else { (self.edits + 1).min(COUNTED_EDITS_MAX) };
         self.is_burst = !follows_pause && self.edits >= BURST_EDITS;
     }
 

@@ -1,5 +1,8 @@
 //! The driver's persistent state: answered handshakes. It is written with the engine's next batch, or alone after a
 //! few seconds.
+//!
+//! The server remembers a digest of each handshake that it has answered, so that it refuses a replay even after a
+//! restart. The digests are stored in *pages*, each in one of a fixed number of rows, its *slot*.
 
 use std::time::Duration;
 

@@ -10,6 +10,8 @@
 //! ```
 //!
 //! Each stream begins with a question. An earlier release skips it, and is then asked no more on that stream.
+//!
+//! The *cap* is the configured limit on catch-up traffic. A member that waits for it is slow on purpose.
 
 use std::time::Duration;
 
@@ -19,8 +21,10 @@ const FRAME_KIND: u8 = 68;
 pub(super) const QUESTION: Bytes = Bytes::from_static(&[FRAME_KIND, 0]);
 /// Sent unasked while a large frame arrives. Its sender cannot tell a slow link from a dead one.
 pub(super) const ARRIVING: Bytes = Bytes::from_static(&[FRAME_KIND, 2]);
+/// An answer that takes this long shows a backlog: data waits too long in the stream.
 const BACKLOG_MAX: Duration = Duration::from_secs(20);
-/// Roots that have waited in a backlog are old, and can match for a moment.
+/// A member has recovered once it stays in sync for this long. One match is not enough, because roots that have waited
+/// in a backlog are old.
 const IN_SYNC_MIN: Duration = Duration::from_secs(5);
 /// A server retries a full disk, so single answers in between can say that it has room.
 const DISK_FULL_FOR: Duration = Duration::from_secs(10);

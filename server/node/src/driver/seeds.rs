@@ -1,7 +1,10 @@
 //! Keeps the engine's seeds equal to what the configured peers [resolve to](crate::discovery).
 //!
 //! A *peer* here is an entry of the setting `peers`, which may name several servers. A *seed* is the address of one
-//! server. An address *leads home* if that server is this one.
+//! server. A seed is *met* once a server has answered there. A *joining* server has not met enough of them to trim.
+//!
+//! This module also warns the operator of seeds that stay unmet, and of peers that lead only to this server. A
+//! *problem* is a connection error that the API shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,7 +28,7 @@ use crate::websocket::{DialError, Dialer};
 /// The time between two lookups while this server is alone or joining.
 const LOOKUP_INTERVAL_SHORT: Duration = Duration::from_secs(3);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
-const LEADS_HOME: &str =
+const LEADS_TO_SELF: &str =
     "it leads only to this server; if there is no other server, list this server's `advertise_addr` in `peers` instead";
 const OWN_UNANSWERED: &str = "it is this server's `advertise_addr`, but does not answer; if it belongs to another machine, correct `advertise_addr`; a single server behind a NAT needs no `peers`";
 /// Servers that start together meet within this time.
@@ -36,7 +39,7 @@ pub(super) struct Seeds {
     inputs: mpsc::Sender<Input>,
     links: Links,
     wall: WallClock,
-    pub(super) home: LocalAddresses,
+    pub(super) own_addresses: LocalAddresses,
     /// The configured peers with their seeds. Empty without [`Seeds::discover`].
     peers: BTreeMap<Address, Peer>,
     /// Seeds that the engine knows by a member's advertised address instead.
@@ -48,7 +51,7 @@ pub(super) struct Seeds {
     has_warned_of_unmet: bool,
     /// Peers that are reported because they lead to no other server.
     pub(super) peers_that_are_self: Vec<Address>,
-    /// See [`LocalAddresses::mismatch`].
+    /// Why connections to an advertised address would miss the bound socket, if they would.
     pub(super) mismatch: Option<String>,
     /// When to look up the peers next. `None` while a lookup runs.
     look_up_at: Option<Instant>,
@@ -57,7 +60,7 @@ pub(super) struct Seeds {
 #[derive(Debug)]
 struct Peer {
     seeds: BTreeSet<Address>,
-    /// The size of the largest answer.
+    /// The most seeds that one lookup has returned.
     largest_answer: usize,
 }
 
@@ -68,7 +71,7 @@ impl Seeds {
             inputs,
             links,
             wall,
-            home: LocalAddresses::default(),
+            own_addresses: LocalAddresses::default(),
             peers: BTreeMap::new(),
             aliases: BTreeMap::new(),
             reached_self: BTreeSet::new(),
@@ -104,8 +107,8 @@ impl Seeds {
     pub(super) fn discover(&mut self, peers: &[Address], dialer: Dialer, engine: &ServerEngine) {
         let unresolved = |peer: &Address| (peer.clone(), Peer { seeds: [peer.clone()].into(), largest_answer: 0 });
         self.peers = peers.iter().take(SEEDS_MAX).map(unresolved).collect();
-        self.home.advertised.clone_from(&engine.me().record.addresses);
-        self.home.dialer = Some(dialer);
+        self.own_addresses.advertised.clone_from(&engine.me().record.addresses);
+        self.own_addresses.dialer = Some(dialer);
         self.look_up_at = Some(Instant::ZERO);
     }
 
@@ -113,10 +116,10 @@ impl Seeds {
     pub(super) fn refresh(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
         self.report_peers_that_are_self(engine);
         self.report_unmet(engine, now);
-        self.settle_problems(engine);
+        self.resolve_problems(engine);
 
         if self.look_up_at.take_if(|at| *at <= now).is_some() {
-            self.settle_aliases(engine, resolver, now);
+            self.update_aliases(engine, resolver, now);
             self.start_lookup(engine);
         }
     }
@@ -124,17 +127,17 @@ impl Seeds {
     /// Looks up all peers on a task, which ends with [`Input::LookedUp`].
     fn start_lookup(&mut self, engine: &ServerEngine) {
         let advertised = engine.members().flat_map(|member| member.record.addresses.clone());
-        self.home.member_urls =
+        self.own_addresses.member_urls =
             advertised.filter(|address| !address.takes_datagrams() && self.peers.contains_key(address)).collect();
 
-        let home = self.home.clone();
+        let own_addresses = self.own_addresses.clone();
         let peers: Vec<Address> = self.peers.keys().cloned().collect();
         let network = self.network.clone();
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
             // A failed lookup changes nothing.
-            join_all(peers.iter().map(|peer| look_up(&home, &network, peer, &inputs))).await;
-            let _ = inputs.send(Input::LookedUp(home.mismatch(&network).await)).await;
+            join_all(peers.iter().map(|peer| look_up(&own_addresses, &network, peer, &inputs))).await;
+            let _ = inputs.send(Input::LookedUp(own_addresses.mismatch(&network).await)).await;
         });
     }
 
@@ -142,14 +145,15 @@ impl Seeds {
     /// for all servers of that name.
     pub(super) fn look_up_first(&self, address: &Address) -> impl Future<Output = Result<(), StreamError>> + use<> {
         let is_name = self.peers.contains_key(address) && address.0.parse::<std::net::SocketAddr>().is_err();
-        let home = is_name.then(|| self.home.clone());
+        let own_addresses = is_name.then(|| self.own_addresses.clone());
         let network = self.network.clone();
         let inputs = self.inputs.clone();
         let address = address.clone();
 
         async move {
-            let Some(home) = home else { return Ok(()) };
-            Box::pin(look_up(&home, &network, &address, &inputs)).await.map_err(StreamError::Connect)?;
+            let Some(own_addresses) = own_addresses else { return Ok(()) };
+            Box::pin(look_up(&own_addresses, &network, &address, &inputs)).await.map_err(StreamError::Connect)?;
+            // An SRV name cannot be dialed. The lookup has given the engine its targets instead.
             if discovery::is_service(&address) { Err(StreamError::Local) } else { Ok(()) }
         }
     }
@@ -165,14 +169,14 @@ impl Seeds {
         let is_joining = engine.is_joining();
         let Some(known) = self.peers.get_mut(peer) else { return };
         // A member's own URL names one server, so no other can hide behind an address that the answer omits.
-        known.handle_answer(seeds, is_joining && !self.home.member_urls.contains(peer));
+        known.handle_answer(seeds, is_joining && !self.own_addresses.member_urls.contains(peer));
 
         let after = self.all();
         if after == before {
             return;
         }
 
-        tracing::info!(%peer, seeds = super::listed(&after), "a peer resolves to other addresses");
+        tracing::info!(%peer, seeds = super::comma_separated(&after), "a peer resolves to other addresses");
         for gone in before.iter().filter(|seed| !after.contains(seed)) {
             self.reached_self.remove(gone);
             self.links.forget(&gone.0);
@@ -205,7 +209,7 @@ impl Seeds {
 
     /// Reports a [harmless](Self::is_harmless) failure.
     pub(super) fn handle_unanswered(&mut self, address: Address) {
-        if self.home.advertised.contains(&address) {
+        if self.own_addresses.advertised.contains(&address) {
             self.unanswered.insert(address);
         }
     }
@@ -217,7 +221,8 @@ impl Seeds {
         }
 
         // A NAT without hairpinning keeps a server from reaching itself.
-        let is_own = self.home.advertised.contains(address);
+        let is_own = self.own_addresses.advertised.contains(address);
+        // A lookup has replaced this name by the addresses of its servers.
         let is_replaced = self.peers.contains_key(address) && !self.contains(address);
         if !is_own && !is_replaced {
             return false;
@@ -227,7 +232,7 @@ impl Seeds {
         !others.any(|member| member.record.addresses.contains(address))
     }
 
-    /// A server whose peers all lead back to it has no failing connection, but no cluster either.
+    /// Warns if all peers lead back to this server. No connection fails then, so nothing else shows the mistake.
     fn report_peers_that_are_self(&mut self, engine: &ServerEngine) {
         let found = self.find_peers_that_are_self(engine);
         for peer in self.peers_that_are_self.iter().filter(|peer| !found.contains(peer)) {
@@ -235,7 +240,7 @@ impl Seeds {
         }
 
         for peer in &found {
-            let why = if self.unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_HOME };
+            let why = if self.unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_TO_SELF };
             if !self.peers_that_are_self.contains(peer) {
                 tracing::warn!(%peer, "no configured peer was met: {why}");
             }
@@ -244,11 +249,12 @@ impl Seeds {
         self.peers_that_are_self = found;
     }
 
-    /// The peers that were probably meant to name other servers, if this server is alone and all seeds lead home.
+    /// The peers that were probably meant to name other servers, if this server is alone and all seeds lead to it.
     fn find_peers_that_are_self(&self, engine: &ServerEngine) -> Vec<Address> {
         let mut seeds = self.peers.values().flat_map(|peer| &peer.seeds);
-        let all_lead_home = seeds.all(|seed| self.home.advertised.contains(seed) || self.reached_self.contains(seed));
-        if !all_lead_home || engine.members().nth(1).is_some() {
+        let all_lead_to_self =
+            seeds.all(|seed| self.own_addresses.advertised.contains(seed) || self.reached_self.contains(seed));
+        if !all_lead_to_self || engine.members().nth(1).is_some() {
             return Vec::new();
         }
 
@@ -258,18 +264,19 @@ impl Seeds {
 
     fn clearly_names_this_server(&self, peer: &Address, name: &str) -> bool {
         // An `advertise_addr` that does not answer may have been copied from another server's file.
-        let is_own_address = self.home.advertised.contains(peer) && !self.unanswered.contains(peer);
+        let is_own_address = self.own_addresses.advertised.contains(peer) && !self.unanswered.contains(peer);
         is_own_address || discovery::names_this_machine(peer, name)
     }
 
-    /// A server that has met no member misses none, so the other metrics look healthy.
+    /// Publishes the number of unmet seeds, and warns once. A server that knows no member reports none as failed, so
+    /// its other metrics look healthy.
     fn report_unmet(&mut self, engine: &ServerEngine, now: Instant) {
         let unmet = unmet_seeds(engine, now);
         self.links.set_unmet_peers(unmet.len() + self.peers_that_are_self.len());
 
         let is_overdue = !unmet.is_empty() && now.since(Instant::ZERO) >= UNMET_WARNING_AFTER;
         if is_overdue && !std::mem::replace(&mut self.has_warned_of_unmet, true) {
-            let unmet = super::listed(&unmet);
+            let unmet = super::comma_separated(&unmet);
             let hint = "run `knot netcheck`";
             tracing::warn!(unmet, hint, "this server has not met most of its configured peers");
         }
@@ -277,7 +284,7 @@ impl Seeds {
 
     /// Resolves the problems of addresses whose member has connected from its side. Otherwise the earlier error would
     /// come back when that stream ends.
-    fn settle_problems(&self, engine: &ServerEngine) {
+    fn resolve_problems(&self, engine: &ServerEngine) {
         let wall = (self.wall)();
         for problem in self.links.problems(wall) {
             let address = Address::from(problem.address.as_str());
@@ -288,9 +295,9 @@ impl Seeds {
         }
     }
 
-    /// Finds the numeric and pinned seeds whose server has since connected under its advertised name. Their errors
-    /// are over, and they count as met, although this server has never reached them itself.
-    fn settle_aliases(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
+    /// Finds the seeds that name an IP address, and whose server has since connected under its advertised name. Their
+    /// errors are over, and they count as met, although this server has never reached them itself.
+    fn update_aliases(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
         let before = self.all();
         let unmet = unmet_seeds(engine, now);
         let old = std::mem::take(&mut self.aliases);
@@ -352,12 +359,12 @@ impl Peer {
 }
 
 async fn look_up(
-    home: &LocalAddresses,
+    own_addresses: &LocalAddresses,
     network: &BoxedNetwork,
     peer: &Address,
     inputs: &mpsc::Sender<Input>,
 ) -> io::Result<()> {
-    let seeds = home.seeds(network, peer).await?;
+    let seeds = own_addresses.seeds(network, peer).await?;
     let _ = inputs.send(Input::Seeds(peer.clone(), seeds)).await;
     Ok(())
 }

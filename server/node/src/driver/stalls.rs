@@ -5,7 +5,8 @@
 //!
 //! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
 //! - its stream timed out although it is alive and out of sync, or
-//! - its [pulse] shows a full disk or a backlog. The remedies below would not help there.
+//! - its answer to a [pulse], a question that queues behind the data, shows a full disk or a backlog. The remedies
+//!   below would not help there.
 //!
 //! Time during which a member is suspected does not count, since that is how a plain partition begins. The exception
 //! is a member that keeps accepting new streams. Without UDP, its pings wait behind the data that does not pass, so it
@@ -17,7 +18,7 @@
 //! There are two remedies, in this order:
 //!
 //! 1. New streams to a stalled member use small TCP segments, which pass a path MTU black hole.
-//! 2. If the stall goes on, the pair moves to a circuit for [`DETOUR_FOR`]. The end that opens the circuit sends
+//! 2. If the stall goes on, the pair takes a *detour*: it moves to a circuit for [`DETOUR_FOR`]. The opener sends
 //!    [`DETOUR_FRAME`] on it, and the other end switches. An earlier release skips that frame.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,7 @@ pub(super) struct Stalls {
 #[derive(Debug)]
 struct Progress {
     /// The time since the data was last equal or moving.
-    still_for: Duration,
+    no_progress_for: Duration,
     /// The latest stream, which may have ended.
     stream: Option<Stream>,
     is_stalled: bool,
@@ -141,7 +142,7 @@ struct Pass {
 impl Progress {
     fn new(now: Instant) -> Self {
         Self {
-            still_for: Duration::ZERO,
+            no_progress_for: Duration::ZERO,
             stream: None,
             is_stalled: false,
             small_segments_until: now,
@@ -169,7 +170,7 @@ impl Progress {
         let proven_after = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
         let is_proven = age >= proven_after;
         if sample == Sample::InSync || (sample == Sample::Moving && is_proven) {
-            self.still_for = Duration::ZERO;
+            self.no_progress_for = Duration::ZERO;
             self.is_stalled = false;
             if is_proven && let Some(stream) = &mut self.stream {
                 stream.is_retry = false;
@@ -183,8 +184,8 @@ impl Progress {
             return;
         }
 
-        self.still_for += elapsed;
-        if self.still_for >= STALLED_AFTER {
+        self.no_progress_for += elapsed;
+        if self.no_progress_for >= STALLED_AFTER {
             self.stall(now);
         }
         if sample != Sample::Moving
@@ -215,7 +216,7 @@ impl Progress {
 
     /// Begins or ends a detour while no data moves on a session of this `age`.
     fn review_route(&mut self, active: ActiveSession, age: Duration, now: Instant) {
-        if active.is_direct && self.still_for >= 2 * STALLED_AFTER {
+        if active.is_direct && self.no_progress_for >= 2 * STALLED_AFTER {
             self.begin_detour(now);
         } else if !active.is_direct && self.is_stalled && age >= PROVEN_AFTER {
             // The circuit is no better.

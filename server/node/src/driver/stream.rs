@@ -50,7 +50,7 @@ const WRITE_BYTES: usize = 512 << 10;
 /// What tunnels may send before the driver's frames get their turn.
 const TUNNEL_TURN_BYTES: usize = 128 << 10;
 /// A queue that reached this many bytes notifies the engine when it drains.
-const DRAINED_FROM: usize = 64 << 10;
+const DRAIN_REPORT_BYTES_MIN: usize = 64 << 10;
 
 /// More queued bytes close the stream. Exceeds the engine's limit for pushes.
 pub(super) const QUEUED_MAX: usize = 64 << 20;
@@ -71,12 +71,12 @@ pub(super) struct StreamHandle {
     pub(super) peer: Option<NodeId>,
     /// The run of the peer, and when it was authenticated.
     pub(super) opened: Option<(Boot, knot_engine::Instant)>,
-    /// Whether the peer was sent the answered handshakes.
+    /// Whether the peer was sent the digests of answered handshakes, with which it refuses their replay.
     pub(super) has_digests: bool,
     /// Frame bytes since [`StreamHandle::take_traffic`].
     pub(super) sent_bytes: u64,
     pub(super) received_bytes: u64,
-    pub(super) line: TunnelOpener,
+    pub(super) tunnel_opener: TunnelOpener,
     /// A message on it asks the task to flush and close. Dropping it closes at once.
     open: oneshot::Sender<()>,
 }
@@ -86,9 +86,10 @@ impl StreamHandle {
         let (frames, waiting) = mpsc::channel(FRAMES_MAX);
         let (open, closed) = oneshot::channel();
         let queued = Arc::new(AtomicUsize::new(0));
-        let drained_from = DRAINED_FROM.min(peer_queue_bytes);
-        let (line, tunnels) = TunnelOpener::new();
-        let outbox = Outbox { frames: waiting, queued: queued.clone(), peak_bytes: 0, drained_from, closed, tunnels };
+        let drain_report_bytes_min = DRAIN_REPORT_BYTES_MIN.min(peer_queue_bytes);
+        let (tunnel_opener, tunnels) = TunnelOpener::new();
+        let outbox =
+            Outbox { frames: waiting, queued: queued.clone(), peak_bytes: 0, drain_report_bytes_min, closed, tunnels };
 
         let handle = Self {
             frames,
@@ -101,7 +102,7 @@ impl StreamHandle {
             has_digests: false,
             sent_bytes: 0,
             received_bytes: 0,
-            line,
+            tunnel_opener,
             open,
         };
         (handle, outbox)
@@ -138,7 +139,7 @@ pub(super) struct Outbox {
     /// The most bytes that were queued since the engine last heard that the queue is empty.
     peak_bytes: usize,
     /// The engine hears of an empty queue only after a peak of this size.
-    drained_from: usize,
+    drain_report_bytes_min: usize,
     closed: oneshot::Receiver<()>,
     tunnels: SessionTunnels,
 }
@@ -233,7 +234,7 @@ where
         inputs,
         unhandled,
         unflushed: false,
-        unfinished: None,
+        partial_segment: None,
         partial_since: None,
         write_deadline: None,
         key_since: Instant::now(),
@@ -284,10 +285,11 @@ struct Connection<S> {
     id: SessionId,
     outbox: Outbox,
     inputs: mpsc::Sender<Input>,
+    /// Limits the received bytes that wait for the driver.
     unhandled: Arc<Semaphore>,
     unflushed: bool,
     /// The partly received segment and its deadline.
-    unfinished: Option<(u64, Instant)>,
+    partial_segment: Option<(u64, Instant)>,
     /// Since when bytes arrive without completing a frame, or when that was last reported.
     partial_since: Option<Instant>,
     /// Deadline for write progress.
@@ -330,7 +332,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
 
             let write_deadline = self.update_write_deadline(&outgoing);
-            let read_deadline = self.unfinished.map(|(_, until)| until);
+            let read_deadline = self.partial_segment.map(|(_, until)| until);
             let until = [read_deadline, write_deadline].into_iter().flatten().min();
             let step = poll_fn(|context| self.poll_step(&mut incoming, &outgoing, first, context));
             let step = match until {
@@ -462,10 +464,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.inputs.send(Input::Partial(self.id)).await.map_err(|_| StreamError::Local)?;
         }
 
-        let waited_for = self.unfinished.map(|(segment, _)| segment);
-        let unfinished = self.session.unfinished_segment();
-        if unfinished != waited_for {
-            self.unfinished = unfinished.map(|segment| (segment, Instant::now() + SEGMENT_TIMEOUT));
+        let waited_for = self.partial_segment.map(|(segment, _)| segment);
+        let partial_segment = self.session.unfinished_segment();
+        if partial_segment != waited_for {
+            self.partial_segment = partial_segment.map(|segment| (segment, Instant::now() + SEGMENT_TIMEOUT));
         }
         Ok(verified?)
     }
@@ -571,7 +573,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Tells the engine that a long queue is empty again.
     async fn report_if_drained(&mut self) {
-        if self.outbox.peak_bytes >= self.outbox.drained_from && self.outbox.queued.load(Ordering::Relaxed) == 0 {
+        if self.outbox.peak_bytes >= self.outbox.drain_report_bytes_min
+            && self.outbox.queued.load(Ordering::Relaxed) == 0
+        {
             self.outbox.peak_bytes = 0;
             let event = SessionEvent::Writable { queued: 0 };
             let _ = self.inputs.send(Input::Session(self.id, event, None)).await;

@@ -24,7 +24,7 @@ impl PeerStreams {
     }
 
     pub(super) fn add(&mut self, session: SessionId, stream: StreamHandle) {
-        self.links.handle_opened(session, stream.pipe, stream.address.clone(), stream.line.clone());
+        self.links.handle_opened(session, stream.pipe, stream.address.clone(), stream.tunnel_opener.clone());
         self.open.insert(session, stream);
     }
 
@@ -78,7 +78,8 @@ impl PeerStreams {
         }
     }
 
-    /// New peers get the latest answered handshakes, existing peers only the additions.
+    /// Sends peers the digests of the handshakes that this server has answered, so that they refuse a replay too. A new
+    /// peer gets the latest digests, and the others only the additions.
     pub(super) fn share_answered(&mut self, answered: &Answered, engine: &mut ServerEngine, now: Instant) {
         let news = answered.take_unshared();
         let sessions = self.select(|session, stream| {
@@ -96,9 +97,9 @@ impl PeerStreams {
         }
     }
 
-    /// The engine does not see the frames of tunnels, and would take their sessions for idle.
+    /// Keeps the sessions open that carry tunnels. The engine does not see their frames, and would take them for idle.
     pub(super) fn keep_tunnels(&self, engine: &mut ServerEngine, now: Instant) {
-        for session in self.select(|_, stream| stream.line.is_in_use()) {
+        for session in self.select(|_, stream| stream.tunnel_opener.is_in_use()) {
             if let Some(peer) = self.peer(session) {
                 engine.keep_session(peer, now);
             }

@@ -1,4 +1,7 @@
 //! Runs the driver's blocking work on supervised threads.
+//!
+//! That work is commits, *loads*, which read from storage for the engine, and *verifications*, which are the
+//! computations that the engine hands off.
 
 use std::collections::VecDeque;
 use std::io;
@@ -88,14 +91,14 @@ impl Verifications {
     }
 
     fn run(&self) {
-        while let Some(verification) = self.next_or_leave() {
+        while let Some(verification) = self.next_or_exit() {
             block_on(verification);
         }
     }
 
     /// Takes the next verification, or else counts this thread as gone. One lock covers both, so that no verification
     /// is left without a thread.
-    fn next_or_leave(&self) -> Option<BoxedFuture<'static, ()>> {
+    fn next_or_exit(&self) -> Option<BoxedFuture<'static, ()>> {
         let mut queue = self.lock();
         let next = queue.waiting.pop_front();
         if next.is_none() {

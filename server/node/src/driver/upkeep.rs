@@ -7,22 +7,26 @@ use knot_engine::Instant;
 use crate::handle::ServerEngine;
 use crate::links::{SharedAddress, shared_addresses};
 
-pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(1);
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const FAST_INTERVAL: Duration = Duration::from_secs(1);
+const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
     /// Schedules the sharing of answered handshakes, the upkeep of tunnels and the checks of storage.
-    pub(super) shares: Ticker,
+    pub(super) every_second: Ticker,
     /// Schedules the refill of the reserve of descriptors, and the search for shared addresses.
-    pub(super) checks: Ticker,
+    pub(super) every_ten_seconds: Ticker,
     /// Addresses that several servers advertise, as last logged.
     shared: Vec<SharedAddress>,
 }
 
 impl Upkeep {
     pub(super) fn new() -> Self {
-        Self { shares: Ticker::new(SHARE_INTERVAL), checks: Ticker::new(CHECK_INTERVAL), shared: Vec::new() }
+        Self {
+            every_second: Ticker::new(FAST_INTERVAL),
+            every_ten_seconds: Ticker::new(SLOW_INTERVAL),
+            shared: Vec::new(),
+        }
     }
 
     pub(super) fn warn_of_shared_addresses(&mut self, engine: &ServerEngine, now: Instant) {

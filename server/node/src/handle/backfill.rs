@@ -1,16 +1,17 @@
-//! Stores the values that no change has brought along: those of large documents, of merged ones, and of older data.
+//! Adds the stored values that were not written together with a change: those of large documents, of merged ones, and
+//! of older data.
 //!
 //! The engine stores the value of a document that is in its cache. Documents get there in two ways:
 //!
-//! - A read has missed the stored value, and [notes](StoredValues::note_loaded) the document.
-//! - A throttled scan follows the change feed at a distance. A document that is edited again moves ahead in the feed,
-//!   so the scan meets only quiet ones.
+//! - A read has missed the stored value, and [records](StoredValues::record_miss) the document.
+//! - A throttled scan follows the change feed two seconds behind. A document that is edited again moves ahead in the
+//!   feed, so the scan meets only quiet ones.
 //!
 //! Both hand documents to the engine in groups, so that their values share one commit.
 //!
 //! A large value is stored only for a *settled* document, whose last change is a minute old or precedes the start.
-//! Otherwise each small edit would write the whole document. The scan has passed it by then, so it takes a read.
-//! Only a document that was never edited gets its large value at once, from its first read.
+//! Otherwise each small edit would write the whole document. The scan has passed the document by then, so only a later
+//! read stores its value. Only a document that was never edited gets its large value at once, from its first read.
 //!
 //! The scan gives way while documents change: its work would compete with theirs, and much of it would soon be outdated.
 
@@ -30,7 +31,7 @@ const GATHER: Duration = Duration::from_millis(20);
 const STORED_AT_ONCE_MAX: usize = 128;
 /// Soft limit: the last value may exceed it.
 const STORED_BYTES_AT_ONCE_MAX: usize = 64 << 10;
-/// The distance of the scan. The engine refuses a document that has changed within a second.
+/// How far the scan stays behind the feed. The engine refuses a document that has changed within a second.
 const QUIET: Duration = Duration::from_secs(2);
 /// A larger value waits until its document is settled.
 const UNSETTLED_BYTES_MAX: usize = 16 << 10;
@@ -71,7 +72,7 @@ impl<'a> Backfill<'a> {
 
     /// Runs until the node stops.
     pub(super) async fn run(&self) {
-        let _ = tokio::try_join!(self.settle(), self.store_loaded(), self.scan());
+        let _ = tokio::try_join!(self.settle(), self.store_missed(), self.scan());
     }
 
     /// Keeps `settled` at least [`SETTLED`] behind the feed. All that precedes the start is settled at once.
@@ -89,11 +90,11 @@ impl<'a> Backfill<'a> {
     }
 
     /// Stores the values that reads have missed.
-    async fn store_loaded(&self) -> Result<(), Stopped> {
+    async fn store_missed(&self) -> Result<(), Stopped> {
         loop {
-            self.values.await_loaded().await;
+            self.values.await_misses().await;
             sleep(GATHER).await;
-            self.store_values(self.values.take_loaded()).await?;
+            self.store_values(self.values.take_misses()).await?;
         }
     }
 

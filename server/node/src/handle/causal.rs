@@ -7,6 +7,10 @@
 //! [`Handle`]: super::Handle
 //! [`Handle::await_tokens`]: super::Handle::await_tokens
 //! [`Handle::issue_token`]: super::Handle::issue_token
+//!
+//! A token *covers* a write if a server that receives the token must wait for that write. To cover one, the engine
+//! needs the document's *log*, its list of changes, and may have to load it first. To *seal* a token is to sign and
+//! encode it, and to *open* one is the reverse. A *group* is several bulk edits that are submitted together.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,7 +50,7 @@ struct ContextState {
     /// The latest documents, oldest first.
     written: VecDeque<Written>,
     /// Counts the request's edits and groups.
-    turns: u64,
+    submissions: u64,
     /// Covers exactly `received` and `written`. The driver has sealed it with the request's only edit.
     sealed: Option<IssuedToken>,
 }
@@ -58,15 +62,16 @@ struct Written {
     /// What its latest edit returned. Without it, the token covers the document's heads, and those lack a late edit that
     /// awaits its replay.
     etag: Option<Etag>,
-    /// The turn of that edit. The outcomes of a group can arrive after those of later edits.
-    turn: u64,
+    /// The number of that edit, or of its group, within the request. The outcomes of a group can arrive after those of
+    /// later edits.
+    submission: u64,
 }
 
 /// The edits of a group that the token covers, until their outcomes are known.
 #[derive(Debug, Default)]
 pub(super) struct RecordedGroup {
     context: Option<CausalContext>,
-    turn: u64,
+    submission: u64,
     /// The group's last documents, latest first.
     edits: Vec<DocumentEdits>,
 }
@@ -185,12 +190,12 @@ impl CausalContext {
         for DocumentEdits { document, .. } in edits.iter().rev() {
             state.make_latest(document);
         }
-        state.turns += 1;
+        state.submissions += 1;
         state.sealed = None;
-        let turn = state.turns;
+        let submission = state.submissions;
         drop(state);
 
-        RecordedGroup { context: Some(context), turn, edits }
+        RecordedGroup { context: Some(context), submission, edits }
     }
 
     fn set_received(&self, received: CausalToken) {
@@ -212,11 +217,11 @@ impl ContextState {
             _ => None,
         };
 
-        self.turns += 1;
-        let turn = self.turns;
+        self.submissions += 1;
+        let submission = self.submissions;
         let written = self.make_latest(document);
         written.etag = etag;
-        written.turn = turn;
+        written.submission = submission;
     }
 
     /// Moves or adds a document to the end of `written`. The context keeps only the latest [`DOCUMENTS_COVERED`]
@@ -228,7 +233,11 @@ impl ContextState {
             self.written.pop_front();
         }
 
-        self.written.push_back(known.unwrap_or_else(|| Written { document: document.clone(), etag: None, turn: 0 }));
+        self.written.push_back(known.unwrap_or_else(|| Written {
+            document: document.clone(),
+            etag: None,
+            submission: 0,
+        }));
         self.written.back_mut().expect("it was just added")
     }
 
@@ -242,11 +251,11 @@ impl RecordedGroup {
     /// Records the last successful edit of each document, unless a later edit of the request has recorded its own.
     pub(super) fn finish(self, outcomes: &[Result<Edited, EditError>]) {
         let Some(context) = self.context else { return };
-        for written in context.state().written.iter_mut().filter(|written| written.turn < self.turn) {
+        for written in context.state().written.iter_mut().filter(|written| written.submission < self.submission) {
             let Some(edits) = self.edits.iter().find(|edits| edits.document == written.document) else { continue };
             if let Some(edited) = edits.positions.iter().find_map(|at| outcomes.get(*at)?.as_ref().ok()) {
                 written.etag = Some(edited.etag);
-                written.turn = self.turn;
+                written.submission = self.submission;
             }
         }
     }

@@ -6,6 +6,9 @@
 //!
 //! The stream carries summaries, not values. Remote clients also need a [`Reader`](super::Reader), which schedules
 //! access checks, and an [`Outbox`](super::Outbox) if they receive values.
+//!
+//! A reader that wants only some documents can catch up through a *selection*: the sequence numbers of their updates,
+//! found in advance. Its pages then skip the rest of the feed.
 
 use knot_engine::Summary;
 use tokio::sync::broadcast::Receiver;
@@ -21,20 +24,20 @@ pub struct ChangeStream {
     cursor: u64,
     live: Receiver<Summary>,
     wanted: Option<Wanted>,
-    shortcut: Shortcut,
+    catch_up: CatchUp,
     /// The sequence numbers of the expiries in the last page, ascending.
     expiries: Vec<u64>,
 }
 
 /// How a [narrowed](ChangeStream::narrow) stream catches up.
 #[derive(Debug)]
-enum Shortcut {
+enum CatchUp {
     /// The next page finds out whether a selection is cheaper than the whole feed.
     Undecided,
     /// Pages read only the selected updates.
-    Taken(Selection),
+    Selected(Selection),
     /// Pages read the whole feed, because there is no selection or it has ended.
-    Closed,
+    WholeFeed,
 }
 
 /// The latest state of changed documents, in sequence order.
@@ -60,7 +63,7 @@ impl ChangePage {
 
 impl ChangeStream {
     pub(super) fn new(handle: Handle, cursor: u64, live: Receiver<Summary>) -> Self {
-        Self { handle, cursor, live, wanted: None, shortcut: Shortcut::Closed, expiries: Vec::new() }
+        Self { handle, cursor, live, wanted: None, catch_up: CatchUp::WholeFeed, expiries: Vec::new() }
     }
 
     /// Everything up to this sequence number has been returned, superseded or purged.
@@ -72,7 +75,7 @@ impl ChangeStream {
     pub fn seek(&mut self, cursor: u64) {
         if cursor != self.cursor {
             self.cursor = cursor;
-            self.shortcut = Shortcut::Undecided;
+            self.catch_up = CatchUp::Undecided;
         }
     }
 
@@ -86,7 +89,7 @@ impl ChangeStream {
     #[doc(hidden)]
     pub fn narrow_to(&mut self, collection: &str, prefixes: &[String]) {
         self.wanted = Some(Wanted { collection: collection.into(), prefixes: prefixes.into() });
-        self.shortcut = Shortcut::Undecided;
+        self.catch_up = CatchUp::Undecided;
     }
 
     /// Lets pages skip all updates up to `until` except these, which may be in any order. A seek ends that.
@@ -94,7 +97,7 @@ impl ChangeStream {
     pub fn select(&mut self, mut sequences: Vec<u64>, until: u64) {
         sequences.retain(|sequence| (self.cursor + 1..=until).contains(sequence));
         sequences.sort_unstable();
-        self.shortcut = Shortcut::Taken(Selection { sequences: sequences.into(), until });
+        self.catch_up = CatchUp::Selected(Selection { sequences: sequences.into(), until });
     }
 
     /// Reads up to `limit` updates after the cursor from the index, and moves the cursor past them.
@@ -158,13 +161,13 @@ impl ChangeStream {
 
     /// Reads the next page of the selection, or returns `None` without one.
     async fn next_selected(&mut self, limit: usize) -> Result<Option<ChangePage>, Stopped> {
-        if matches!(self.shortcut, Shortcut::Undecided)
+        if matches!(self.catch_up, CatchUp::Undecided)
             && let Some(wanted) = &self.wanted
         {
             let selection = Selection::find(&self.handle, wanted, self.cursor).await?;
-            self.shortcut = selection.map_or(Shortcut::Closed, Shortcut::Taken);
+            self.catch_up = selection.map_or(CatchUp::WholeFeed, CatchUp::Selected);
         }
-        let Shortcut::Taken(Selection { sequences, until }) = &mut self.shortcut else { return Ok(None) };
+        let CatchUp::Selected(Selection { sequences, until }) = &mut self.catch_up else { return Ok(None) };
 
         let cursor = self.cursor;
         let due: Vec<u64> = sequences.iter().take(limit).copied().collect();
@@ -181,7 +184,7 @@ impl ChangeStream {
         sequences.drain(..count);
         if sequences.is_empty() {
             self.cursor = *until;
-            self.shortcut = Shortcut::Closed;
+            self.catch_up = CatchUp::WholeFeed;
         } else {
             self.cursor = last.unwrap_or(cursor);
         }

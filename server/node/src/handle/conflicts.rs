@@ -188,27 +188,27 @@ async fn index_documents(
     page: Vec<Summary>,
     indexed_until: u64,
 ) -> Result<(), Stopped> {
-    let (mut suspects, free): (Vec<Summary>, _) =
+    let (mut candidates, conflict_free): (Vec<Summary>, _) =
         page.into_iter().partition(|summary| !summary.deleted && summary.changes > 1);
-    for summary in &free {
+    for summary in &conflict_free {
         conflicts.entries().remove(&summary.id);
     }
 
     // A document needs no read if it had no conflicts, and no later update can have caused one.
-    if !suspects.is_empty() {
+    if !candidates.is_empty() {
         let known = conflicts.clone();
         let sift = move |engine: &ServerEngine, _| {
-            suspects.retain(|Summary { id, .. }| !engine.is_plain_after(id, indexed_until) || known.has(id));
-            suspects
+            candidates.retain(|Summary { id, .. }| !engine.is_plain_after(id, indexed_until) || known.has(id));
+            candidates
         };
-        suspects = handle.query(sift).await?;
+        candidates = handle.query(sift).await?;
     }
 
-    let hints = stored_hints(handle, &suspects).await?;
-    for (Summary { id, modified, .. }, hint) in suspects.iter().zip(hints) {
+    let hints = stored_hints(handle, &candidates).await?;
+    for (Summary { id, modified, .. }, hint) in candidates.iter().zip(hints) {
         let places = if hint == StoredHint::ConflictFree { 0 } else { count_conflicts(handle, id).await? };
         if hint == StoredHint::NoValue {
-            handle.note_loaded(id.clone());
+            handle.record_miss(id.clone());
         }
 
         let mut entries = conflicts.entries();

@@ -37,7 +37,7 @@ pub struct Submitted {
 pub(crate) struct SingleEdit {
     pub(crate) request: EditRequest,
     pub(crate) options: EditOptions,
-    /// The driver adds the edit to this token, and seals it.
+    /// The driver adds the edit to this causal token, and signs it.
     pub(crate) token: Option<CausalToken>,
     pub(crate) answer: oneshot::Sender<EditAnswer>,
 }
@@ -46,8 +46,8 @@ pub(crate) struct SingleEdit {
 #[derive(Debug)]
 pub(crate) struct EditAnswer {
     pub(crate) outcome: Result<Edited, EditError>,
-    /// The sealed token. It is `None` if the edit brought none or failed, or if the token needs a log that is not in
-    /// memory.
+    /// The signed token. It is `None` if the edit brought none or failed, or if the token needs a history that is not
+    /// in memory.
     pub(crate) token: Option<IssuedToken>,
     /// See [`EditOptions::reports_total`].
     pub(crate) total: Option<i64>,
@@ -65,7 +65,8 @@ pub(super) async fn submit(
         Submission::Covered(options) => (options, CausalContext::before_first_edit()),
     };
 
-    // A handle without a driver has only commands, and its user keeps no deadlines.
+    // A handle from `Handle::new` has no queue of edits until a node opens one, so the edit travels as a command. That
+    // drops all options but the editor, which is not acceptable for an idempotency key.
     if !channels.has_queues() && options.key.is_none() {
         return submit_command(channels, request, options.editor).await;
     }

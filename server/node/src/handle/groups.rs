@@ -2,6 +2,9 @@
 //!
 //! Groups wait in a queue of their own, and the driver serves all other requests between two of them. A single write
 //! can still share a commit with bulk edits, so a window limits how many of them are in flight.
+//!
+//! A *group* is several edits that the driver takes at once. The *window* is a semaphore, and its permits are *slots*.
+//! For example, a group of 128 small edits that wait only for the disk takes 1,024 of the 8,192 slots.
 
 use std::sync::Arc;
 

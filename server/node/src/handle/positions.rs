@@ -3,6 +3,9 @@
 //! A restored server reuses sequence numbers, so a position also names the run (process lifetime) that assigned the
 //! number. Runs are stored with the documents, which keeps both consistent in a backup. A restored server thus knows
 //! how much of each earlier run it holds.
+//!
+//! For example, run A assigns the numbers 1 to 100, and a backup is taken at 60. After a restore, run B begins at 61. A
+//! reader at `A-50` can resume. A reader at `A-80` has seen updates that the server has lost, and must start over.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,6 +22,7 @@ const RUNS_MAX: usize = 256;
 const KEY: &[u8] = b"feed-runs";
 /// The version of the record's layout: `layout (1) | starts (4) | { run (16) | first (8) }`, integers little-endian.
 const LAYOUT: u8 = 1;
+const RUN_BYTES: usize = 16 + 8;
 
 /// A position in the feed, formatted as `{run}-{sequence}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +152,7 @@ impl Runs {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (starts, rest) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
-        let (encoded_runs, rest) = rest.as_chunks::<24>();
+        let (encoded_runs, rest) = rest.as_chunks::<RUN_BYTES>();
 
         let mut runs = Vec::new();
         for encoded in encoded_runs {
@@ -166,7 +170,7 @@ impl Runs {
 
 /// Reads the stored runs. With `None`, all readers of the feed start over.
 fn read(storage: &dyn Storage) -> Result<Option<Runs>, StorageError> {
-    // A reader may hold documents whose records are lost, and no event could name them.
+    // Damage has cost rows. A reader may hold documents whose records are lost, and no event could name them.
     if read_meta(storage, SALVAGED_KEY)?.is_some() {
         return Ok(None);
     }

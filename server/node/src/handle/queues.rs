@@ -1,6 +1,9 @@
 //! The channels between a [`Handle`](super::Handle) and its driver.
 //!
 //! [`Command`] is public and cannot grow, so newer kinds of requests have channels of their own.
+//!
+//! Updates travel the other way. The *feed* carries all of them. The *system feed* carries those of system collections,
+//! and only enough of the others to keep the cursors of its followers recent.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,9 @@
 //! Tells open streams when to reauthorize their readers.
 //!
 //! The account directory signals each change to a user, role, token, session or password after applying it.
+//!
+//! A *reader* is the client of a long-lived response, such as the change feed. [`Rights`] counts the changes for all
+//! users. Each reader has a [`Right`], which grants nothing itself: it only says when the next check is due.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +16,8 @@ use crate::ordered;
 pub(super) const ADMIN_TOKEN_USER: &str = "";
 /// Users are hashed into buckets. A collision only causes an extra check.
 const BUCKETS: usize = 64;
+/// No counter reaches this value, so the first check of a reader is always due.
+const NEVER_CHECKED: u64 = u64::MAX;
 /// Minimum time between checks of a reader.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Maximum time between checks while the stream sends.
@@ -51,7 +56,7 @@ impl Rights {
     pub fn of(&self, user: Option<&str>) -> Right {
         let counters = self.0.subscribe();
         let bucket = bucket(user.unwrap_or(ADMIN_TOKEN_USER));
-        Right { counters, bucket, seen: u64::MAX, expires_at: None, checked_at: Instant::now() }
+        Right { counters, bucket, seen: NEVER_CHECKED, expires_at: None, checked_at: Instant::now() }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the updates of one collection through its names, so that a reader need not walk the whole change feed.
+//! Finds the updates of one collection by listing its keys, so that a reader need not walk the whole change feed.
 //!
 //! The search takes several calls into the engine. A document that changes meanwhile moves behind
 //! [`Selection::until`], where the ordinary stream finds it.

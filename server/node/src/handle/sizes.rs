@@ -15,7 +15,8 @@ use super::queues::Channels;
 use crate::storage::{Scan, Storage, StorageError, for_each_row};
 
 const PAGE_BYTES: usize = 256 << 10;
-/// A scan's time beyond this, multiplied by [`REST_FACTOR`], is how long its result is reused despite new writes.
+/// A scan that takes longer than this is not repeated at once. Its result is reused for [`REST_FACTOR`] times the
+/// excess, despite new writes: for 2 s if it took 300 ms.
 const QUICK: Duration = Duration::from_millis(100);
 const REST_FACTOR: u32 = 10;
 
@@ -78,7 +79,7 @@ impl Meter {
     }
 }
 
-/// Adds up the records and changes of each collection, a page of documents at a time.
+/// Adds up the rows of metadata and the changes of each collection, a page of documents at a time.
 fn measure(storage: &dyn Storage) -> Result<CollectionSizes, StorageError> {
     let mut sizes = CollectionSizes::default();
     let mut query = Query { table: Table::Documents, start: Bytes::new(), end: Bytes::new(), bytes_max: PAGE_BYTES };

@@ -1,7 +1,8 @@
 //! Reads documents as JSON from the store, without the engine. `docs/decisions/stored-values.md` states the laws.
 //!
-//! The driver publishes through a [`ValueGate`] how far the engine's index has come. A read takes a stored value up to
-//! that position, and otherwise asks the engine. The [backfill](super::backfill) then stores the missing value.
+//! The driver publishes through a [`ValuePublisher`] the sequence number that the engine's index has reached. A read
+//! takes a stored value up to that number, and otherwise asks the engine. The [backfill](super::backfill) then stores
+//! the missing value.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -25,7 +26,7 @@ const LOOKUP_BYTES_MAX: usize = 64 << 10;
 /// So few lookups cost less than a handoff to another thread.
 const INLINE_LOOKUPS_MAX: usize = 16;
 /// The limit on documents that wait for the backfill. Further ones are left to its scan, or to their next read.
-const LOADED_MAX: usize = 1_024;
+const MISSES_MAX: usize = 1_024;
 
 /// A live document with its value as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,13 +55,14 @@ impl From<StoredValue> for DocumentJson {
 pub(super) struct StoredValues {
     /// Weak, because a handle may outlive its node and must not keep the files open. It is only read.
     storage: OnceLock<AssertUnwindSafe<Weak<dyn Storage>>>,
+    /// Computes a document's *place*, the key of its rows in the store.
     locator: OnceLock<ValueLocator>,
     /// Values up to this sequence number may be served. Zero allows none.
     sequence: AtomicU64,
     served: AtomicU64,
     /// Documents that the engine has just read because they have no stored value.
-    loaded: Mutex<BTreeSet<DocumentId>>,
-    has_loaded: Notify,
+    misses: Mutex<BTreeSet<DocumentId>>,
+    has_misses: Notify,
 }
 
 /// What a lookup needs, while values may be served.
@@ -72,8 +74,8 @@ struct ValueSource<'a> {
 }
 
 impl StoredValues {
-    pub(super) fn gate(self: &Arc<Self>, storage: Arc<dyn Storage>) -> ValueGate {
-        ValueGate { values: self.clone(), storage, keeps_values: false }
+    pub(super) fn publisher(self: &Arc<Self>, storage: Arc<dyn Storage>) -> ValuePublisher {
+        ValuePublisher { values: self.clone(), storage, keeps_values: false }
     }
 
     /// Like [`StoredValues::find`], and counts the values as served.
@@ -116,28 +118,28 @@ impl StoredValues {
     }
 
     /// The engine has read a document that has no stored value.
-    pub(super) fn note_loaded(&self, id: DocumentId) {
+    pub(super) fn record_miss(&self, id: DocumentId) {
         if !self.is_open() {
             return;
         }
 
-        let mut documents = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut documents = self.misses.lock().unwrap_or_else(PoisonError::into_inner);
         if documents.is_empty() {
-            self.has_loaded.notify_one();
+            self.has_misses.notify_one();
         }
-        if documents.len() < LOADED_MAX {
+        if documents.len() < MISSES_MAX {
             documents.insert(id);
         }
     }
 
-    /// Waits until [`StoredValues::take_loaded`] has a document.
-    pub(super) async fn await_loaded(&self) {
-        self.has_loaded.notified().await;
+    /// Waits until [`StoredValues::take_misses`] has a document.
+    pub(super) async fn await_misses(&self) {
+        self.has_misses.notified().await;
     }
 
-    pub(super) fn take_loaded(&self) -> Vec<DocumentId> {
-        let loaded = mem::take(&mut *self.loaded.lock().unwrap_or_else(PoisonError::into_inner));
-        loaded.into_iter().collect()
+    pub(super) fn take_misses(&self) -> Vec<DocumentId> {
+        let misses = mem::take(&mut *self.misses.lock().unwrap_or_else(PoisonError::into_inner));
+        misses.into_iter().collect()
     }
 
     /// `None` while no value may be served.
@@ -196,14 +198,14 @@ impl StoredValues {
 }
 
 /// The driver's end. When it is dropped, all reads go to the engine again, and so learn that it has stopped.
-pub(crate) struct ValueGate {
+pub(crate) struct ValuePublisher {
     values: Arc<StoredValues>,
     storage: Arc<dyn Storage>,
     /// The engine has been told to store values.
     keeps_values: bool,
 }
 
-impl ValueGate {
+impl ValuePublisher {
     /// Lets reads take the values that the engine's index covers. Call it before the engine's outputs are performed, so
     /// that an acknowledged write can be read from the store.
     pub(crate) fn publish(&mut self, engine: &mut ServerEngine) {
@@ -226,7 +228,7 @@ impl ValueGate {
     }
 }
 
-impl Drop for ValueGate {
+impl Drop for ValuePublisher {
     fn drop(&mut self) {
         self.values.sequence.store(0, Ordering::Release);
     }

@@ -8,7 +8,7 @@ use knot_engine::membership::Status;
 use knot_engine::{Address, Instant, NodeId};
 
 /// How long a member must have been alive to count. A replacement briefly shares the address of its predecessor.
-const SETTLED_AFTER: Duration = Duration::from_secs(5);
+const ALIVE_FOR_MIN: Duration = Duration::from_secs(5);
 
 /// An address that several live servers advertise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ impl SharedAddress {
 pub fn shared_addresses(engine: &knot_engine::Engine<AutomergeDocument>, now: Instant) -> Vec<SharedAddress> {
     let mut by_address: BTreeMap<Address, BTreeMap<NodeId, String>> = BTreeMap::new();
     for member in engine.members() {
-        let is_settled = member.status == Status::Alive && now.since(member.since) >= SETTLED_AFTER;
-        if !is_settled || engine.evicted().contains(&member.record.node) {
+        let is_steadily_alive = member.status == Status::Alive && now.since(member.since) >= ALIVE_FOR_MIN;
+        if !is_steadily_alive || engine.evicted().contains(&member.record.node) {
             continue;
         }
 
@@ -68,6 +68,7 @@ pub fn settled_addresses(engine: &knot_engine::Engine<AutomergeDocument>) -> BTr
         }
     }
 
+    // Add the former addresses of moved and retired members, and those of stopped members.
     left.extend(engine.departures().vacated().cloned());
     for missing in engine.departures().missing().filter(|missing| missing.stopped) {
         left.extend(missing.record.addresses.iter().cloned());

@@ -3,6 +3,11 @@
 //! This server probes each address of its peer, asks the peer to probe back, and diagnoses both results together. The
 //! request can also travel over a session or a relay, so the peer may probe back although the first probes have failed.
 //! [`answering`] is the peer's side of this exchange.
+//!
+//! A *probe* here is a test of one address, with a stream and UDP pings. It yields an *observation*, named `seen`
+//! below, and may leave its stream open as a *channel* for requests. A *diagnosis* is the result for one pair of
+//! servers: a verdict, and a *finding* for each fault. Verdicts sort from best to worst. A *row* is the diagnoses of
+//! one server with all its peers.
 
 mod answering;
 
@@ -24,7 +29,7 @@ use super::requests::{Call, Envelope, ProbedBack, Reply, Request, Requests, Rout
 use super::view::{MembershipView, Server};
 use crate::discovery::is_own_name;
 
-/// The most servers that check each other for the matrix. A larger cluster is sampled.
+/// The most servers that all check each other. A larger cluster is sampled.
 pub(super) const MATRIX_SERVERS_MAX: usize = 32;
 const PAIRS_AT_ONCE: usize = 32;
 /// The failure detector's longest timeout within a zone.
@@ -105,7 +110,7 @@ impl Checker {
 
         // A silent seed may be the only member under another name.
         if count != 1 {
-            note_isolation(&view.me.party.name, &mut row);
+            report_isolation(&view.me.party.name, &mut row);
         }
         row
     }
@@ -131,17 +136,17 @@ impl Checker {
 
         // Ask the peer to probe back, which a release without netcheck cannot do.
         let mut pair = new_pair(view, &server, observations);
-        let is_earlier = peer.as_ref().is_some_and(is_earlier_release);
-        let mut gaps = Vec::new();
+        let lacks_netcheck = peer.as_ref().is_some_and(is_earlier_release);
+        let mut unchecked = Vec::new();
         let mut has_session = false;
-        if !is_earlier
+        if !lacks_netcheck
             && let Some(to) = answered_by.or(server.node)
             && to != self.local.node
             && let Some(route) = self.route(view, &server, channel).await
         {
             has_session = matches!(route, Route::Session(_));
             pair.relayed = server.is_relayed || matches!(route, Route::Session(via) if via != to);
-            gaps = match self.request_probe_back(view, route, to, &pair, depth).await {
+            unchecked = match self.request_probe_back(view, route, to, &pair, depth).await {
                 Some(back) => self.add_way_back(back, &mut pair, &mut context),
                 None => vec![not_probed_back(&pair)],
             };
@@ -159,18 +164,18 @@ impl Checker {
             diagnosis.verdict = diagnosis.verdict.min(Verdict::Degraded);
         }
         if peer.is_some_and(|peer| self.local.is_evicted(&peer.id)) {
-            note_eviction(&pair, &mut diagnosis);
+            report_eviction(&pair, &mut diagnosis);
         }
         view.apply_knowledge(&server, &pair, &mut diagnosis);
         view.cross_check(&server, &mut diagnosis);
-        if is_earlier {
-            view.note_earlier_release(&server, &mut diagnosis);
+        if lacks_netcheck {
+            view.report_earlier_release(&server, &mut diagnosis);
         }
 
         // What was left unchecked matters only for a pair that otherwise works.
         if diagnosis.verdict != Verdict::Unreachable {
-            for gap in gaps {
-                diagnosis.add(gap, Verdict::Degraded);
+            for finding in unchecked {
+                diagnosis.add(finding, Verdict::Degraded);
             }
         }
         Outcome { diagnosis, answered_by }
@@ -256,6 +261,7 @@ impl Checker {
 
 /// Whether `peer`, which has answered the probe `seen`, is the `server` that the check is about.
 fn is_expected_peer(peer: &Identity, server: &Server, seen: &Observation) -> bool {
+    // Another process has answered with this server's id, so it runs on a copy of its data.
     if seen.has_reached_copy() {
         return false;
     }
@@ -284,15 +290,16 @@ fn find_witness<'a>(view: &'a MembershipView, server: &Server) -> Option<&'a Ser
     })
 }
 
-/// Records that this server has evicted the peer. A greeting reveals only an eviction of the prober.
-fn note_eviction(pair: &Pair, diagnosis: &mut Diagnosis) {
+/// Records that this server has evicted the peer. A probe reveals only the reverse, that the peer has evicted this
+/// server.
+fn report_eviction(pair: &Pair, diagnosis: &mut Diagnosis) {
     let evidence = format!("{} holds an eviction record", pair.from.name);
     diagnosis.add(Finding::new(Cause::Evicted, Some(&pair.to.name), evidence), Verdict::Unreachable);
     diagnosis.path = None;
 }
 
 /// If several peers are all silent, this server is the place to look at first.
-fn note_isolation(me: &str, row: &mut [Diagnosis]) {
+fn report_isolation(me: &str, row: &mut [Diagnosis]) {
     if row.len() < 2 || !row.iter().all(is_silent) {
         return;
     }

@@ -1,4 +1,8 @@
 //! Adds to a diagnosis what the cluster knows and the probes cannot see.
+//!
+//! A *diagnosis* is the result for one pair of servers: a verdict, and a *finding* for each fault. Verdicts sort from
+//! best to worst. The *background* of each server is an input to the diagnosis, and `apply_knowledge` corrects the
+//! result afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,8 +25,8 @@ pub(crate) struct Symptoms {
     pub(crate) detoured: BTreeSet<NodeId>,
     /// Members whose streams keep ending at this age.
     pub(crate) cuts: BTreeMap<NodeId, Duration>,
-    /// The hosts whose handshakes this server has refused. A member among them is running, so a connection that it
-    /// closes does point to its key.
+    /// The hosts whose handshakes this server has refused. A member among them is running, so if it closes a probe, a
+    /// wrong key is the likely cause.
     pub(crate) refused_hosts: BTreeSet<IpAddr>,
     /// Configured peers, if they all lead to this server.
     pub(crate) peers_that_are_self: Vec<Address>,
@@ -52,6 +56,7 @@ impl MembershipView {
     /// What this server knows about itself as the near end of its pair with `server`.
     pub(super) fn own_background(&self, server: &Server) -> Background {
         let others = self.members.values().filter(|other| other.node != server.node);
+        // This is `None` without other members, and otherwise whether any of them is connected.
         let reaches_others = others.map(|other| other.is_alive && other.has_session).max();
 
         // In a larger cluster, servers close the streams that they no longer need.

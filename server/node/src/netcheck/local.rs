@@ -1,4 +1,8 @@
 //! This server's credentials, and the probes that it sends with them.
+//!
+//! A *probe* here is a test of one address, with a stream and UDP pings. The stream begins with a *greeting*, which
+//! proves the cluster key. The other server answers with a *welcome* that holds its identity, or closes the stream if
+//! the key is wrong.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -181,7 +185,7 @@ fn is_closed_without_reason(probed: &Probed) -> bool {
 }
 
 /// Repeats a probe whose stream was closed. Returns `None` if no repeat gets an answer. Otherwise the key is right and
-/// only some connections fail, which the result records as a cut.
+/// only some connections fail, which the result records as a stream that was cut at once.
 async fn probe_again(prober: &Prober, target: &Target) -> Option<(Probed, Option<Channel>)> {
     if !answers_any_greeting(prober, target).await {
         return None;

@@ -1,4 +1,8 @@
 //! Checks the peers of a server that is not running, and answers their probes on its ports meanwhile.
+//!
+//! An operator can thus test the network before the first start. The check uses the same checker as a running server,
+//! with a fixed view that has seeds and no members. A *diagnosis* is the result for one pair of servers: a verdict, and
+//! a *finding* for each fault.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -57,14 +61,14 @@ impl Preflight {
     ) -> Result<Vec<Diagnosis>, CheckError> {
         let Self { node, party, cluster, keys, mut advertised, peers, dialer, sockets } = self;
         let bound = sockets.as_ref().and_then(|(_, listener)| listener.local_addr().ok());
-        let home = LocalAddresses {
+        let own_addresses = LocalAddresses {
             advertised: advertised.clone(),
             bound,
             dialer: Some(dialer.clone()),
             ..LocalAddresses::default()
         };
-        let peers = other_seeds(&home, &peers).await;
-        let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, bound, ..Symptoms::default() };
+        let peers = other_seeds(&own_addresses, &peers).await;
+        let symptoms = Symptoms { mismatch: own_addresses.mismatch(&OsNetwork).await, bound, ..Symptoms::default() };
 
         // This check can answer only on the cluster port, so peers must not probe any other address.
         for address in advertised.iter().filter(|address| !address.takes_datagrams()) {
@@ -110,7 +114,7 @@ impl Preflight {
 
         if bound.is_none() {
             for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings).chain(&mut own.findings) {
-                soften_claim_of_copy(finding, &view.me.party.name);
+                soften_finding_of_copy(finding, &view.me.party.name);
             }
         }
 
@@ -144,7 +148,7 @@ fn unverified_url(me: &str, address: &Address) -> Finding {
 
 /// Rewords a finding that blames a copied data folder. A check that does not hold the server's ports cannot rule out
 /// that the server itself runs and has answered.
-fn soften_claim_of_copy(finding: &mut Finding, me: &str) {
+fn soften_finding_of_copy(finding: &mut Finding, me: &str) {
     if finding.remedy.contains(NODE_KEY_FILE) {
         finding.summary = format!("a running server has the identity of {me}");
         finding.remedy =
@@ -153,8 +157,8 @@ fn soften_claim_of_copy(finding: &mut Finding, me: &str) {
 }
 
 /// Resolves `peers` to seeds, without this server's own addresses.
-async fn other_seeds(home: &LocalAddresses, peers: &[Address]) -> Vec<Address> {
-    let found = join_all(peers.iter().map(|peer| home.seeds(&OsNetwork, peer))).await;
+async fn other_seeds(own_addresses: &LocalAddresses, peers: &[Address]) -> Vec<Address> {
+    let found = join_all(peers.iter().map(|peer| own_addresses.seeds(&OsNetwork, peer))).await;
 
     let mut seeds: BTreeSet<Address> = BTreeSet::new();
     for (found, peer) in found.into_iter().zip(peers) {
@@ -166,7 +170,7 @@ async fn other_seeds(home: &LocalAddresses, peers: &[Address]) -> Vec<Address> {
             }
         }
     }
-    seeds.into_iter().filter(|seed| !home.advertised.contains(seed)).collect()
+    seeds.into_iter().filter(|seed| !own_addresses.advertised.contains(seed)).collect()
 }
 
 async fn answer_datagrams(socket: Arc<impl Datagrams>, checker: Arc<Checker>) {

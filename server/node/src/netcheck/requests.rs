@@ -2,6 +2,8 @@
 //!
 //! Requests and replies are JSON. On a session, each is one frame, `kind u8 | number u64 | JSON`, and a reply repeats
 //! the number of its request.
+//!
+//! A *run* is the number that the pings of one probe share, so that their receiver can count them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,8 @@
 //! Selects the pairs to check, and collects the matrix from other servers.
 //!
 //! A *row* is the pairs of one server with its peers, and the *matrix* is the rows of all servers.
+//!
+//! A *diagnosis* is the result for one pair of servers: a verdict, and a *finding* for each fault.
 
 use std::collections::BTreeMap;
 
@@ -118,12 +120,12 @@ async fn check_target(
     servers: Vec<Server>,
     depth: Depth,
 ) -> Vec<Diagnosis> {
-    let is_stranger = servers.iter().all(|server| server.node.is_none());
+    let is_outside_cluster = servers.iter().all(|server| server.node.is_none());
     let outcomes = checker.check_all(view, servers, depth).await;
     let mut pairs: Vec<_> = outcomes.into_iter().map(|outcome| outcome.diagnosis).collect();
 
     // A single word that does not resolve was probably meant as the name of a member.
-    let may_be_mistyped = is_stranger && !target.contains(['.', ':']);
+    let may_be_mistyped = is_outside_cluster && !target.contains(['.', ':']);
     for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings) {
         if may_be_mistyped && finding.cause == Cause::NameUnresolved {
             finding.summary = "no member has this name, and it does not resolve".to_owned();

@@ -1,4 +1,8 @@
 //! A membership snapshot, used to cross-check diagnoses.
+//!
+//! A *diagnosis* is the result for one pair of servers: a verdict, and a *finding* for each fault. The probes of a
+//! check use connections of their own, so they can pass while the cluster's traffic fails. The cross-check then adds a
+//! finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,12 +29,14 @@ pub(crate) struct MembershipView {
     pub(super) seeds: Vec<Address>,
     /// Whether this server has yielded to another process with its id.
     pub(super) is_fenced: bool,
+    /// The problems that this server has noticed without probing.
     pub(super) symptoms: Symptoms,
 }
 
 /// A server that can be checked: a member, or whatever answers at an address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Server {
+    /// The name, zone and id under which the report shows the server.
     pub(super) party: Party,
     pub(super) addresses: Vec<Address>,
     /// The member's id, or `None` for a server outside the cluster.
@@ -101,7 +107,7 @@ impl MembershipView {
         }
 
         // A seed at a member's former address needs no check. A server without members keeps it, since it has only its
-        // seeds, and a copy's former address belongs to the original.
+        // seeds, and if its data is a copy of another server's, that server is still at the former address.
         if !members.is_empty() {
             known.extend(engine.departures().vacated().cloned());
         }
@@ -180,7 +186,7 @@ impl MembershipView {
     }
 
     /// Notes that `server` runs a release that answers no probes. Only its live traffic can prove that it is healthy.
-    pub(super) fn note_earlier_release(&self, server: &Server, diagnosis: &mut Diagnosis) {
+    pub(super) fn report_earlier_release(&self, server: &Server, diagnosis: &mut Diagnosis) {
         let name = &server.party.name;
         if server.has_datagrams && diagnosis.path.is_some() {
             diagnosis.path = Some(Path::Udp);

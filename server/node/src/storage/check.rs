@@ -61,7 +61,7 @@ pub fn inspect_folder(
     let unclean = !lock.as_ref().is_some_and(shows_clean_shutdown);
     let checked = check_data(data_dir, unclean, &mut inspect);
     if let Some(lock) = lock {
-        // A child process that is just starting would keep a lock that is only closed.
+        // Closing is not enough, because a child process shares the lock until it has executed its program.
         let _ = lock.unlock();
     }
 
@@ -127,6 +127,7 @@ fn check_data(
         DataLocation::Segments { name, .. } => {
             let replayed = replay(data_dir, name, false)?;
             match replayed.damage() {
+                // Whole commits are lost, so it is unknown which rows they held.
                 Some(damage) if replayed.losses.is_open_ended() => return Err(lost_commits(&replayed, &damage)),
                 Some(damage) => return Err(StorageError::Salvageable(damage)),
                 None => inspect(&SegmentStore::new(replayed, Tuning::REAL))?,
@@ -134,6 +135,7 @@ fn check_data(
         }
         DataLocation::Nothing { has_marker } => {
             refuse_unfinished_restore(data_dir)?;
+            // The marker is the file `knot.redb` of format 4. It shows that the folder has had data.
             return if has_marker || was_used(data_dir) { Err(lost_data(data_dir)) } else { Ok(FolderState::Unused) };
         }
     }

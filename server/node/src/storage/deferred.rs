@@ -1,7 +1,8 @@
 //! Lets a server start on a full disk.
 //!
-//! The engine stores its start count before serving. On a full disk, each meta row is deferred in memory once. After a
-//! crash the count repeats, as after a restore, and peers distinguish the runs by boot id.
+//! The engine stores its start count before serving. On a full disk, the first write to each row of `Table::Meta` waits
+//! in memory, and is stored with the first commit that succeeds. After a crash the count repeats, as after a restore,
+//! and peers distinguish the runs by boot id.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,4 +1,7 @@
 //! Converts the data of a stopped server back to format 2 or 3.
+//!
+//! Both formats are a redb file, the *tree*. Format 2 is *plain*, and format 3 is *checked*: it adds checksums. The
+//! downgrade copies all rows into a new file, and then renames that into place.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

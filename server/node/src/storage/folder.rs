@@ -200,7 +200,7 @@ impl Folder {
     }
 
     /// Whether a file of [`PROBE_BYTES`] can be allocated. True if the attempt fails for another reason than space.
-    pub(super) fn has_space(&self) -> bool {
+    pub(super) fn can_allocate(&self) -> bool {
         let path = self.path.join(PROBE_NAME);
         let probed = File::create(&path).and_then(|probe| {
             rustix::fs::fallocate(&probe, FallocateFlags::empty(), 0, PROBE_BYTES).map_err(io::Error::from)

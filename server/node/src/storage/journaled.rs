@@ -1,4 +1,7 @@
 //! The store of a server, in whichever format its folder has.
+//!
+//! Format 4 is a folder of *segments*. Formats 2 and 3 are a redb file, the *tree*, behind a journal. Every call goes
+//! through a *switch* to the store in use, so that a background migration can replace the tree by segments.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;

@@ -1,13 +1,18 @@
 //! Which format a data folder has, and the renames that change it.
 //!
-//! `knot.redb` decides. In format 4 it is only a *marker*, and renaming a file to that name is the one step that changes
-//! the format. A kill before or after it therefore leaves one of these states:
+//! `knot.redb` decides. In format 4 it is only a *marker*, which holds the number of the format so that earlier
+//! releases refuse the folder. Renaming a file to that name is the one step that changes the format. A kill before or
+//! after it therefore leaves one of these states:
 //!
 //! | `knot.redb` | `segments` | `segments.new` | The data is in |
 //! |---|---|---|---|
 //! | data | no | unfinished, outdated or none | `knot.redb` |
 //! | marker | no | complete | `segments.new` |
 //! | marker | yes | unfinished or none | `segments` |
+//!
+//! This module also opens the segments, and decides which damage a start accepts. To *replay* segments is to rebuild
+//! the index from them. A *gap* is a part that cannot be read. It makes the loss *open-ended*: nothing says which rows
+//! it held. An operator gives *consent* to a loss by creating the file `accept-data-loss`.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -257,7 +262,8 @@ pub(super) fn install_tree(folder: &Arc<Folder>, location: DataLocation) -> Resu
     folder.mark_clean().map_err(StorageError::Failed)?;
 
     if location != DataLocation::Tree {
-        // Without the marker, `segments.new` would count as unfinished.
+        // Without the marker, `segments.new` would count as unfinished. Opening the store has tried to restore a
+        // missing marker, so the disk is probably full.
         if !matches!(DataLocation::in_folder(folder.path())?, DataLocation::Segments { has_marker: true, .. }) {
             return Err(StorageError::Full);
         }

@@ -17,7 +17,7 @@ use super::folder::Folder;
 use super::layout::NewSegments;
 use super::lock;
 use super::names::FORMAT_VERSION;
-use super::store::{Place, Storage, after, salvaged_mark, size_of_write};
+use super::store::{Place, Storage, after, salvage_flag, size_of_write};
 use super::tree::TreeStore;
 
 const PAGE_BYTES: usize = 512 << 10;
@@ -169,7 +169,8 @@ impl Migration {
         self.read(Table::Meta, meta, Bytes::new(), &mut page)?;
         self.read(Table::Changes, changes, Bytes::new(), &mut page)?;
 
-        // Records keep pace with their changes, so that both share an entry.
+        // A change's key begins with the key of its document. The documents are copied only as far as their changes, so
+        // that the new store writes both next to each other.
         let end = changes.as_ref().map_or_else(Bytes::new, |next| after(&next[..next.len().min(size_of::<Place>())]));
         self.read(Table::Documents, documents, end, &mut page)?;
 
@@ -209,7 +210,8 @@ impl Migration {
         let mut slot = lock(&self.switch.backlog);
         let mut backlog = take_backlog(&mut slot)?;
         if self.switch.collect_damage().has_lost_rows {
-            backlog.push(salvaged_mark(true));
+            // The next start must search for incomplete documents.
+            backlog.push(salvage_flag(true));
         }
         target.fill(&[&backlog])?;
 

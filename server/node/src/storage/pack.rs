@@ -9,6 +9,10 @@
 //!
 //! The body has the rows one after the other, or in *column order*: all first bytes, then all second bytes, and so on,
 //! each as its difference from the byte before. The encoder keeps whichever is smaller.
+//!
+//! A change's key is `document (24) | number (4)`, so the changes 256 to 511 of a document form its second block. Its
+//! value holds a *chunk*, which is the change in Automerge's encoding and names its parents, or *dependencies*, by
+//! hash.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

@@ -22,28 +22,28 @@ pub fn restore<E: From<StorageError>>(
     data_dir: &Path,
     next: impl FnMut() -> Result<Option<Vec<Write>>, E>,
 ) -> Result<(), E> {
-    let folder = Arc::new(claim_unused(data_dir)?);
-    let mark = data_dir.join(RESTORING_NAME);
-    let is_retry = mark.exists();
+    let folder = Arc::new(lock_unused(data_dir)?);
+    let guard_file = data_dir.join(RESTORING_NAME);
+    let is_retry = guard_file.exists();
 
-    let filled = mark_and_fill(&folder, &mark, next);
+    let filled = fill_guarded(&folder, &guard_file, next);
 
-    // If a retry fails, the mark of the interrupted restore must stay.
+    // If a retry fails, the guard file of the interrupted restore must stay.
     if filled.is_ok() || !is_retry {
-        // Beside the data, the mark has no effect.
-        let _ = fs::remove_file(&mark);
+        // Beside the data, the guard file has no effect.
+        let _ = fs::remove_file(&guard_file);
     }
     filled
 }
 
-/// Creates `mark`, which keeps a server from starting empty if this process is killed, and then writes the store.
-fn mark_and_fill<E: From<StorageError>>(
+/// Creates `guard_file`, which keeps a server from starting empty if this process is killed, and then writes the store.
+fn fill_guarded<E: From<StorageError>>(
     folder: &Arc<Folder>,
-    mark: &Path,
+    guard_file: &Path,
     mut next: impl FnMut() -> Result<Option<Vec<Write>>, E>,
 ) -> Result<(), E> {
-    let marked = fs::write(mark, "").and_then(|()| folder.sync());
-    marked.map_err(|source| StorageError::Unavailable { path: mark.to_owned(), source })?;
+    let marked = fs::write(guard_file, "").and_then(|()| folder.sync());
+    marked.map_err(|source| StorageError::Unavailable { path: guard_file.to_owned(), source })?;
 
     let segments = NewSegments::create(folder)?;
     let mut pending: Vec<Write> = Vec::new();
@@ -62,7 +62,7 @@ fn mark_and_fill<E: From<StorageError>>(
 }
 
 /// Locks the folder, and fails if a server has used it.
-fn claim_unused(data_dir: &Path) -> Result<Folder, StorageError> {
+fn lock_unused(data_dir: &Path) -> Result<Folder, StorageError> {
     let folder = Folder::claim(data_dir)?;
     inherit_owner(data_dir, LOCK_NAME)?;
 

@@ -3,6 +3,16 @@
 //! A commit is one write of a [`frame`] and one sync. An [`index`] in memory, which each start rebuilds, says where the
 //! current version of a row is, so reading a document is one read. `docs/decisions/segment-files.md` compares this with
 //! other layouts, and `docs/protocol.md` has the bytes.
+//! | Word | Meaning |
+//! |---|---|
+//! | group | the rows of one document (stored value, record and changes), or any other single row |
+//! | record, place | the row with a document's name and heads, and the key of that row |
+//! | entry | the rows of one group that were written together; a frame is a series of entries |
+//! | run | consecutive rows whose current versions are in one entry; the unit of the index |
+//! | keys file | a second file of each segment, which says which rows its entries hold |
+//! | checkpoint | brings the keys files and the manifest, the list of segments, up to date |
+//! | garbage | the bytes of replaced and removed rows, which a compaction frees |
+//! | reserve | the free space that is kept for deletes and compaction |
 //!
 //! | Module | Job |
 //! |---|---|
@@ -186,7 +196,7 @@ impl SegmentStore {
 
     /// Makes the recovered data durable, unless the disk is full. Then reads work, and each commit tries again.
     pub(super) fn finish_recovery(&self) -> Result<(), StorageError> {
-        // The checkpoint may need the space of the leftovers.
+        // The checkpoint may need the space of the segments that the manifest no longer lists.
         let recovered = self.log.remove_leftovers().and_then(|()| self.log.checkpoint());
         if let Some(free_bytes) = self.log.folder.free_bytes() {
             self.log.reserve.begin(&self.log.space(), free_bytes);
@@ -328,7 +338,7 @@ impl Storage for SegmentStore {
 
     fn size_bytes(&self) -> u64 {
         let segments = self.log.segments();
-        segments.iter().map(|segment| u64::from(segment.end()) + u64::from(segment.listed().keys_end)).sum()
+        segments.iter().map(|segment| u64::from(segment.end()) + u64::from(segment.keys_progress().keys_end)).sum()
     }
 
     fn is_short_of_space(&self) -> bool {

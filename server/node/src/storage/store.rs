@@ -1,4 +1,7 @@
 //! The interface of a store.
+//!
+//! A store has three tables of *rows*. `Documents` has the *record* of each document, with its name and heads, under a
+//! key that is called its *place*. `Changes` has the histories, and `Meta` all else, including stored values.
 
 use std::ops::ControlFlow;
 
@@ -92,13 +95,13 @@ pub trait Storage: Send + Sync + 'static {
         false
     }
 
-    /// False if the disk is nearly full. Values that no edit brings along are then not stored.
+    /// False if the disk is nearly full. Missing stored values are then not added in the background.
     fn has_spare_room(&self) -> bool {
         true
     }
 
-    /// Whether the store has refused a commit to protect its reserve. Until that ends, it must receive only deletes,
-    /// trims, purges and small records. Never blocks on the disk.
+    /// Whether the store has refused a commit to keep free space for deletes and compaction. Until that ends, it must
+    /// receive only deletes, trims, purges and small records. Never blocks on the disk.
     #[doc(hidden)]
     fn is_short_of_space(&self) -> bool {
         false
@@ -183,8 +186,8 @@ pub fn for_each_row<E: From<StorageError>>(
     }
 }
 
-/// The write that sets or removes the row [`SALVAGED_KEY`].
-pub(crate) fn salvaged_mark(is_set: bool) -> Write {
+/// The write that sets or removes the row [`SALVAGED_KEY`], which has the next start search for incomplete documents.
+pub(crate) fn salvage_flag(is_set: bool) -> Write {
     Write { table: Table::Meta, key: SALVAGED_KEY.into(), value: is_set.then(|| Bytes::from_static(&[1])) }
 }
 

@@ -2,6 +2,10 @@
 //!
 //! A server uses it only until it has [converted](super::migration) its data, and `knot downgrade` writes it. Damage in
 //! the file is found and salvaged by reading redb's pages, which is why redb's version is pinned.
+//!
+//! A commit is appended to the *journal*, a write-ahead log, and later copied into the redb file, the *tree*. Format 2
+//! is *plain*, and format 3 is *checked*: it adds a checksum to each value. A start is *unclean* if the last run did
+//! not close the files.
 
 mod backend;
 mod checksum;

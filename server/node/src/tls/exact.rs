@@ -20,7 +20,7 @@ use super::chain_verifier;
 pub(super) struct ExactVerifier {
     authorities: Option<Arc<WebPkiServerVerifier>>,
     /// The certificates that the user has listed. Their names and dates are checked, except on loopback.
-    listed: Vec<CertificateDer<'static>>,
+    trusted_exactly: Vec<CertificateDer<'static>>,
     /// The local server's certificate, which is always accepted.
     own: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
@@ -29,17 +29,21 @@ pub(super) struct ExactVerifier {
 impl ExactVerifier {
     pub(super) fn new(
         roots: RootCertStore,
-        listed: Vec<CertificateDer<'static>>,
+        trusted_exactly: Vec<CertificateDer<'static>>,
         own: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, Error> {
         let authorities = chain_verifier(roots, provider.clone())?;
-        Ok(Self { authorities, listed, own, provider })
+        Ok(Self { authorities, trusted_exactly, own, provider })
     }
 }
 
 /// Checks the name and the dates of a certificate that is trusted by exact match, and so needs no chain.
-pub(super) fn verify_listed(cert: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
+pub(super) fn verify_name_and_dates(
+    cert: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
     verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
 
     let parsed = x509_cert::Certificate::from_der(cert).map_err(|_| CertificateError::BadEncoding)?;
@@ -74,10 +78,10 @@ impl ServerCertVerifier for ExactVerifier {
             return Ok(ServerCertVerified::assertion());
         }
 
-        if self.listed.contains(end_entity) {
+        if self.trusted_exactly.contains(end_entity) {
             // No other host can answer on loopback, so the certificate need not cover it.
             if !is_loopback(server_name) {
-                verify_listed(end_entity, server_name, now)?;
+                verify_name_and_dates(end_entity, server_name, now)?;
             }
             return Ok(ServerCertVerified::assertion());
         }

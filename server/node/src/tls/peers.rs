@@ -9,7 +9,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 
-use super::exact::verify_listed;
+use super::exact::verify_name_and_dates;
 use super::settings::Trust;
 use super::{TlsError, certificates_in_all, chain_verifier, client_config, fingerprint, provider, trusted_roots};
 
@@ -36,7 +36,7 @@ enum Refused {
 pub fn peer_tls(trust: &Trust) -> Result<Arc<ClientConfig>, TlsError> {
     let mut verifier = Verifier {
         authorities: None,
-        listed: Vec::new(),
+        trusted_exactly: Vec::new(),
         pins: trust.pins.clone(),
         skip: trust.skip_verify,
         provider: provider(),
@@ -46,16 +46,16 @@ pub fn peer_tls(trust: &Trust) -> Result<Arc<ClientConfig>, TlsError> {
     if !trust.skip_verify && trust.pins.is_empty() {
         let files = trust.ca_file.as_slice();
         verifier.authorities = chain_verifier(trusted_roots(files)?, verifier.provider.clone())?;
-        verifier.listed = certificates_in_all(files)?;
+        verifier.trusted_exactly = certificates_in_all(files)?;
     }
     client_config(Arc::new(verifier))
 }
 
-/// Judges a certificate by the first of these that applies: `skip`, `pins`, `listed` and `authorities`.
+/// Judges a certificate by the first of these that applies: `skip`, `pins`, `trusted_exactly` and `authorities`.
 struct Verifier {
     authorities: Option<Arc<WebPkiServerVerifier>>,
     /// The certificates of `ca_file`, which are also trusted by exact match.
-    listed: Vec<CertificateDer<'static>>,
+    trusted_exactly: Vec<CertificateDer<'static>>,
     pins: Vec<String>,
     skip: bool,
     provider: Arc<CryptoProvider>,
@@ -90,8 +90,8 @@ impl ServerCertVerifier for Verifier {
             };
         }
 
-        let verified = if self.listed.contains(end_entity) {
-            verify_listed(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
+        let verified = if self.trusted_exactly.contains(end_entity) {
+            verify_name_and_dates(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
         } else if let Some(authorities) = &self.authorities {
             authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         } else {
@@ -189,7 +189,7 @@ mod tests {
             roots.add(authority.cert.clone()).unwrap();
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap()
         });
-        Verifier { authorities, listed: Vec::new(), pins, skip: false, provider: provider() }
+        Verifier { authorities, trusted_exactly: Vec::new(), pins, skip: false, provider: provider() }
     }
 
     fn verify(verifier: &Verifier, cert: &CertificateDer<'_>, name: &str) -> Result<(), String> {

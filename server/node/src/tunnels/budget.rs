@@ -3,6 +3,9 @@
 //! Sockets, proxies and routers buffer megabytes, which is seconds on a slow link. The receiver confirms each data
 //! frame at once. As in LEDBAT (RFC 6817), the shortest round trip is taken for the path itself and the rest for
 //! queueing, and the budget moves towards [`DELAY_TARGET`] of queueing.
+//!
+//! For example, take a shortest round trip of 30 ms. A frame of 16 KiB that is confirmed after 40 ms has queued for 10
+//! ms, half of the target, and raises a busy budget by 8 KiB. After 70 ms or more, it lowers the budget by 8 KiB.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::TunnelError;
-use super::line::{Offer, Tunnel, TunnelOpener};
+use super::tunnel::{Offer, Tunnel, TunnelOpener};
 use crate::handle::{Handle, ServerEngine};
 use crate::links::Links;
 
@@ -68,10 +68,12 @@ impl TunnelRouter {
             return self.deliver(offer);
         }
 
-        let Some(line) = direct_line(offer.target, engine, links) else { return offer.refuse("it cannot be reached") };
+        let Some(opener) = direct_opener(offer.target, engine, links) else {
+            return offer.refuse("it cannot be reached");
+        };
         let Ok(permit) = self.relayed.clone().try_acquire_owned() else { return offer.refuse(BUSY) };
         tokio::spawn(async move {
-            relay(offer, &line).await;
+            relay(offer, &opener).await;
             drop(permit);
         });
     }
@@ -98,8 +100,8 @@ impl TunnelRouter {
 
             let outcome = match route.await? {
                 Route::Unreachable => return Err(TunnelError::Unreachable),
-                Route::Direct(line) => line.open(to).await,
-                Route::Relays(lines) => open_through(&lines, to).await.ok_or_else(|| match zone {
+                Route::Direct(opener) => opener.open(to).await,
+                Route::Relays(openers) => open_through(&openers, to).await.ok_or_else(|| match zone {
                     Some(zone) => TunnelError::UnreachableWithin(zone.to_owned()),
                     None => TunnelError::Unreachable,
                 }),
@@ -118,7 +120,7 @@ enum Route {
     /// The target is this server, or is not a live member.
     Unreachable,
     Direct(TunnelOpener),
-    /// The lines to the members that may relay, nearest first. There may be none.
+    /// The sessions with the members that may relay, nearest first. There may be none.
     Relays(Vec<TunnelOpener>),
 }
 
@@ -129,30 +131,30 @@ impl Route {
         if !is_live || target == engine.me().record.node {
             return Self::Unreachable;
         }
-        if let Some(line) = direct_line(target, engine, links) {
-            return Self::Direct(line);
+        if let Some(opener) = direct_opener(target, engine, links) {
+            return Self::Direct(opener);
         }
 
         let mut relays = Vec::new();
         for member in engine.members() {
             let may_relay = member.status == Status::Alive && zone.is_none_or(|zone| zone == member.record.zone);
-            if may_relay && let Some(line) = direct_line(member.record.node, engine, links) {
-                relays.push((member.rtt.unwrap_or(Duration::MAX), line));
+            if may_relay && let Some(opener) = direct_opener(member.record.node, engine, links) {
+                relays.push((member.rtt.unwrap_or(Duration::MAX), opener));
             }
         }
 
         relays.sort_by_key(|(round_trip, _)| *round_trip);
-        Self::Relays(relays.into_iter().take(RELAYS_MAX).map(|(_, line)| line).collect())
+        Self::Relays(relays.into_iter().take(RELAYS_MAX).map(|(_, opener)| opener).collect())
     }
 }
 
-/// Returns the line of the session with `peer`, unless that session runs over a circuit.
-fn direct_line(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<TunnelOpener> {
+/// Returns the opener of the session with `peer`, unless that session runs over a circuit.
+fn direct_opener(peer: NodeId, engine: &ServerEngine, links: &Links) -> Option<TunnelOpener> {
     let session = engine.stream_to(peer)?;
     if !engine.is_direct_to(peer) {
         return None;
     }
-    links.line(session)
+    links.tunnel_opener(session)
 }
 
 /// Asks the relays with staggered starts, and keeps the first tunnel that opens. The other attempts are dropped.
@@ -161,18 +163,18 @@ async fn open_through(relays: &[TunnelOpener], to: NodeId) -> Option<Tunnel> {
         return None;
     }
 
-    let attempts = relays.iter().zip(0..).map(|(line, rank)| {
+    let attempts = relays.iter().zip(0..).map(|(opener, rank)| {
         Box::pin(async move {
             sleep(RELAY_STAGGER * rank).await;
-            line.open(to).await
+            opener.open(to).await
         })
     });
     select_ok(attempts).await.ok().map(|(tunnel, _)| tunnel)
 }
 
-/// Joins an offered tunnel to a new one on `line`, until one of them ends.
-pub(super) async fn relay(offer: Offer, line: &TunnelOpener) {
-    let far = match line.open(offer.target).await {
+/// Joins an offered tunnel to a new one on `opener`, until one of them ends.
+pub(super) async fn relay(offer: Offer, opener: &TunnelOpener) {
+    let far = match opener.open(offer.target).await {
         Ok(far) => far,
         Err(error) => return offer.refuse(&error.to_string()),
     };

@@ -2,6 +2,9 @@
 //!
 //! A caller holds the cluster key, but must not be able to scan the network through this server. The server therefore
 //! probes only its members' addresses, its configured peers, and the host that the caller has connected from.
+//!
+//! The *responder* of `knot-netcheck` authenticates the probes and answers their pings. A *run* is the number that the
+//! pings of one probe share, so that the responder can count how many have arrived.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

@@ -2,6 +2,9 @@
 //!
 //! Each write becomes a [`Cell`] of a [`Group`]. Sorting the cells brings the rows of a document together, so that they
 //! share an entry.
+//!
+//! A *group* is the numbered rows of one document, or any other single row. A *cell* is the new content of some of
+//! these rows, or their removal. A *frame* is what one commit appends to the file.
 
 use knot_engine::storage::Write;
 

@@ -15,6 +15,10 @@
 //!
 //! With a row, the pass also copies the rows beside it from the other old segments. That gathers a document in one entry,
 //! and lets it pack long histories. It frees nothing until those segments are deleted too, so it stops near a full disk.
+//!
+//! A segment is named `generation-part`. A *group* is the numbered rows of one document, or any other single row. A
+//! *run* is consecutive current rows that are stored in one *entry* of a file. A *block* is up to 256 changes, which
+//! can be *packed*, or compressed together.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -32,6 +36,8 @@ use crate::storage::error::{StorageError, full_or_failed};
 
 /// How many entries move in the index before readers and commits get a turn.
 const MOVES_AT_ONCE: usize = 256;
+/// A segment counts for at least its size divided by this, even if all of it is garbage.
+const WEIGHT_DIVISOR: u64 = 8;
 
 /// One compaction of the whole store.
 #[derive(Debug)]
@@ -82,7 +88,7 @@ pub(super) fn mergeable_segments(index: &Index, space: &Space) -> usize {
 
 /// What a segment adds to an output. Garbage counts a little, so that a batch frees its space soon.
 fn weight(usage: &Usage) -> u64 {
-    usage.live_bytes.max(u64::from(usage.segment.end()) / 8)
+    usage.live_bytes.max(u64::from(usage.segment.end()) / WEIGHT_DIVISOR)
 }
 
 impl Pass {
@@ -273,11 +279,11 @@ impl Pass {
             return Ok(());
         }
 
-        output.list(&*log.folder, output.end())?;
+        output.extend_keys(&*log.folder, output.end())?;
         log.manifest().contents.segments.insert(output.id, Some(output.end()));
         log.index_mut().add_segment(output.clone());
 
-        let listed = output.read_keys(&*log.folder, output.end(), |heads| {
+        let progress = output.read_keys(&*log.folder, output.end(), |heads| {
             for heads in heads.chunks(MOVES_AT_ONCE) {
                 let mut index = log.index_mut();
                 for (offset, head) in heads {
@@ -287,7 +293,7 @@ impl Pass {
             Ok(())
         })?;
 
-        if listed.data_end == output.end() {
+        if progress.data_end == output.end() {
             Ok(())
         } else {
             Err(StorageError::Corrupt(format!("{} does not read back", output.id.keys_name())))

@@ -9,6 +9,13 @@
 //! The head says which rows the entry sets or removes, and the segment's keys file repeats it. Each item has its own
 //! checksum, so that damage to a change does not cost the record that names the document. The checksum also covers the
 //! head and the entry's position.
+//!
+//! A *group* is the numbered rows of one document, or any other single row. A document's rows are its stored value, its
+//! *record* with its name and heads, and its changes. Its *place* is the key of its record. A *cell* is some rows in
+//! memory, and an *item* is a cell on disk. A *pack* compresses consecutive changes within one *block* of 256.
+//!
+//! For example, creating a small document writes one entry with three items: the value (row 0), the record (row 1) and
+//! the first change (row 2).
 
 use std::ops::Range;
 
@@ -23,6 +30,8 @@ use crate::storage::store::Place;
 /// A read of one row reads its whole entry, so an entry is larger than this only if it has a single item.
 pub(super) const ENTRY_BYTES: usize = 8 << 10;
 const CHECKSUM_BYTES: usize = 8;
+/// The longest 64-bit number in LEB128.
+const NUMBER_BYTES_MAX: usize = 10;
 /// About what an item adds to its bytes.
 const ITEM_OVERHEAD_BYTES: usize = CHECKSUM_BYTES + 4;
 /// Fewer changes gain too little from a pack.
@@ -324,7 +333,7 @@ fn compress_value(cells: &[Cell]) -> Option<Vec<u8>> {
     let change = cells.iter().find(|cell| matches!(cell, Cell::Plain(FIRST_CHANGE.., _)));
     let dictionary: &[u8] = change.map_or(&[], Cell::bytes);
 
-    let mut out = Vec::with_capacity(10 + lz4_flex::block::get_maximum_output_size(value.len()));
+    let mut out = Vec::with_capacity(NUMBER_BYTES_MAX + lz4_flex::block::get_maximum_output_size(value.len()));
     put_number(&mut out, value.len() as u64);
     let start = out.len();
     out.resize(out.capacity(), 0);

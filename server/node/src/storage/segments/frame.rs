@@ -13,6 +13,8 @@ use crate::storage::error::StorageError;
 
 pub(super) const HEADER_BYTES: usize = 16;
 const LAST_BYTE: u8 = u8::MAX;
+/// 2^64 divided by the golden ratio. Multiplying by it spreads nearby offsets over all bits.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 /// How much a [`Window`] reads at once.
 const WINDOW_BYTES: usize = 256 << 10;
 
@@ -22,7 +24,7 @@ pub(super) fn hash(seed: u64, bytes: &[u8]) -> u64 {
 
 /// The seed for what begins at `offset` of the file with this `seed`.
 pub(super) const fn seed_at(seed: u64, offset: u32) -> u64 {
-    seed ^ (offset as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    seed ^ (offset as u64).wrapping_mul(GOLDEN_RATIO)
 }
 
 /// Converts an offset or a length within a file. Writers keep files far below 4 GiB.

@@ -1,4 +1,7 @@
 //! Whether a store may go on, and the damage that it has still to report.
+//!
+//! Damage arrives as *runs* of consecutive rows. A document's rows are its stored value, its *record* with its name and
+//! heads, and its changes.
 
 use std::collections::BTreeSet;
 use std::io;

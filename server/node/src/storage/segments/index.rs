@@ -2,6 +2,16 @@
 //!
 //! It holds *runs*, which are consecutive rows of a group in one entry. A document that was written once, or compacted
 //! since its last edit, is one run of 44 bytes. A run is keyed by its last row, so a search for any row finds it first.
+//!
+//! A *group* is the numbered rows of one document, or any other single row. An *entry* holds the rows of one group that
+//! were written together. A document is identified by its *place*, a key of 24 bytes.
+//!
+//! For example, entry A creates a document: its stored value (row 0), its metadata (row 1) and a change (row 2). That
+//! is the run `0..3`. An edit writes the rows 0, 1 and 3 in entry B, which leaves three runs:
+//!
+//! ```text
+//! 0..2 in B    2..3 in A    3..4 in B
+//! ```
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -2,6 +2,10 @@
 //!
 //! A commit writes one frame, syncs it, and then enters it into the index. A *checkpoint* later lists the new entries
 //! in the keys files, and updates the *spares*: the manifest's copies of the rows that no peer can supply.
+//! A *group* is the numbered rows of one document, or any other single row. A *cell* is a write to such rows, and a
+//! *run* is a range of them in the index. A frame holds the cells of each group as *entries*. A segment's *keys file*
+//! repeats which rows each entry holds. The *manifest* lists the segments. The *reserve* is the free space that is kept
+//! for deletes and compaction.
 //!
 //! Locks are taken in this order: writer, manifest, index. The index is never locked during I/O.
 
@@ -35,12 +39,14 @@ use crate::storage::stats::SyncTimes;
 use crate::storage::store::{Scan, after};
 
 /// Rows of [`Table::Meta`] that no peer can supply. The manifest has a copy of each.
-const SPARED: [&[u8]; 3] = [NODE_KEY, TRIMMED_KEY, LEAF_STATE_KEY];
+const KEYS_WITH_SPARES: [&[u8]; 3] = [NODE_KEY, TRIMMED_KEY, LEAF_STATE_KEY];
 /// Keeps offsets within 32 bits. The engine's limit on pending writes is far lower.
 const COMMIT_BYTES_MAX: usize = 1 << 30;
 /// While commits average less than this, the writer fills the file with zeros ahead of them. A sync then has no
 /// metadata to write, which makes it faster. For larger commits that gains too little to write everything twice.
 const SMALL_COMMIT_BYTES: usize = 2 << 10;
+/// The moving average of the size of commits spans about this many.
+const AVERAGED_COMMITS: usize = 8;
 /// Larger writes would be cached in larger folios, which Linux then walks on each commit.
 const ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 const REWRITE_BYTES: usize = 256 << 10;
@@ -69,7 +75,7 @@ struct Writer {
     /// The segment that takes commits. It is `None` until the next commit starts one.
     active: Option<Arc<Segment>>,
     /// Whether the manifest durably lists `active`.
-    is_listed: bool,
+    is_in_manifest: bool,
     /// `active` has zeros up to here.
     zeros_end: u32,
     /// The disk has refused the last commit.
@@ -307,7 +313,9 @@ impl Log {
     /// Writes and syncs a frame. After a full disk, the next frame is written over what this one has left.
     fn write_frame(&self, writer: &mut Writer, segment: &Segment, frame: &[u8]) -> Result<(), StorageError> {
         let end = segment.end() + to_u32(frame.len());
-        writer.average_commit_bytes = (7 * writer.average_commit_bytes + frame.len().min(8 * SMALL_COMMIT_BYTES)) / 8;
+        let counted_bytes = frame.len().min(AVERAGED_COMMITS * SMALL_COMMIT_BYTES);
+        writer.average_commit_bytes =
+            ((AVERAGED_COMMITS - 1) * writer.average_commit_bytes + counted_bytes) / AVERAGED_COMMITS;
         if end > writer.zeros_end && writer.average_commit_bytes < SMALL_COMMIT_BYTES {
             // The zeros only speed up later syncs, so the frame need not wait for room for them.
             fatal_only(self.write_zeros(writer, segment, end))?;
@@ -339,7 +347,7 @@ impl Log {
         if writer.active.as_ref().is_some_and(|active| u64::from(active.end()) >= self.space().segment_bytes) {
             self.end_segment(writer);
         }
-        if writer.is_listed
+        if writer.is_in_manifest
             && let Some(active) = &writer.active
         {
             return Ok(active.clone());
@@ -360,7 +368,7 @@ impl Log {
         };
 
         manifest.save()?;
-        writer.is_listed = true;
+        writer.is_in_manifest = true;
         Ok(active)
     }
 
@@ -374,7 +382,7 @@ impl Log {
     /// Stops appending to the active segment. The next save of the manifest records its end.
     fn end_segment(&self, writer: &mut Writer) {
         let Some(segment) = writer.active.take() else { return };
-        writer.is_listed = false;
+        writer.is_in_manifest = false;
         writer.zeros_end = 0;
 
         self.manifest().contents.segments.insert(segment.id, Some(segment.end()));
@@ -412,14 +420,14 @@ impl Log {
         let mut due = Vec::new();
         for segment in self.segments() {
             let end = segment.end();
-            if segment.listed().data_end < end {
+            if segment.keys_progress().data_end < end {
                 due.push(UnlistedTail { segment, end });
             }
         }
 
-        // A listed row can be lost alone, so its spare must not be older.
+        // Once a keys file lists a row, recovery replaces a damaged one by its spare. So the spares are updated first.
         if !due.is_empty() {
-            for key in SPARED {
+            for key in KEYS_WITH_SPARES {
                 self.copy_to_spare(Bytes::from_static(key))?;
             }
         }
@@ -446,7 +454,7 @@ impl Log {
         drop(manifest);
 
         for tail in tails {
-            tail.segment.list(&*self.folder, tail.end)?;
+            tail.segment.extend_keys(&*self.folder, tail.end)?;
         }
         Ok(())
     }
@@ -524,7 +532,7 @@ fn fatal_only(outcome: Result<(), StorageError>) -> Result<(), StorageError> {
 /// After a failed sync, the page cache may hold data that no later sync writes (Rebello et al., "Can Applications
 /// Recover from fsync Failures?", ATC 2020). The keys file lists only frames whose sync has succeeded.
 fn rewrite_tail(segment: &Segment) -> Result<(), StorageError> {
-    let start = segment.listed().data_end;
+    let start = segment.keys_progress().data_end;
     let end = segment.end();
 
     let mut window = segment.window(end)?;

@@ -4,6 +4,16 @@
 //! the last changes, the rest would pass for a complete document, and an overwritten value would return. The last lost
 //! change of such a document therefore stays as an empty row, until the engine rebuilds or gives up the document.
 //! After the rebuild, only the engine's report shows the loss, so a lost report also stays as an empty row.
+//!
+//! A document's rows are its stored value, its *record* with its name and heads, and its changes. Together they are a
+//! *group*, and a *run* is a range of them. A *spare* is the manifest's copy of a row that no peer can supply.
+//!
+//! | Lost row | Replacement |
+//! |---|---|
+//! | has a spare | the spare |
+//! | a report of damage | an empty row |
+//! | the last lost change of a document without a record | an empty row |
+//! | any other | a removal |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +28,7 @@ use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
 use crate::storage::error::StorageError;
 use crate::storage::names::{DAMAGED_PREFIX, SALVAGED_KEY};
-use crate::storage::store::{lost_commits_row, salvaged_mark};
+use crate::storage::store::{lost_commits_row, salvage_flag};
 
 /// The damaged records of the documents in `damaged`, apart from those that it lists itself.
 pub(super) fn damaged_records(damaged: &[Run], index: &Index) -> Result<Vec<Run>, StorageError> {
@@ -32,22 +42,22 @@ pub(super) fn damaged_records(damaged: &[Run], index: &Index) -> Result<Vec<Run>
     Ok(reader.damaged)
 }
 
-/// One cell for each row to write. Unless a spare restores a row or only values are lost, they include the mark that has
-/// the next start search for incomplete documents. `index` still has the `lost` rows.
+/// One cell for each row to write. Unless a spare restores a row or only values are lost, they include the salvage
+/// flag, which has the next start search for incomplete documents. `index` still has the `lost` rows.
 pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes, Bytes>) -> Vec<(Group, Cell)> {
     let lost_records = with_lost_record(lost);
     // `None` removes the row.
     let mut rows: BTreeMap<(&Group, u32), Option<Bytes>> = BTreeMap::new();
     // The last lost change of each document that has no record.
     let mut last_changes: BTreeMap<&Group, u32> = BTreeMap::new();
-    let mut needs_mark = false;
+    let mut needs_salvage_flag = false;
 
     for Run { group, rows: lost_rows, .. } in lost {
         if let Some(spare) = meta_key(group).and_then(|key| spares.get(key)) {
             rows.insert((group, RECORD), Some(spare.clone()));
             continue;
         }
-        needs_mark |= *lost_rows != (VALUE..RECORD);
+        needs_salvage_flag |= *lost_rows != (VALUE..RECORD);
 
         let is_damage_report = meta_key(group).is_some_and(|key| key.starts_with(DAMAGED_PREFIX));
         if is_damage_report {
@@ -75,12 +85,12 @@ pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes,
         rows.insert((group, row), Some(Bytes::new()));
     }
 
-    // If the mark itself is lost, it is set again instead of being removed.
+    // If the flag itself is lost, it is set again instead of being removed.
     rows.retain(|(group, _), _| !matches!(group, Group::Single(Table::Meta, key) if key == SALVAGED_KEY));
     let mut cells: Vec<_> =
         rows.into_iter().map(|((group, row), value)| (group.clone(), Cell::new(row, value))).collect();
-    if needs_mark {
-        cells.push(cell_of(&salvaged_mark(true)));
+    if needs_salvage_flag {
+        cells.push(cell_of(&salvage_flag(true)));
     }
     cells
 }
@@ -98,7 +108,7 @@ pub(super) fn after_lost_commits(contents: &Contents, index: &Index) -> Vec<(Gro
     if let Some(until) = contents.doubted_until {
         cells.push(cell_of(&lost_commits_row(until)));
     }
-    cells.push(cell_of(&salvaged_mark(true)));
+    cells.push(cell_of(&salvage_flag(true)));
     cells
 }
 

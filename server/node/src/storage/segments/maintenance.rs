@@ -1,4 +1,8 @@
 //! Schedules checkpoints, compactions and scrubs. Each runs in small steps, so none holds up the others.
+//!
+//! - A *checkpoint* records in a second file which rows the latest commits hold, so that their loss can be noticed.
+//! - A *compaction* copies the *live* rows into new segments. That frees the *garbage*: replaced and removed rows.
+//! - A *scrub* verifies the checksums of the live rows.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,6 +26,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const QUIET_BYTES: u64 = 16 << 10;
 /// Less garbage is never worth a compaction.
 const GARBAGE_BYTES_MIN: u64 = 32 << 10;
+/// On a nearly full disk, garbage of 2 % of the live data is worth a compaction.
+const TIGHT_DISK_DIVISOR: u64 = 50;
+/// Once the store refuses writes, 0.02 % is enough.
+const FULL_DISK_DIVISOR: u64 = 5_000;
 /// Each start begins a segment, so frequent restarts leave many that a compaction would merge. Twice as many are urgent,
 /// because a server that keeps restarting is never quiet.
 const MERGEABLE_SEGMENTS_MAX: usize = 32;
@@ -204,7 +212,8 @@ impl Schedule {
             tracing::info!("the disk has room again");
         }
 
-        // A compaction that an operator waits for fails with the checkpoint. Only a begun one counts as failed.
+        // If the checkpoint fails, an operator who has requested a compaction must see that fail too. `on_error` counts
+        // only a compaction that has begun.
         log.checkpoint().inspect_err(|_| lock(&self.compactions).begin_if_requested())
     }
 
@@ -247,8 +256,9 @@ impl Schedule {
         Ok(())
     }
 
-    /// A compaction copies all that is live, so it waits until enough is garbage. That is half as much under load, and a
-    /// tenth after purges and in quiet times. A disk that is running out of space is worth far more copying.
+    /// A compaction copies all that is live, so it waits until enough is garbage. That is half of the live data under
+    /// load, and a tenth after purges and in quiet times. A disk that is running out of space is worth far more
+    /// copying.
     fn needs_compaction(&mut self, log: &Log, now: Duration) -> bool {
         let space = log.space();
         let mergeable = mergeable_segments(&log.index(), &space);
@@ -270,12 +280,12 @@ impl Schedule {
         // Commits have less room left than the garbage takes.
         let free_bytes = lock(&self.compactions).free_bytes;
         let is_tight = free_bytes.is_some_and(|free| log.reserve.spare_bytes(space, free) < space.garbage_bytes);
-        if is_tight && space.garbage_bytes > threshold_bytes(space, 50) {
+        if is_tight && space.garbage_bytes > threshold_bytes(space, TIGHT_DISK_DIVISOR) {
             return true;
         }
 
         // The store already refuses writes, so almost any garbage is worth freeing.
-        log.reserve.is_short() && space.garbage_bytes > threshold_bytes(space, 5_000)
+        log.reserve.is_short() && space.garbage_bytes > threshold_bytes(space, FULL_DISK_DIVISOR)
     }
 
     /// Whether a compaction would replace damaged files, merge many small segments, or free a tenth of the store.

@@ -27,7 +27,7 @@ const DOUBTED_KEY: &[u8] = b"manifest/doubted";
 pub(super) struct Contents {
     /// Seeds every checksum outside the manifest.
     pub(super) salt: u64,
-    /// The highest generation that any segment has had.
+    /// The highest generation that any segment has had. Each segment that takes commits begins a new one.
     pub(super) generation: u32,
     /// The store's segments, each with its end, or with `None` while it takes commits.
     pub(super) segments: BTreeMap<SegmentId, Option<u32>>,
@@ -157,6 +157,7 @@ fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
     }
 
     for (id, end) in segments {
+        // An end is stored plus one, so that 0 can stand for a segment that still takes commits.
         for number in [id.generation, id.part, end.map_or(0, |end| end + 1)] {
             put_number(&mut out, number.into());
         }

@@ -1,4 +1,8 @@
 //! Reads rows through an [`Index`], and collects the runs that do not verify.
+//!
+//! A document's rows are its stored value, its *record* with its name and heads, and its changes. Its *place* is the
+//! key of its record. Every other row is a *single* row. An *entry* holds the rows of one document that were written
+//! together. A *run* is consecutive current rows of one entry, and its *extent* says where that entry is.
 
 use std::ops::Range;
 

@@ -14,6 +14,11 @@
 //! A doubtful row may have been replaced or removed. The store keeps it, and has the engine hide its document.
 //!
 //! Only the last frame of a segment that still took commits can be torn, because each commit is synced before the next.
+//!
+//! A *frame* is one commit, and has an *entry* for the rows of each document. A segment's *keys file* repeats which
+//! rows each entry holds. The *manifest* lists the segments, and keeps *spares* of the rows that no peer can supply. A
+//! document's rows are its stored value, its *record* with its name and heads, and its changes. A *run* is a range of
+//! rows in one entry. A *suspect* is an entry that does not verify.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -34,6 +39,9 @@ use super::salt;
 use super::segment::{Segment, SegmentId};
 use crate::storage::error::{LossCount, StorageError, open_error};
 use crate::storage::names::NODE_KEY;
+
+/// The smallest key that a document can have.
+const FIRST_PLACE: [u8; 24] = [0; 24];
 
 /// A store as its files hold it.
 #[derive(Debug)]
@@ -135,11 +143,12 @@ impl Replayed {
         self.lost.iter().map(|run| run.rows.len()).sum()
     }
 
-    /// Fails if the secret is lost under which the documents are filed. A server could then find none of them.
+    /// Fails if the server's own row is lost. The keys of all documents derive from a secret in it, so the server could
+    /// find none of them.
     pub(in crate::storage) fn ensure_identity(&self) -> Result<(), StorageError> {
         let key = Bytes::from_static(NODE_KEY);
         let has_identity = self.manifest.contents.spares.contains_key(&key) || self.read_meta(key)?.is_some();
-        let has_documents = self.index.documents_from([0; 24], 0).next().is_some();
+        let has_documents = self.index.documents_from(FIRST_PLACE, 0).next().is_some();
         if has_identity || self.losses.manifest.is_none() || !has_documents {
             return Ok(());
         }
@@ -158,9 +167,9 @@ impl Replayed {
     /// run whose engine has not taken note of that.
     pub(in crate::storage) fn doubted_until(&self) -> Result<Option<u64>, StorageError> {
         // An earlier run has left its doubt in a row, or only in the manifest.
-        let marked = self.read_meta(Bytes::from_static(LOST_COMMITS_KEY))?;
-        let marked = marked.and_then(|value| value.first_chunk().copied().map(u64::from_be_bytes));
-        let mut until = marked.max(self.manifest.contents.doubted_until);
+        let stored = self.read_meta(Bytes::from_static(LOST_COMMITS_KEY))?;
+        let stored = stored.and_then(|value| value.first_chunk().copied().map(u64::from_be_bytes));
+        let mut until = stored.max(self.manifest.contents.doubted_until);
 
         // The engine must hear of lost commits even if they make no record doubtful.
         if self.losses.is_open_ended() {
@@ -213,7 +222,7 @@ impl Replayed {
     fn indexed_documents(&self) -> u64 {
         let mut count = 0;
         let mut previous: Option<Group> = None;
-        for run in self.index.documents_from([0; 24], 0) {
+        for run in self.index.documents_from(FIRST_PLACE, 0) {
             if run.rows.end > RECORD && previous.as_ref() != Some(&run.group) {
                 count += 1;
                 previous = Some(run.group);
@@ -252,7 +261,7 @@ impl Replayed {
             self.losses.empty_files.insert(id);
         }
         if let Some(offset) = gap {
-            self.note_gap(&segment, offset);
+            self.record_gap(&segment, offset);
             if is_empty {
                 self.losses.file.get_or_insert(id);
             }
@@ -282,7 +291,7 @@ impl Replayed {
         Ok(if ends_early { Some(segment.end()) } else { last_gap })
     }
 
-    fn note_gap(&mut self, segment: &Segment, offset: u32) {
+    fn record_gap(&mut self, segment: &Segment, offset: u32) {
         self.losses.gaps.push(segment.id);
 
         // Only a commit can have replaced earlier rows. Compaction merely copies them.

@@ -8,6 +8,10 @@
 //! 3. A *gap*, which reaches to the next intact frame of either file.
 //!
 //! Without such a frame, the segment ends. [Recovery](super::recovery) decides what a gap or an early end has cost.
+//!
+//! Both files consist of checksummed *frames*. Those of the data file hold *entries*, each with a *head* that names its
+//! rows. A frame of the keys file is a *listing*: it repeats the heads of one part of the data file. The listings and
+//! gaps of the cases 1 and 3 are kept as *substitutes*, from which the keys file is later rewritten.
 
 use std::collections::BTreeSet;
 
@@ -46,10 +50,10 @@ impl<'a> SegmentReplay<'a> {
     pub(super) fn run(&mut self, folder: &dyn SegmentFolder) -> Result<Option<u32>, StorageError> {
         let segment = self.segment;
         let limit = self.limit;
-        let listed = segment.read_keys(folder, limit, |heads| self.apply_listed(heads))?;
-        let mut listings = segment.listings_after(folder, listed.keys_end, limit)?;
+        let progress = segment.read_keys(folder, limit, |heads| self.apply_listed(heads))?;
+        let mut listings = segment.listings_after(folder, progress.keys_end, limit)?;
 
-        let mut offset = listed.data_end;
+        let mut offset = progress.data_end;
         let mut substitutes = Listings::new();
         let mut last_gap = None;
         loop {
@@ -70,7 +74,7 @@ impl<'a> SegmentReplay<'a> {
         }
 
         segment.set_end(offset);
-        segment.set_listed(listed);
+        segment.set_keys_progress(progress);
         segment.set_substitutes(substitutes);
         Ok(last_gap)
     }

@@ -2,6 +2,14 @@
 //!
 //! A document's value, record and changes have keys in three tables, but they are written and read together. They form
 //! one group, in which they are the rows 0, 1, and 2 onward. Every other key is a group of its own.
+//!
+//! The *record* holds a document's name and heads, and its key is the document's *place*. For the place `P`:
+//!
+//! | Table | Key | Row |
+//! |---|---|---|
+//! | `Meta` | the prefix of stored values, then `P` | 0 |
+//! | `Documents` | `P` | 1 |
+//! | `Changes` | `P`, then the change's number `n` | 2 + `n` |
 
 use std::ops::Range;
 
@@ -71,7 +79,8 @@ pub(super) const fn rows_in(table: Table) -> Range<u32> {
     }
 }
 
-/// A document's row that divides the rows of `table`: those before it have keys below `key`, and those behind it above.
+/// Turns a bound of a query into a place and a row number. The rows of `table` before that position have keys below
+/// `key`, and those after it have keys above.
 pub(super) fn position_of(table: Table, key: &[u8]) -> (Place, u32) {
     // Documents have only their values in `Table::Meta`. Any other key there sorts before or after all of them.
     let key = match key.strip_prefix(VALUE_PREFIX) {

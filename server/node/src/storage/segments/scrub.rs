@@ -1,4 +1,8 @@
 //! Verifies an open store's current rows, keys files and manifest, a little at a time.
+//!
+//! An *entry* holds the rows of one document that were written together. A *run* is consecutive current rows of one
+//! entry, and its *extent* says where that entry is. A segment's *keys file* repeats which rows each entry holds. The
+//! *manifest* lists the segments.
 
 use std::sync::Arc;
 
@@ -46,9 +50,9 @@ impl Scrub {
 
     /// Verifies a segment's keys file, and finds its entries that hold current rows.
     fn begin_segment(&mut self, log: &Log, segment: Arc<Segment>) -> Result<(), StorageError> {
-        let listed = segment.listed();
-        let verified = segment.read_keys(&*log.folder, listed.data_end, |_| Ok(()))?;
-        if verified.data_end < listed.data_end {
+        let progress = segment.keys_progress();
+        let verified = segment.read_keys(&*log.folder, progress.data_end, |_| Ok(()))?;
+        if verified.data_end < progress.data_end {
             tracing::warn!("the scrub found damage in {}", segment.id.keys_name());
             self.has_found_damage = true;
         }

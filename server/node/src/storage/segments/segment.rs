@@ -7,6 +7,9 @@
 //! ```text
 //! start | end | LZ4((gap to the previous entry | head)*)
 //! ```
+//!
+//! A *frame* is one checksummed write. An *entry* holds the rows of one document that were written together. Its *head*
+//! names these rows, without their content.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -67,7 +70,7 @@ impl fmt::Display for SegmentId {
 
 /// How far the keys file has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(super) struct KeysProgress {
     /// The keys file lists the data file up to this offset.
     pub(super) data_end: u32,
     /// The end of the last frame in the keys file.
@@ -116,7 +119,7 @@ pub(super) struct Segment {
     seed: u64,
     /// The end of the last frame.
     end: AtomicU32,
-    listed: Mutex<Listed>,
+    keys_progress: Mutex<KeysProgress>,
     /// Recovery has replayed these in place of the data file's frames, which may be damaged.
     substitutes: OnceLock<Listings>,
 }
@@ -131,7 +134,7 @@ impl Segment {
             salt,
             seed,
             end: AtomicU32::new(0),
-            listed: Mutex::default(),
+            keys_progress: Mutex::default(),
             substitutes: OnceLock::new(),
         })
     }
@@ -144,12 +147,12 @@ impl Segment {
         self.end.store(end, Ordering::Release);
     }
 
-    pub(super) fn listed(&self) -> Listed {
-        *lock(&self.listed)
+    pub(super) fn keys_progress(&self) -> KeysProgress {
+        *lock(&self.keys_progress)
     }
 
-    pub(super) fn set_listed(&self, listed: Listed) {
-        *lock(&self.listed) = listed;
+    pub(super) fn set_keys_progress(&self, progress: KeysProgress) {
+        *lock(&self.keys_progress) = progress;
     }
 
     /// Call at most once, before the keys file is extended.
@@ -221,20 +224,20 @@ impl Segment {
         folder: &dyn SegmentFolder,
         limit: u32,
         mut visit: impl FnMut(Heads) -> Result<(), StorageError>,
-    ) -> Result<Listed, StorageError> {
-        let mut listed = Listed::default();
-        let Some(keys) = self.open_keys(folder)? else { return Ok(listed) };
+    ) -> Result<KeysProgress, StorageError> {
+        let mut progress = KeysProgress::default();
+        let Some(keys) = self.open_keys(folder)? else { return Ok(progress) };
 
         let mut window = self.keys_window(&*keys)?;
-        while let Some((payload, keys_end)) = window.frame(listed.keys_end)?
+        while let Some((payload, keys_end)) = window.frame(progress.keys_end)?
             && let Some((range, heads)) = decode_heads(payload)
-            && range.start == listed.data_end
+            && range.start == progress.data_end
             && range.end <= limit
         {
             visit(heads)?;
-            listed = Listed { data_end: range.end, keys_end };
+            progress = KeysProgress { data_end: range.end, keys_end };
         }
-        Ok(listed)
+        Ok(progress)
     }
 
     /// The intact frames of the keys file behind `offset`, where [`Segment::read_keys`] has stopped.
@@ -264,42 +267,42 @@ impl Segment {
     }
 
     /// Extends the keys file up to `end`, which must be durable.
-    pub(super) fn list(&self, folder: &dyn SegmentFolder, end: u32) -> Result<(), StorageError> {
-        let listed = self.listed();
-        if listed.data_end >= end {
+    pub(super) fn extend_keys(&self, folder: &dyn SegmentFolder, end: u32) -> Result<(), StorageError> {
+        let progress = self.keys_progress();
+        if progress.data_end >= end {
             return Ok(());
         }
 
-        let (keys, mut listed) = self.open_or_create_keys(folder, listed)?;
+        let (keys, mut progress) = self.open_or_create_keys(folder, progress)?;
         let mut window = self.window(end)?;
-        while listed.data_end < end {
-            let listing = self.next_listing(&mut window, listed.data_end..end)?;
-            let frame = encode_frame(self.keys_seed(), listed.keys_end, &listing.payload);
-            keys.write(listed.keys_end.into(), &frame).map_err(full_or_failed)?;
-            listed = Listed { data_end: listing.data_end, keys_end: listed.keys_end + to_u32(frame.len()) };
+        while progress.data_end < end {
+            let listing = self.next_listing(&mut window, progress.data_end..end)?;
+            let frame = encode_frame(self.keys_seed(), progress.keys_end, &listing.payload);
+            keys.write(progress.keys_end.into(), &frame).map_err(full_or_failed)?;
+            progress = KeysProgress { data_end: listing.data_end, keys_end: progress.keys_end + to_u32(frame.len()) };
         }
 
         keys.sync().map_err(StorageError::Failed)?;
-        self.set_listed(listed);
+        self.set_keys_progress(progress);
         Ok(())
     }
 
-    /// Returns the keys file and where to continue it: at `listed`, or at its start if it had to be created.
+    /// Returns the keys file and where to continue it: at `progress`, or at its start if it had to be created.
     fn open_or_create_keys(
         &self,
         folder: &dyn SegmentFolder,
-        listed: Listed,
-    ) -> Result<(Arc<dyn SegmentFile>, Listed), StorageError> {
-        if listed.keys_end > 0
+        progress: KeysProgress,
+    ) -> Result<(Arc<dyn SegmentFile>, KeysProgress), StorageError> {
+        if progress.keys_end > 0
             && let Some(keys) = self.open_keys(folder)?
         {
-            return Ok((keys, listed));
+            return Ok((keys, progress));
         }
 
         let keys = folder.create(&self.id.keys_name()).map_err(open_error)?;
-        self.set_listed(Listed::default());
+        self.set_keys_progress(KeysProgress::default());
         folder.sync().map_err(StorageError::Failed)?;
-        Ok((keys, Listed::default()))
+        Ok((keys, KeysProgress::default()))
     }
 
     /// The listing that starts `range`. A substitute takes precedence over the data file, so that the keys file says

@@ -3,6 +3,9 @@
 //! The items are in sorted chunks that grow in small steps; a B-tree node is a third empty on average. A copy shares the
 //! chunks, and a write clones a shared chunk first. Readers can therefore leave the lock with a consistent part of the
 //! map, and a backup with all of it.
+//!
+//! For example, the keys 1, 4, 6 and 9 can be stored as `{4: [1, 4], 9: [6, 9]}`. Key 5 belongs to the first chunk
+//! whose *bound* is at least 5, which is the second.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -412,7 +412,7 @@ fn a_change_that_an_open_store_loses_with_its_record_stays_as_an_empty_row() {
     // A step of a scrub may reach only the change.
     let last = store.log.index().runs(&Group::Document(place(1)), &(FIRST_CHANGE + 1..u32::MAX)).collect::<Vec<_>>();
     store.log.discard(&last).unwrap();
-    apply(&mut model, &[change(1, 1, text("")), crate::storage::salvaged_mark(true)]);
+    apply(&mut model, &[change(1, 1, text("")), crate::storage::salvage_flag(true)]);
     assert!(contents(&open(&folder.after_kill()).unwrap()) == model);
 }
 

@@ -1,4 +1,6 @@
 //! The data file and the journal in a data folder.
+//!
+//! In formats 2 and 3, the data file is a redb database, and the journal is its write-ahead log.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -17,6 +19,7 @@ use crate::storage::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, NEW_FILE_
 #[derive(Clone, Debug)]
 pub(in crate::storage) struct TreeFiles {
     pub(super) folder: Arc<Folder>,
+    /// Makes the files sync a little at a time, so that no single sync takes long.
     pub(super) steps: SyncSteps,
 }
 
@@ -75,7 +78,8 @@ impl TreeFiles {
         file.map_err(|error| no_space_or(error, |error| unavailable(&path, error)))
     }
 
-    /// A full read caches the journal in folios of up to 2 MiB, which Linux then walks on every block write.
+    /// Drops the journal from the page cache. A full read has cached it in folios of up to 2 MiB, which Linux would
+    /// then walk on every block write.
     pub(super) fn uncache_journal(&self) {
         if let Ok(file) = File::open(self.folder.path().join(JOURNAL_NAME)) {
             os::uncache(&file);

@@ -1,8 +1,8 @@
 //! A preallocated write-ahead journal with two halves.
 //!
-//! One half takes records while the other is checkpointed into the tree. Each swap starts a generation, counted from 1.
-//! The tree stores the last applied generation. A commit here costs one write and one sync, whereas the tree copies
-//! every page on the path to a change.
+//! One half takes records while the other is *checkpointed*: copied into the redb file, the *tree*. A *record* is one
+//! commit. Each swap starts a generation, counted from 1. The tree stores the last applied generation. A commit here
+//! costs one write and one sync, whereas the tree copies every page on the path to a change.
 //!
 //! Records are block-aligned, so a write cannot tear a neighbour. Checksums are keyed, so user data cannot forge a
 //! record. Records are numbered and synced one by one: only the last can be torn, and a gap is damage. The checksum key

@@ -1,4 +1,4 @@
-//! Schedules the scrubs of a data file.
+//! Schedules the scrubs of a redb file, which verify its checksums in the background.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Builds a replacement data file.
+//!
+//! A first start, a salvage of damaged data and a downgrade each fill a new redb file this way.
 
 use std::sync::Arc;
 
@@ -49,7 +51,8 @@ impl NewFile {
         if self.pending_bytes < TRANSACTION_BYTES { Ok(()) } else { self.flush(None) }
     }
 
-    /// Syncs and closes the file, which inherits the journal of `replaced`.
+    /// Syncs and closes the file. It takes the journal's key and position from the state of the file that it has
+    /// `replaced`, so that the existing journal stays valid.
     pub(super) fn finish(mut self, replaced: Option<FileState>) -> Result<WatchedFile, StorageError> {
         self.flush(replaced)?;
         let Self { database, backend, .. } = self;

@@ -2,6 +2,9 @@
 //!
 //! Reads merge the tree with an in-memory overlay of the journal. The journal has two halves: one takes writes while a
 //! thread checkpoints the other. Bulk writes go straight to the tree, to avoid writing them twice.
+//!
+//! The *tree* is the redb file, and a *checkpoint* copies writes into it. A swap of the halves begins a new
+//! *generation*, and turns the overlay's *active* writes into the *frozen* ones that the checkpoint copies.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
@@ -18,11 +21,11 @@ use super::journal::{JOURNAL_BYTES, Journal, RecordId, payload_bytes, salvage};
 use super::maintenance::Maintenance;
 use super::overlay::Overlay;
 use super::redb::{Pinned, RedbStorage};
-use super::tables::{FileState, Layout, ends_rollback};
+use super::tables::{FileState, Layout, requires_format_3};
 use crate::hooks::Defect;
 use crate::storage::error::StorageError;
 use crate::storage::names::{FILE_NAME, JOURNAL_NAME};
-use crate::storage::store::{Scan, Storage, StoreSnapshot, lost_commits_row, salvaged_mark};
+use crate::storage::store::{Scan, Storage, StoreSnapshot, lost_commits_row, salvage_flag};
 
 /// Swap halves at this size, if the other half is free.
 const SWAP_BYTES: usize = 1 << 20;
@@ -48,8 +51,8 @@ struct Shared {
     /// First in the lock order.
     journal: Mutex<Journal>,
     overlay: RwLock<Overlay>,
-    work: Mutex<Checkpoint>,
-    /// Signals a change of `work`.
+    checkpoint: Mutex<Checkpoint>,
+    /// Signals a change of `checkpoint`.
     changed: Condvar,
     threading: Threading,
 }
@@ -110,7 +113,7 @@ impl TreeStore {
                 tracing::warn!("{JOURNAL_NAME} is damaged ({why}): starting without the writes after the damage");
                 let FileState { journal_key, applied, .. } = tree.state()?;
                 let intact = salvage(&tree.journal_file(files)?, &journal_key, applied)?;
-                tree.commit(&[&intact, &[salvaged_mark(true)], doubt.as_slice()])?;
+                tree.commit(&[&intact, &[salvage_flag(true)], doubt.as_slice()])?;
             }
             Err(StorageError::Corrupt(_)) => {
                 tracing::warn!(
@@ -184,7 +187,7 @@ impl TreeStore {
         let shared = Arc::new(Shared {
             tree: Arc::new(tree),
             overlay: RwLock::new(overlay),
-            work: Mutex::new(Checkpoint { generation: journal.generation(), state, stop: false }),
+            checkpoint: Mutex::new(Checkpoint { generation: journal.generation(), state, stop: false }),
             journal: Mutex::new(journal),
             changed: Condvar::new(),
             threading,
@@ -216,9 +219,9 @@ impl Storage for TreeStore {
             return Ok(());
         }
 
-        // The previous version must refuse this data, and it checks only the data file.
+        // The release of format 2 must refuse trimmed data. It checks only the tree, so a trim bypasses the journal.
         let raises_format =
-            self.shared.tree.layout() == Layout::Plain && batches.iter().copied().flatten().any(ends_rollback);
+            self.shared.tree.layout() == Layout::Plain && batches.iter().copied().flatten().any(requires_format_3);
         if bytes >= BULK_BYTES || raises_format {
             let _pause = self.shared.tree.pause_sync_steps();
             self.shared.drain(&mut journal)?;
@@ -282,7 +285,8 @@ impl Storage for TreeStore {
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         let mut damaged = self.shared.tree.take_damaged();
-        // Ignore overwritten rows, unless the key may stand for a whole pack.
+        // Ignore overwritten rows, unless the key may stand for a pack of 256 changes, which is reported under the key
+        // of its last change.
         damaged.retain(|row| {
             let (table, key) = row;
             let is_overwritten = self.shared.read_overlay().contains(row);
@@ -308,7 +312,7 @@ impl StoreSnapshot for JournaledSnapshot {
 
 impl Drop for TreeStore {
     fn drop(&mut self) {
-        self.shared.work().stop = true;
+        self.shared.checkpoint().stop = true;
         self.shared.changed.notify_all();
         if let Some(checkpointer) = self.checkpointer.take()
             && checkpointer.join().is_err()
@@ -319,8 +323,8 @@ impl Drop for TreeStore {
 }
 
 impl Shared {
-    fn work(&self) -> MutexGuard<'_, Checkpoint> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
+        self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn journal(&self) -> MutexGuard<'_, Journal> {
@@ -355,14 +359,14 @@ impl Shared {
     }
 
     fn is_idle(&self) -> bool {
-        self.work().state == CheckpointState::Idle
+        self.checkpoint().state == CheckpointState::Idle
     }
 
     fn begin_checkpoint(&self, generation: u64) {
-        let mut work = self.work();
-        work.generation = generation;
-        work.state = CheckpointState::Busy;
-        drop(work);
+        let mut checkpoint = self.checkpoint();
+        checkpoint.generation = generation;
+        checkpoint.state = CheckpointState::Busy;
+        drop(checkpoint);
         self.dispatch();
     }
 
@@ -372,19 +376,19 @@ impl Shared {
             self.changed.notify_all();
             return;
         }
-        let generation = self.work().generation;
+        let generation = self.checkpoint().generation;
         let state = self.write_checkpoint(generation);
-        self.work().state = state;
+        self.checkpoint().state = state;
     }
 
     /// Retries a deferred checkpoint, which must succeed before any commit.
     fn retry_deferred_checkpoint(&self) -> Result<(), StorageError> {
-        let mut work = self.work();
-        if work.state != CheckpointState::Deferred {
+        let mut checkpoint = self.checkpoint();
+        if checkpoint.state != CheckpointState::Deferred {
             return Ok(());
         }
-        work.state = CheckpointState::Busy;
-        drop(work);
+        checkpoint.state = CheckpointState::Busy;
+        drop(checkpoint);
         self.dispatch();
         self.wait_for_checkpoint()
     }
@@ -392,12 +396,12 @@ impl Shared {
     /// Waits for the running checkpoint.
     fn wait_for_checkpoint(&self) -> Result<(), StorageError> {
         let _pause = self.tree.pause_sync_steps();
-        let mut work = self.work();
-        while work.state == CheckpointState::Busy && !work.stop {
-            work = self.changed.wait(work).unwrap_or_else(PoisonError::into_inner);
+        let mut checkpoint = self.checkpoint();
+        while checkpoint.state == CheckpointState::Busy && !checkpoint.stop {
+            checkpoint = self.changed.wait(checkpoint).unwrap_or_else(PoisonError::into_inner);
         }
 
-        match work.state {
+        match checkpoint.state {
             CheckpointState::Idle => Ok(()),
             CheckpointState::Deferred => Err(StorageError::Full),
             CheckpointState::Busy | CheckpointState::Failed => {
@@ -410,52 +414,52 @@ impl Shared {
     /// The body of the checkpoint thread. After a panic, it wakes the commit that waits for the checkpoint.
     fn supervise_checkpoints(&self) {
         if !self.tree.supervise("checkpoint", || self.run_checkpoints()) {
-            self.work().state = CheckpointState::Failed;
+            self.checkpoint().state = CheckpointState::Failed;
             self.changed.notify_all();
         }
     }
 
     fn run_checkpoints(&self) {
-        let mut work = self.work();
+        let mut checkpoint = self.checkpoint();
         let mut last_seen = RecordId::default();
         loop {
-            work = self.wait_for_work(work, &mut last_seen);
-            if work.stop {
+            checkpoint = self.wait_for_request(checkpoint, &mut last_seen);
+            if checkpoint.stop {
                 return;
             }
 
-            let generation = work.generation;
-            drop(work);
+            let generation = checkpoint.generation;
+            drop(checkpoint);
             let state = self.write_checkpoint(generation);
 
-            work = self.work();
-            work.state = state;
+            checkpoint = self.checkpoint();
+            checkpoint.state = state;
             self.changed.notify_all();
         }
     }
 
     /// Waits until a checkpoint is requested or the store stops. It requests one itself if writes wait too long.
-    fn wait_for_work<'a>(
+    fn wait_for_request<'a>(
         &'a self,
-        mut work: MutexGuard<'a, Checkpoint>,
+        mut checkpoint: MutexGuard<'a, Checkpoint>,
         last_seen: &mut RecordId,
     ) -> MutexGuard<'a, Checkpoint> {
         let mut waiting_since = Instant::now();
-        while work.state != CheckpointState::Busy && !work.stop {
-            let (woken, wait) = self.changed.wait_timeout(work, QUIET).unwrap_or_else(PoisonError::into_inner);
-            work = woken;
-            if !wait.timed_out() || work.state != CheckpointState::Idle {
+        while checkpoint.state != CheckpointState::Busy && !checkpoint.stop {
+            let (woken, wait) = self.changed.wait_timeout(checkpoint, QUIET).unwrap_or_else(PoisonError::into_inner);
+            checkpoint = woken;
+            if !wait.timed_out() || checkpoint.state != CheckpointState::Idle {
                 continue;
             }
 
-            drop(work);
+            drop(checkpoint);
             if self.read_overlay().active.is_empty() {
                 waiting_since = Instant::now();
             }
             self.swap_if_due(last_seen, waiting_since.elapsed());
-            work = self.work();
+            checkpoint = self.checkpoint();
         }
-        work
+        checkpoint
     }
 
     /// Starts a checkpoint if writes have `waited` too long, or if the journal's next record is still `last_seen`.

@@ -5,6 +5,10 @@
 //!
 //! Opening writes to the file, so on a full disk the store opens read-only over a [`Scratch`]. It opens the real file
 //! once there is space.
+//!
+//! A `Scratch` is a view of the file that keeps all writes in memory. To *salvage* a file is to copy its intact records
+//! into a new one. A *scrub* verifies its checksums in the background. After an unclean shutdown, the store *rewrites*
+//! the file over itself, because the page cache may hold data that never reached the disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -294,7 +298,7 @@ impl RedbStorage {
     fn report(&self, rows: DamagedRows) {
         let mut damaged = lock(&self.damaged_rows);
         if damaged.len() + rows.len() > DAMAGED_ROWS_MAX {
-            self.note_damage(StorageError::Corrupt(format!("more than {DAMAGED_ROWS_MAX} records do not verify")));
+            self.record_damage(StorageError::Corrupt(format!("more than {DAMAGED_ROWS_MAX} records do not verify")));
         } else {
             damaged.extend(rows);
         }
@@ -314,7 +318,7 @@ impl RedbStorage {
         if database.as_ref().is_none_or(|opened| opened.is_read_only) {
             return Err(StorageError::Full);
         }
-        let progress = pass.step(&self.backend(), self.layout()).map_err(|error| self.note_damage(error))?;
+        let progress = pass.step(&self.backend(), self.layout()).map_err(|error| self.record_damage(error))?;
         drop(database);
 
         match progress {
@@ -393,7 +397,7 @@ impl RedbStorage {
             let error = match quiet::catch(|| work(&open.database)) {
                 Some(Ok(done)) => return Ok(done),
                 Some(Err(error)) => error,
-                None => return Err(self.note_damage(redb_panicked())),
+                None => return Err(self.record_damage(redb_panicked())),
             };
             let cause = self.recoverable_cause(error)?;
 
@@ -422,7 +426,7 @@ impl RedbStorage {
         } else if is_full {
             Ok(RecoverableCause::DiskFull)
         } else {
-            Err(self.note_damage(from_redb_error(error)))
+            Err(self.record_damage(from_redb_error(error)))
         }
     }
 
@@ -438,7 +442,7 @@ impl RedbStorage {
     }
 
     /// Ends the store and stops all writes to its file, if `error` reports damage. Returns `error`.
-    fn note_damage(&self, error: StorageError) -> StorageError {
+    fn record_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt(why) = &error {
             self.damage.get_or_init(|| why.clone());
             self.backend().freeze();
@@ -467,7 +471,7 @@ impl RedbStorage {
             return true;
         }
 
-        let space = self.files.as_ref().is_none_or(|files| files.folder.has_space());
+        let space = self.files.as_ref().is_none_or(|files| files.folder.can_allocate());
         self.full.store(!space, Ordering::Release);
         space
     }
@@ -502,6 +506,7 @@ impl Storage for RedbStorage {
             // The folder stays marked unclean.
             Some(_) => Ok(()),
             None if is_rewritten => Ok(()),
+            // There is no folder to record that a full disk has prevented the rewrite, so the caller must know.
             None => Err(StorageError::Full),
         }
     }

@@ -5,6 +5,10 @@
 //! - a leaf that verifies, down from the latest commit;
 //! - a referenced leaf in which another record is damaged, which explains why the leaf does not verify;
 //! - a leaf below a broken branch, if redb's allocator has it in use.
+//!
+//! Leaves and branches are the pages of redb's B-trees, and a *record* is one key and value in a leaf. A *catalog* maps
+//! the names of tables to their trees. A *section* is one of our tables. Only the layout `Checked`, format 3, has a
+//! checksum in each record. A *spare* is a second copy of a row that no peer can supply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +25,7 @@ use super::tables::{
 };
 use crate::storage::error::StorageError;
 use crate::storage::names::FILE_NAME;
-use crate::storage::store::{Place, salvaged_mark};
+use crate::storage::store::{Place, salvage_flag};
 
 /// Verifies every page and record of the current commit.
 pub(super) fn inspect(file: &dyn StorageBackend) -> Result<(), StorageError> {
@@ -181,16 +185,16 @@ impl Salvage {
         }
 
         self.target.insert(Table::Changes, self.ends.doubtful_changes())?;
-        self.target.write(salvaged_mark(true))?;
+        self.target.write(salvage_flag(true))?;
         self.target.finish(self.state).map(drop)
     }
 }
 
-/// Finds the documents that have lost their record and may have lost their last changes too. Their remaining changes
-/// would pass for a complete, older version.
+/// Finds the documents that have lost their row in `Table::Documents`, and may have lost their last changes too. Their
+/// remaining changes would pass for a complete, older version.
 #[derive(Default)]
 struct LogEnds {
-    /// The documents whose record was kept.
+    /// The documents whose row in `Table::Documents` was kept, by its key.
     records: BTreeSet<Place>,
     /// The document and the number of the change that was kept last.
     last_change: Option<(Place, u32)>,

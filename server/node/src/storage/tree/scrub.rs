@@ -1,4 +1,7 @@
 //! Incrementally verifies an open data file, bypassing redb's cache.
+//!
+//! It walks the leaf pages of each *section*, or redb table, in key order. Every page has a checksum. In the layout
+//! `Checked`, so has each key and each value, which narrows the damage down to single rows.
 
 use bytes::Bytes;
 use knot_engine::storage::Table;

@@ -1,6 +1,9 @@
 //! How the engine's rows are laid out in redb's tables. `docs/protocol.md` has the bytes.
 //!
 //! A *record* is one key and value in redb. It holds one of the engine's rows, or a [pack](mod@pack) of changes.
+//!
+//! A pack compresses one *block* of 256 consecutive changes. A *section* is one redb table. A *spare* is a second copy
+//! of a row that no peer can supply. To *seal* a value is to put its checksums before it.
 
 use std::io;
 
@@ -14,7 +17,7 @@ use super::checksum::{Mismatch, Section};
 use super::journal::JournalKey;
 use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
 use crate::storage::pack::{self, Block, PACK_BYTES_MAX};
-use crate::storage::store::{is_past, salvaged_mark};
+use crate::storage::store::{is_past, salvage_flag};
 
 pub(super) const FORMAT_NAME: &str = "format";
 pub(super) const FORMAT: TableDefinition<'_, &str, u32> = TableDefinition::new(FORMAT_NAME);
@@ -31,7 +34,7 @@ pub(super) const JOURNAL_APPLIED: &str = "applied";
 /// The key of the [`FileState`] in [`Section::State`] and [`Section::Spare`].
 pub(super) const STATE_KEY: &[u8] = b"state";
 /// Rows of [`Table::Meta`] that have a copy in [`Section::Spare`].
-const SPARED: [&[u8]; 2] = [NODE_KEY, TRIMMED_KEY];
+const KEYS_WITH_SPARES: [&[u8]; 2] = [NODE_KEY, TRIMMED_KEY];
 
 pub(super) type DamagedRows = Vec<(Table, Bytes)>;
 
@@ -214,7 +217,7 @@ pub(super) fn read_format(database: &Database) -> Result<Option<u32>, Error> {
 }
 
 /// Whether a write makes the data unusable for a version that knows only format 2.
-pub(super) fn ends_rollback(write: &Write) -> bool {
+pub(super) fn requires_format_3(write: &Write) -> bool {
     write.table == Table::Meta && write.key == TRIMMED_KEY
 }
 
@@ -251,7 +254,7 @@ impl Update {
         writes.retain(|write| has_spare(write.table, &write.key));
         if self.layout == Layout::Checked {
             self.open(Section::Spare)?.write_each(&writes)?;
-        } else if writes.into_iter().any(ends_rollback) {
+        } else if writes.into_iter().any(requires_format_3) {
             // The layout stays plain. The higher number only makes the release of format 2 refuse the file.
             self.transaction.open_table(FORMAT)?.insert(FORMAT_KEY, FORMAT_CHECKED)?;
         }
@@ -270,7 +273,7 @@ impl Update {
     pub(super) fn commit(mut self) -> Result<DamagedRows, Error> {
         if !self.removed.is_empty() {
             // The server may stop before the engine has recorded the loss.
-            self.write([&salvaged_mark(true)])?;
+            self.write([&salvage_flag(true)])?;
         }
 
         self.state.commits += 1;
@@ -412,7 +415,7 @@ fn begin_write(database: &Database) -> Result<WriteTransaction, Error> {
 }
 
 fn has_spare(table: Table, key: &[u8]) -> bool {
-    table == Table::Meta && SPARED.contains(&key)
+    table == Table::Meta && KEYS_WITH_SPARES.contains(&key)
 }
 
 fn definition(section: Section) -> TableDefinition<'static, &'static [u8], &'static [u8]> {

@@ -185,7 +185,7 @@ fn a_salvaged_document_without_its_record_and_last_change_does_not_look_complete
     store.commit(&[&[change(1, 1, text("spoilt")), change(2, 1, text("spoilt")), record(1, text("spoilt"))]]).unwrap();
     drop(store);
     flip(dir.path(), b"spoilt");
-    crate::storage::testing::apply(&mut model, &[change(1, 1, text("")), crate::storage::salvaged_mark(true)]);
+    crate::storage::testing::apply(&mut model, &[change(1, 1, text("")), crate::storage::salvage_flag(true)]);
     assert!(contents(&RedbStorage::open(dir.path()).unwrap()) == model);
 }
 

@@ -1,4 +1,7 @@
 //! Reads redb's allocator state. Below a lost branch, only this distinguishes current leaves from stale ones.
+//!
+//! redb divides its file into *regions*, each with a buddy allocator. A block of *order* n has 2^n pages. Each order
+//! has a bitmap in which a zero means a free block, so a page is in use unless some order has it free.
 
 use std::collections::BTreeSet;
 

@@ -28,7 +28,7 @@ const DROPPED: &str = "the other server ended the stream";
 /// Dropping it without a shutdown resets it, and the other end reads an error instead of the end of the stream.
 #[derive(Debug)]
 pub struct Tunnel {
-    line: TunnelOpener,
+    opener: TunnelOpener,
     id: TunnelId,
     phase: watch::Receiver<Phase>,
     /// What the other end is told on a reset.
@@ -76,13 +76,13 @@ impl Tunnel {
 
 impl AsyncRead for Tunnel {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.line.lock().poll_read(self.id, context, buffer)
+        self.opener.lock().poll_read(self.id, context, buffer)
     }
 }
 
 impl AsyncWrite for Tunnel {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        self.line.lock().poll_write(self.id, context, data)
+        self.opener.lock().poll_write(self.id, context, data)
     }
 
     /// What is written is sent without a flush.
@@ -91,21 +91,21 @@ impl AsyncWrite for Tunnel {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.line.lock().finish(self.id);
+        self.opener.lock().finish(self.id);
         Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for Tunnel {
     fn drop(&mut self) {
-        self.line.lock().release(self.id, self.reason.as_deref().unwrap_or(DROPPED));
+        self.opener.lock().release(self.id, self.reason.as_deref().unwrap_or(DROPPED));
     }
 }
 
 impl TunnelOpener {
     pub(crate) fn new() -> (Self, SessionTunnels) {
-        let line = Self::default();
-        (line.clone(), SessionTunnels(line))
+        let opener = Self::default();
+        (opener.clone(), SessionTunnels(opener))
     }
 
     /// Asks the peer for a tunnel, and waits for its answer. `target` is the peer, or a server to which the peer should
@@ -127,7 +127,7 @@ impl TunnelOpener {
     }
 
     fn tunnel(&self, id: TunnelId) -> Tunnel {
-        Tunnel { line: self.clone(), id, phase: self.lock().phase(id), reason: None }
+        Tunnel { opener: self.clone(), id, phase: self.lock().phase(id), reason: None }
     }
 
     fn lock(&self) -> MutexGuard<'_, Multiplexer> {
@@ -161,7 +161,7 @@ impl Drop for SessionTunnels {
 
 impl Offer {
     pub(super) fn accept(self) -> Tunnel {
-        self.tunnel.line.lock().accept(self.tunnel.id);
+        self.tunnel.opener.lock().accept(self.tunnel.id);
         self.tunnel
     }
 

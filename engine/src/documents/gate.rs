@@ -290,14 +290,11 @@ impl Log {
     }
 
     /// Ascending indexes of changes unreachable from `their_heads`. Ignores unknown heads.
+    ///
+    /// A log that begins at a cut lists only the changes after it.
     #[must_use]
     pub fn missing_from(&self, their_heads: &[ChangeHash]) -> Vec<usize> {
-        match self.ancestors(&self.positions(their_heads)) {
-            PositionSet::All => Vec::new(),
-            PositionSet::Marked(marked) => {
-                marked.iter().skip(1).enumerate().filter_map(|(index, held)| (!held).then_some(index)).collect()
-            }
-        }
+        self.unreachable_from(&self.positions(their_heads)).into_iter().map(|index| index as usize).collect()
     }
 
     /// Whether the log contains all of `heads`.

@@ -235,11 +235,15 @@ impl Log {
         if known.is_empty() || self.is_cut() && !self.follows_cut(&known) {
             return None;
         }
+        Some(self.unreachable_from(&known))
+    }
 
-        let ancestors = self.ancestors(&known);
+    /// The changes after the cut that are no ancestors of the `known` positions, as indexes into the whole history.
+    pub(super) fn unreachable_from(&self, known: &[u32]) -> Vec<u32> {
+        let ancestors = self.ancestors(known);
         let positions = position_of(self.kept)..position_of(self.entries.len());
         let dropped = u32::try_from(self.dropped).unwrap_or(u32::MAX);
-        Some(positions.filter(|position| !ancestors.has(*position)).map(|position| position - 1 + dropped).collect())
+        positions.filter(|position| !ancestors.has(*position)).map(|position| position - 1 + dropped).collect()
     }
 
     /// Creates a log that holds only `cut`.
@@ -457,5 +461,12 @@ mod tests {
             let decisions: Vec<u32> = log.entries.iter().map(|entry| entry.decision).collect();
             assert_eq!(decisions, [0, 0, 3, 3]);
         }
+    }
+
+    #[test]
+    fn a_cut_log_names_missing_changes_by_their_indexes_in_the_whole_history() {
+        let whole = extended(Log::new(&ChangeHash([0; 32])), 1..=9);
+        let cut = whole.cut(3).expect("a chain can be cut");
+        assert_eq!(whole.since(&cut).missing_from(&[]), [6, 7, 8]);
     }
 }

@@ -338,7 +338,7 @@ fn scale_one_change_reaches_every_leaf() {
     let (cluster, count) = (Cluster::start(1, "30d"), scaled(1_000));
     let server = &cluster.servers[0];
     let users: Vec<_> = (0..count / 50).map(|n| cluster.user(&format!("user{n}"))).collect();
-    let resident_kb = || usize::try_from(Counters::of(server.pid()).anonymous_bytes().unwrap() >> 10).unwrap();
+    let resident_kb = || usize::try_from(Counters::from_pid(server.pid()).anonymous_bytes().unwrap() >> 10).unwrap();
     (0..100).for_each(|n| merge(server, "notes/a", &json!({"n": n})));
     let before_kb = resident_kb();
     block_on(async {

@@ -401,11 +401,11 @@ fn percentile(values: &mut [f64], percent: usize) -> f64 {
 /// CPU time of the two undisturbed servers, and of this process.
 fn cpu_ms(servers: &[Server]) -> (f64, f64) {
     let of = |counters: Counters| counters.cpu_ms().unwrap() as f64;
-    (servers[..2].iter().map(|server| of(Counters::of(server.pid()))).sum(), of(Counters::OWN))
+    (servers[..2].iter().map(|server| of(Counters::from_pid(server.pid()))).sum(), of(Counters::OWN))
 }
 
 fn memory_mb(server: &Server) -> f64 {
-    Counters::of(server.pid()).resident_bytes().expect("the server runs") as f64 / 1e6
+    Counters::from_pid(server.pid()).resident_bytes().expect("the server runs") as f64 / 1e6
 }
 
 /// Allocated blocks, because a file may be sparse.

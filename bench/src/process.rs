@@ -68,12 +68,12 @@ impl Process {
     }
 
     pub(crate) fn usage(&self) -> io::Result<Usage> {
-        let counters = Counters::of(self.child.id());
+        let counters = Counters::from_pid(self.child.id());
         Ok(Usage { cpu_ms: counters.cpu_ms()?, written_bytes: counters.written_bytes()? })
     }
 
     pub(crate) fn resident_bytes(&self) -> io::Result<u64> {
-        Counters::of(self.child.id()).resident_bytes()
+        Counters::from_pid(self.child.id()).resident_bytes()
     }
 }
 

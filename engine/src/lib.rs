@@ -75,6 +75,8 @@ pub use self::identity::*;
 #[doc(hidden)]
 pub use self::instances::instantiate;
 pub use self::random::{Random, Seed};
+#[doc(hidden)]
+pub use self::replication::prefix_end;
 pub use self::replication::{Corrupt, Job, Recovered, StoredValue, Sum, ValueLocator, Verdict, archive};
 pub use self::retention::{DamageKind, Damaged, HistoryStatus, Notice, Retention, Unplaced, UnplacedReason};
 pub use self::stats::{Queue, Stats, Traffic};

@@ -65,7 +65,7 @@ pub(crate) use self::store::base::Rank;
 pub(crate) use self::store::batch::{Flush, Origin};
 pub(crate) use self::store::index::{Settled, summary};
 pub(crate) use self::store::outbox::{ActorRange, DurableEdit, Effect, Ticket};
-pub use self::store::records::Corrupt;
+pub use self::store::records::{Corrupt, prefix_end};
 pub(crate) use self::store::records::{DocKey, NodeRecord};
 pub(crate) use self::store::tree::FANOUT;
 pub use self::store::tree::Sum;

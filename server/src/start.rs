@@ -17,13 +17,14 @@ mod systemd;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use knot_domain::accounts::Accounts;
-use knot_engine::{Address, Seed, Wall};
+use knot_engine::{Address, Seed};
 use knot_node::handle::{Handle, follow_admin_token};
 use knot_node::net::OsNetwork;
 use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
+pub(crate) use knot_node::system_wall as wall;
 use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
 use knot_node::websocket::Dialer;
 use rustls::client::verify_server_name;
@@ -186,8 +187,10 @@ async fn run_and_salvage(
 
 /// Keeps a retired server from joining again. Compose and Kubernetes restart a process even after a clean exit.
 pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
-    let marker = data_dir.join(storage::RETIRED_NAME);
-    if marker.exists() { Err(StartError::Retired(marker)) } else { Ok(()) }
+    match storage::retirement_file(data_dir) {
+        Some(file) => Err(StartError::Retired(file)),
+        None => Ok(()),
+    }
 }
 
 async fn open_and_run(
@@ -509,9 +512,4 @@ fn seed() -> Result<Seed, getrandom::Error> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed)?;
     Ok(seed)
-}
-
-pub(crate) fn wall() -> Wall {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use support::{Events, Server, Setup};
 
 fn resident_bytes(server: &Server) -> u64 {
-    Counters::of(server.pid()).resident_bytes().unwrap()
+    Counters::from_pid(server.pid()).resident_bytes().unwrap()
 }
 
 #[cfg(target_os = "linux")]

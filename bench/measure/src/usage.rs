@@ -16,7 +16,7 @@ impl Counters {
     pub const OWN: Self = Self { pid: None };
 
     /// The counters of another process.
-    pub fn of(pid: u32) -> Self {
+    pub fn from_pid(pid: u32) -> Self {
         Self { pid: Some(pid) }
     }
 

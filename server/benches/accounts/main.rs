@@ -143,7 +143,7 @@ fn add(
 }
 
 fn resident(report: &mut Report, server: &Server, when: &str) {
-    let bytes = Counters::of(server.pid()).resident_bytes().map_or(f64::NAN, |bytes| bytes as f64);
+    let bytes = Counters::from_pid(server.pid()).resident_bytes().map_or(f64::NAN, |bytes| bytes as f64);
     let name = format!("resident {when}");
     report.add("memory", name, bytes / 1e6, "MB", &[("200 MB", RESIDENT_BYTES_BOUND / 1e6)]);
 }

@@ -275,7 +275,7 @@ impl Log {
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
             if log.append_if_new(LogEntry { author, ..entry.clone() }, deps) {
                 // The copied `LogEntry::decision` is a position in the old log, so derive it again.
-                log.note_effect(entry.effect);
+                log.record_effect(entry.effect);
             }
         }
         log
@@ -440,7 +440,7 @@ mod tests {
                 refers_to: Vec::new(),
             };
             log.push(&header, None);
-            log.note_effect(if number.is_multiple_of(4) {
+            log.record_effect(if number.is_multiple_of(4) {
                 DeadlineEffect::Sets(9)
             } else {
                 DeadlineEffect::Continues(5)

@@ -37,7 +37,7 @@ impl LogEntry {
 
 impl Log {
     /// Records what the change that was pushed last does to the deadline.
-    pub(crate) fn note_effect(&mut self, effect: DeadlineEffect) {
+    pub(crate) fn record_effect(&mut self, effect: DeadlineEffect) {
         let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
 
         // Only a later change shows that a delete has ended a deadline: it may have created the document again.

@@ -72,7 +72,7 @@ impl<D: Document> Documents<D> {
         let order = log.len();
         let displaced = log.push(change.header, change.quarantine);
         let effect = D::deadline_effect(&change.chunk);
-        log.note_effect(effect);
+        log.record_effect(effect);
 
         // If two changes have the same actor and sequence number, the log quarantines one of them by itself.
         let quarantine = log.quarantined(order);

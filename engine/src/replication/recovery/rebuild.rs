@@ -312,7 +312,7 @@ impl Rebuild {
             let order = u32::try_from(log.len()).unwrap_or(u32::MAX);
             writes.push(change_write(&self.key, order, quarantine, &change.chunk));
             log.push(header, quarantine);
-            log.note_effect(D::deadline_effect(&change.chunk));
+            log.record_effect(D::deadline_effect(&change.chunk));
             modified = header.wall;
             countdowns.extend(
                 D::lifetime(&change.chunk).map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)),

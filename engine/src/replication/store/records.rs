@@ -116,7 +116,8 @@ pub(super) fn hash_prefix(hash: &blake3::Hash) -> [u8; 16] {
 }
 
 /// The exclusive upper bound of `prefix`, if any.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+#[must_use]
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {

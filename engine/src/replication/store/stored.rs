@@ -83,7 +83,7 @@ pub(crate) fn extend_log<D: Document>(
             return None;
         }
         log.push(header, change.quarantine);
-        log.note_effect(D::deadline_effect(&change.chunk));
+        log.record_effect(D::deadline_effect(&change.chunk));
     }
     Some(log)
 }

@@ -6,11 +6,7 @@ pub(super) type Span = (Vec<u8>, Vec<u8>);
 
 /// All entries that begin with `prefix`, which has a byte below 0xff.
 pub(super) fn starting_with(prefix: Vec<u8>) -> Span {
-    let mut end = prefix.clone();
-    while end.pop_if(|last| *last == u8::MAX).is_some() {}
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
+    let end = knot_engine::prefix_end(&prefix).expect("an entry begins with the number of a field");
     (prefix, end)
 }
 

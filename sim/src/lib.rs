@@ -24,8 +24,8 @@
 //! | `compat` | modules that remain only for their released names |
 //! | `results` | the report and the recording of a run |
 //! | `engines` | level 1: engines in one event loop |
-//! | `blackbox` | the HTTP clients, fault schedule and checks that levels 2 and 3 share |
-//! | `swarm` | random mixes of features, for levels 2 and 3 |
+//! | `harness` | the HTTP client, fault schedule and monitors that levels 2 and 3 share |
+//! | `swarm` | the workloads and checkers of levels 2 and 3, and random mixes of them |
 //! | `servers` | level 2: whole servers on a virtual clock |
 //! | `processes` | level 3: real processes in network namespaces |
 //! | `search` | runs many seeds, and shrinks failures |
@@ -37,12 +37,12 @@
 
 pub mod analysis;
 pub mod application;
-#[cfg(any(feature = "l2", feature = "l3"))]
-mod blackbox;
 pub mod checker;
 pub mod cli;
 mod compat;
 mod engines;
+#[cfg(any(feature = "l2", feature = "l3"))]
+mod harness;
 pub mod library;
 mod models;
 mod observation;
@@ -54,7 +54,7 @@ pub mod scenario;
 mod search;
 #[cfg(feature = "l2")]
 mod servers;
-#[cfg(feature = "l2")]
+#[cfg(any(feature = "l2", feature = "l3"))]
 mod swarm;
 
 use knot_testkit::draw;

@@ -8,17 +8,14 @@ mod namespaces;
 mod packet;
 mod play;
 mod router;
-#[cfg(feature = "l2")]
 pub(crate) mod swarm;
 mod unready;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
 use knot_engine::Instant;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use self::machine::Machine;
@@ -27,7 +24,7 @@ use self::play::{Supervisor, Task};
 use self::router::{Router, Routes, SharedRoutes};
 use self::unready::IoContext;
 pub use self::unready::Unready;
-use crate::blackbox::{self, CLUSTER_PORT, Findings, HTTP_PORT, Transport};
+use crate::harness::{self, CLUSTER_PORT, Findings};
 use crate::primitives::shared::Shared;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
@@ -69,17 +66,7 @@ pub fn run(scenario: Scenario, binary: &Path) -> Result<Report, Unready> {
     let missing = Level::Processes.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 3 does not play {}", missing.join(", "));
 
-    let setup = MachineSetup {
-        binaries: vec![binary.to_owned(); scenario.nodes.len()],
-        settings: String::new(),
-        leaves: Vec::new(),
-    };
-    let played = Arc::new(scenario.clone().expanded());
-    let FinishedRun { mut report, folder } =
-        run_clients(scenario, &setup, |transport, findings, _| blackbox::clients(transport, played, findings, None))?;
-
-    clean_up(&mut report, folder)?;
-    Ok(report)
+    Ok(swarm::run(&crate::swarm::draw::plain(scenario), binary)?.report)
 }
 
 /// What the machines of a run need beside the scenario.
@@ -103,7 +90,7 @@ struct FinishedRun {
 fn run_clients<F: Future<Output = ()>>(
     scenario: Scenario,
     setup: &MachineSetup,
-    clients: impl FnOnce(NamespaceTransport, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F + Send,
+    clients: impl FnOnce(SharedRoutes, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F + Send,
 ) -> Result<FinishedRun, Unready> {
     let scenario = Arc::new(scenario.expanded());
     let namespaces = Namespaces::new(scenario.nodes.len())?;
@@ -143,7 +130,7 @@ async fn play_out<F: Future<Output = ()>>(
     setup: &MachineSetup,
     namespaces: &Namespaces,
     folder: &Path,
-    clients: impl FnOnce(NamespaceTransport, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F,
+    clients: impl FnOnce(SharedRoutes, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F,
 ) -> Result<Report, Unready> {
     let machines = create_machines(scenario, setup, namespaces, folder);
     let routes = SharedRoutes::new(Routes::new(scenario));
@@ -155,7 +142,7 @@ async fn play_out<F: Future<Output = ()>>(
     // The clients only signal their end, so that the select cancels no command halfway.
     let (is_done, done) = tokio::sync::oneshot::channel();
     let clients = async {
-        clients(NamespaceTransport(routes.clone()), findings.clone(), orders).await;
+        clients(routes.clone(), findings.clone(), orders).await;
         drop(is_done);
         std::future::pending().await
     };
@@ -169,8 +156,7 @@ async fn play_out<F: Future<Output = ()>>(
     let recording = std::mem::take(&mut routes.get().recording);
     supervisor.stop_all().await?;
 
-    let found = std::mem::take(&mut *findings.get());
-    let mut report = blackbox::report(scenario, found, Ok(()), elapsed, recording);
+    let mut report = findings.get().report(scenario, elapsed, recording);
     routes.get().add_to_report(&mut report);
     report.counts.crashes = supervisor.crashes;
     Ok(report)
@@ -189,24 +175,8 @@ fn create_machines(
         let home = folder.join(&spec.name);
         let settings = machine::data_setting(&home) + &setup.settings;
         let advertised = format!("{}:{CLUSTER_PORT}", host_of(node));
-        let config = blackbox::config(scenario, node, &advertised, host_of, &settings);
+        let config = harness::config(scenario, node, &advertised, host_of, &settings);
         machines.push(Machine::new(&setup.binaries[node], namespaces.name(node), home, &config)?);
     }
     Ok(machines)
-}
-
-/// The clients' transport: real TCP from their namespace, and the router's clock.
-#[derive(Clone, Debug)]
-struct NamespaceTransport(SharedRoutes);
-
-impl Transport for NamespaceTransport {
-    type Stream = TcpStream;
-
-    fn now(&self) -> Instant {
-        self.0.get().now()
-    }
-
-    async fn connect(&self, node: usize) -> io::Result<TcpStream> {
-        TcpStream::connect((address(node), HTTP_PORT)).await
-    }
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `simulation`, `play` | build the machines, and advance time while they apply the faults |
 //! | `host`, `leaf` | one machine, which starts the production server again and again |
-//! | `disk`, `network`, `wires`, `containers`, `provider` | what that server gets in place of the real world |
+//! | `disk`, `network`, `wires`, `containers`, `runtimes`, `provider` | replace the real world for that server |
 //! | `watched`, `panics`, `server_log` | collect its commits, its panics and its log |
 //! | `draw` | turns a seed into a scenario |
 //! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
@@ -25,6 +25,7 @@ mod network;
 mod panics;
 mod play;
 mod provider;
+mod runtimes;
 mod server_log;
 mod simulation;
 pub mod swarm;
@@ -35,8 +36,6 @@ use knot_engine::Faults;
 pub use knot_server::simulated::Defect;
 
 pub(crate) use self::draw::generate;
-use self::simulation::{Simulation, TurmoilTransport};
-use crate::blackbox;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
 use crate::scenario::level::Level;
@@ -59,13 +58,5 @@ pub fn run(scenario: Scenario, planted: Planted) -> Report {
     let missing = Level::Servers.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 2 does not play {}", missing.join(", "));
 
-    let simulation = Simulation::new(scenario, planted);
-    let Simulation { scenario, findings, runtimes, .. } = &simulation;
-    let clients = blackbox::clients(
-        TurmoilTransport(scenario.clone()),
-        scenario.clone(),
-        findings.clone(),
-        Some(runtimes.clone()),
-    );
-    simulation.run(clients)
+    swarm::run_plain(scenario, planted)
 }

@@ -12,18 +12,18 @@
 //! | [`scenario`] | the input of a run, and its file | |
 //! | [`draw`] | turns a seed into a scenario | scenario |
 //! | [`history`] | what clients and operators have seen | scenario |
-//! | [`site`] | what a level provides: connections, machines, backups | history |
-//! | [`clients`] | carries out the steps over HTTP, and judges nothing | scenario, history, site |
+//! | [`clients`] | carries out the steps over HTTP, and judges nothing | scenario, history |
 //! | [`checkers`] | one for each promise; they read only the history | scenario, history |
 //! | [`features`] | which features have met | scenario, history |
 //! | [`timeline`] | the log and the page | scenario, history |
-//! | [`outcome`] | joins these into a report | all but draw, site and clients |
+//! | [`outcome`] | joins these into a report | all but draw and clients |
 //!
 //! # Terms
 //!
 //! | Term | Meaning |
 //! |---|---|
 //! | machine | a server or a leaf; `node` is its index in the scenario |
+//! | plain scenario | one without the table `[swarm]`; its `operations` are one more workload |
 //! | stage | the machines, the network and the faults of a run |
 //! | step | one request of a client, or one action of the operator |
 //! | mark | the number of an edit, which the edit [leaves in its document](history::marks) |
@@ -34,7 +34,12 @@
 //! | excuse | an exception to a promise that the manual allows, such as a lost disk |
 //!
 //! Each workload is named for its documents: ledgers, jobs, boards, leases, notes and shelves. The constants of
-//! [`scenario`] describe them.
+//! [`scenario`] describe them, and the workloads of logins, accounts and spaces.
+
+#![cfg_attr(
+    not(feature = "l2"),
+    expect(dead_code, unused_imports, unreachable_pub, reason = "level 3 alone runs only plain scenarios")
+)]
 
 pub(crate) mod checkers;
 pub(crate) mod clients;
@@ -43,5 +48,4 @@ pub(crate) mod features;
 pub(crate) mod history;
 pub(crate) mod outcome;
 pub(crate) mod scenario;
-pub(crate) mod site;
 pub(crate) mod timeline;

@@ -192,7 +192,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
     const LAYERS: [&str; 5] = [
         "draw scenario library",
         "primitives models observation checker compat results",
-        "engines blackbox swarm servers processes search",
+        "engines harness swarm servers processes search",
         "analysis application",
         "cli main lib",
     ];
@@ -203,7 +203,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
         ("compat", "costs parts"),
         ("results", "recording report panics"),
         ("search", "netcheck level campaign recorder shrink matrix"),
-        ("swarm", "scenario draw history site clients checkers features timeline outcome"),
+        ("swarm", "scenario draw history clients checkers features timeline outcome"),
     ];
 
     check_import_order("sim/src", "crate::", &LAYERS, &[]);

@@ -149,6 +149,36 @@ pub(super) fn planted_by_name(names: &str) -> Result<Faults, String> {
     Ok(planted)
 }
 
+/// The value of `--plant` for a command that can run a swarm.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Bugs {
+    pub(super) in_engine: Faults,
+    /// The name of a bug outside the engine, as the key `mistake` of a swarm takes it.
+    pub(super) mistake: Option<String>,
+}
+
+/// Like [`planted_by_name`], but one of the names may be that of a bug outside the engine.
+pub(super) fn bugs_by_name(names: &str) -> Result<Bugs, String> {
+    #[cfg(feature = "l2")]
+    let mistakes = super::swarm::mistake_names();
+    #[cfg(not(feature = "l2"))]
+    let mistakes: Vec<String> = Vec::new();
+
+    let mut bugs = Bugs::default();
+    for name in names.split(',') {
+        match planted_by_name(name) {
+            Ok(bug) => bugs.in_engine = bugs.in_engine.union(bug),
+            Err(_) if mistakes.iter().any(|known| known == name) => {
+                if let Some(other) = bugs.mistake.replace(name.to_owned()) {
+                    return Err(format!("{other} and {name} are both outside the engine; plant one at a time"));
+                }
+            }
+            Err(expected) => return Err([vec![expected], mistakes].concat().join(", ")),
+        }
+    }
+    Ok(bugs)
+}
+
 pub(super) fn fault_by_name(name: &str) -> Result<Fault, String> {
     Fault::named(name).ok_or_else(|| {
         let names: Vec<&str> = Fault::ALL.iter().map(|fault| fault.name()).collect();

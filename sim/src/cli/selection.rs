@@ -9,11 +9,11 @@ use clap::Args;
 use knot_engine::Faults;
 
 use super::CliError;
-use super::arguments::{LevelArgs, ShapeArgs, planted_by_name};
+use super::arguments::{Bugs, LevelArgs, ShapeArgs, bugs_by_name};
 use crate::library::{about, named};
 use crate::results::report::Report;
 use crate::scenario::{Scenario, Shape};
-use crate::search::campaign::{options, plant_option};
+use crate::search::campaign::{options, plant_option, planted_names};
 use crate::search::level::{Level, NotRun};
 #[cfg(feature = "l2")]
 use crate::swarm::{outcome::Outcome, scenario::Swarm};
@@ -38,8 +38,8 @@ pub(super) struct SelectionArgs {
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
     /// Plant the named bug
-    #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
-    plant: Option<Faults>,
+    #[arg(long, value_name = "BUG", value_parser = bugs_by_name)]
+    plant: Option<Bugs>,
     /// The seed is one of `knot-sim swarm`
     #[cfg(feature = "l2")]
     #[arg(long)]
@@ -53,7 +53,11 @@ pub(super) struct SelectionArgs {
 impl SelectionArgs {
     /// Generates or loads the run that the arguments name.
     pub(super) fn pick(&self) -> Result<Selection, CliError> {
-        let planted = self.plant.unwrap_or_default();
+        let bugs = self.plant.clone().unwrap_or_default();
+        self.pick_with(bugs.in_engine)?.with_mistake(bugs.mistake.as_deref())
+    }
+
+    fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {
         let run_options = RunOptions { planted, level: self.level.playable(planted)? };
         #[cfg(feature = "l2")]
         if self.swarm || generator_seed(self.what.as_deref(), self.seed)?.is_none() {
@@ -110,6 +114,8 @@ pub(super) struct Selection {
     pub(super) level: Level,
     /// The arguments that select it again, without its [options](Self::options).
     arguments: String,
+    /// The bug outside the engine that `--plant` has named.
+    mistake: Option<String>,
     /// The swarm, if the run is one. `scenario` is then its outline, which shrinking can reduce.
     #[cfg(feature = "l2")]
     swarm: Option<Swarm>,
@@ -121,6 +127,7 @@ impl Selection {
         Self {
             name,
             about: None,
+            mistake: None,
             scenario,
             planted: run_options.planted,
             level: run_options.level,
@@ -165,6 +172,21 @@ impl Selection {
 
         let selection = Self::new(swarm.outline(), label, RunOptions { level, ..run_options });
         Ok(Self { swarm: Some(swarm), ..selection })
+    }
+
+    /// Plants the bug outside the engine that has this name, if there is a name.
+    pub(super) fn with_mistake(mut self, name: Option<&str>) -> Result<Self, CliError> {
+        let Some(name) = name else { return Ok(self) };
+        if !self.is_swarm() || self.level != Level::Servers {
+            return Err(CliError::Usage(format!("--plant {name} needs a swarm at level 2")));
+        }
+
+        #[cfg(feature = "l2")]
+        if let Some(swarm) = &mut self.swarm {
+            swarm.settings.mistake = clap::ValueEnum::from_str(name, false).ok();
+        }
+        self.mistake = Some(name.to_owned());
+        Ok(self)
     }
 
     /// Runs the part of the swarm that `scenario` outlines. Returns `None` if the selected run is not a swarm.
@@ -217,6 +239,12 @@ impl Selection {
 
     /// What a file of this run needs on the command line. A swarm implies its level.
     pub(super) fn options(&self) -> String {
+        if let Some(mistake) = &self.mistake {
+            let mut names: Vec<&str> = planted_names(self.planted);
+            names.push(mistake);
+            return format!(" --plant {}", names.join(","));
+        }
+
         let level = if self.is_swarm() && self.level == Level::Servers { Level::default() } else { self.level };
         RunOptions { planted: self.planted, level }.options()
     }

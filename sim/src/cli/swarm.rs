@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use comfy_table::Cell;
 use knot_engine::Faults;
 use serde_json::{Value, json};
 
-use super::arguments::{LevelArgs, Seeds, jobs, parse_jobs, planted_by_name};
+use super::arguments::{Bugs, LevelArgs, Seeds, bugs_by_name, jobs, parse_jobs};
 use super::junit::{Case, JunitFile};
 use super::output::{number, print, print_json, render_table, table};
 use super::selection::{RunOptions, Selection};
@@ -24,7 +24,7 @@ use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{Swarm, Verb};
+use crate::swarm::scenario::{Mistake, Swarm, Verb};
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -50,8 +50,8 @@ pub(super) struct SwarmArgs {
     #[arg(long, value_name = "J", value_parser = parse_jobs)]
     jobs: Option<usize>,
     /// Plant the named bug, or several that commas separate
-    #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
-    plant: Option<Faults>,
+    #[arg(long, value_name = "BUG", value_parser = bugs_by_name)]
+    plant: Option<Bugs>,
     /// Folder for failure pages [default: knot-sim-failures in the temporary directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -115,7 +115,7 @@ pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
 
 /// Runs the seeds in parallel. It stops early if a seed cannot run, or after [`FAILURES_MAX`] failures.
 fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
-    let planted = args.plant.unwrap_or_default();
+    let planted = args.plant.as_ref().map(|bugs| bugs.in_engine).unwrap_or_default();
     let run_options = RunOptions { planted, level: args.level.playable(planted)? };
     // Real processes run in real time, so they should not compete for processors.
     let jobs = if run_options.level == Level::Processes { args.jobs.unwrap_or(1) } else { jobs(args.jobs) };
@@ -143,7 +143,8 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 
 /// Runs one seed, and reports its failure at once.
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
-    let selection = Selection::from_swarm_seed(seed, run_options)?;
+    let mistake = args.plant.as_ref().and_then(|bugs| bugs.mistake.as_deref());
+    let selection = Selection::from_swarm_seed(seed, run_options)?.with_mistake(mistake)?;
     let Outcome { report, cases, pairs, .. } =
         selection.run_swarm(selection.scenario.clone()).expect("a swarm was picked")?;
     let failure = if report.violations.is_empty() { None } else { Some(report_failure(args, &selection, report)) };
@@ -164,6 +165,12 @@ fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report) -
         let _ = print(&lines);
     }
     Case::failed_seed(&report, lines)
+}
+
+/// The names of the bugs outside the engine.
+pub(super) fn mistake_names() -> Vec<String> {
+    let values = Mistake::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+    values.map(|value| value.get_name().to_owned()).collect()
 }
 
 /// Draws the swarm of a seed, and adapts it to the level.
@@ -194,6 +201,7 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("retires", at_level_3 && swarm.settings.retires),
         ("all_prepared", at_level_3 && swarm.settings.all_prepared),
         ("sign_on", at_level_3 && swarm.has_step(|verb| verb == Verb::SignOn)),
+        ("spaces", at_level_3 && swarm.has_spaces()),
         ("mistake", at_level_3 && swarm.settings.mistake.is_some()),
     ];
     let settings = settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name);

@@ -1,6 +1,5 @@
 //! One server process with its folder and namespace.
 
-#[cfg(feature = "l2")]
 mod operations;
 
 use std::os::unix::process::ExitStatusExt;
@@ -15,7 +14,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::unready::{IoContext, Unready};
-use crate::blackbox::TOKEN;
+use crate::harness::TOKEN;
 
 /// How long a process may take to exit after SIGTERM, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

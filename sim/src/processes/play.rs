@@ -9,22 +9,18 @@ use tokio::sync::{mpsc, oneshot};
 use super::machine::{Ended, Machine};
 use super::router::SharedRoutes;
 use super::unready::Unready;
-use crate::blackbox::{Command, Findings, Schedule};
 use crate::checker::Invariant;
+use crate::harness::site::Order;
+use crate::harness::{Command, Findings, Schedule};
 use crate::observation::watch::{End, Observed};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
-#[cfg(feature = "l2")]
-use crate::swarm::site::Order;
 
 /// How often the processes are checked for an exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An operator's order, and where to report whether it has succeeded.
-#[cfg(feature = "l2")]
 pub(super) type Task = (Order, oneshot::Sender<bool>);
-#[cfg(not(feature = "l2"))]
-pub(super) type Task = std::convert::Infallible;
 
 /// Carries out the commands of the schedule and of the swarm's operator on the real processes.
 #[derive(Debug)]
@@ -148,24 +144,20 @@ impl Supervisor {
         Ok(())
     }
 
-    #[cfg(not(feature = "l2"))]
-    async fn carry_out(&mut self, task: Task) -> Result<(), Unready> {
-        match task {}
-    }
-
-    #[cfg(feature = "l2")]
     async fn carry_out(&mut self, (order, done): Task) -> Result<(), Unready> {
         let mut has_succeeded = true;
         match order {
             Order::Machine(command) => self.execute(command).await?,
             Order::Connect { leaf, origin, token, collections } => {
                 let [own, origin] = [leaf, origin].map(|node| super::address(node).to_string());
-                let config = |data: &str| crate::blackbox::leaf_config(&own, &origin, &token, &collections, data);
+                let config = |data: &str| crate::harness::leaf_config(&own, &origin, &token, &collections, data);
                 let is_first_start = self.machines[leaf].configure_leaf(config)?;
                 if is_first_start {
                     self.release(leaf)?;
                 }
             }
+            // Level 3 has no containers.
+            Order::RemoveContainer { .. } => has_succeeded = false,
             Order::Rename { node, cluster } => self.machines[node].rename_cluster(&cluster)?,
             Order::BackUp(node, _) => has_succeeded = self.machines[node].write_backup(super::address(node)).await?,
             Order::Restore { node, new_cluster } => self.machines[node].restore_backup(new_cluster.is_some()).await?,

@@ -6,12 +6,16 @@ use std::process::Command;
 use std::sync::Arc;
 
 use knot_engine::Instant;
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
+use super::namespaces::address;
 use super::play::Task;
+use super::router::SharedRoutes;
 use super::unready::IoContext;
-use super::{FinishedRun, MachineSetup, NamespaceTransport, Unready, clean_up, run_clients};
-use crate::blackbox::Transport;
+use super::{FinishedRun, MachineSetup, Unready, clean_up, run_clients};
+use crate::harness::HTTP_PORT;
+use crate::harness::site::{Order, Pending, Site, Stream};
 use crate::primitives::shared::Shared;
 use crate::scenario::Bounds;
 use crate::swarm::clients;
@@ -19,14 +23,13 @@ use crate::swarm::draw::processes::Release;
 use crate::swarm::history::{History, Location};
 use crate::swarm::outcome::Outcome;
 use crate::swarm::scenario::Swarm;
-use crate::swarm::site::{Order, Pending, Site, Stream};
 
 /// The environment variable that names the binary of an earlier release.
 const EARLIER_VARIABLE: &str = "KNOT_EARLIER_BINARY";
 
 /// The [`Site`] of level 3. It passes the operator's orders to the task that owns the processes.
 struct ProcessSite {
-    transport: NamespaceTransport,
+    routes: SharedRoutes,
     tasks: mpsc::UnboundedSender<Task>,
 }
 
@@ -40,9 +43,13 @@ pub(crate) fn run(swarm: &Swarm, binary: &Path) -> Result<Outcome, Unready> {
     stage.bounds = Bounds { force_leave_after_ms: stage.bounds.force_leave_after_ms, ..Bounds::default() };
 
     let history = Shared::new(History::default());
-    let FinishedRun { report, folder } = run_clients(stage, &setup, |transport, findings, tasks| {
-        let site = Arc::new(ProcessSite { transport, tasks });
-        clients::run(site, Arc::new(swarm.clone()), history.clone(), findings, Vec::new())
+    let FinishedRun { report, folder } = run_clients(stage, &setup, |routes, findings, tasks| {
+        let site = Arc::new(ProcessSite { routes, tasks });
+        let history = history.clone();
+        async move {
+            clients::run(site, Arc::new(swarm.clone()), history.clone(), findings.clone(), Vec::new()).await;
+            history.get().copy_findings(&findings.get());
+        }
     })?;
 
     let mut outcome = Outcome::new(swarm, &history.get(), report, Vec::new());
@@ -62,6 +69,7 @@ fn machine_setup(swarm: &Swarm, binary: &Path) -> Result<MachineSetup, Unready> 
 }
 
 /// Asks the earlier binary for its version. Returns `None` unless the environment names such a binary.
+#[cfg_attr(not(feature = "l2"), expect(dead_code, reason = "the command `swarm` needs level 2"))]
 pub(crate) fn earlier_release() -> Result<Option<Release>, Unready> {
     if std::env::var_os(EARLIER_VARIABLE).is_none() {
         return Ok(None);
@@ -80,11 +88,11 @@ fn earlier_binary() -> Result<PathBuf, Unready> {
 
 impl Site for ProcessSite {
     fn now(&self) -> Instant {
-        self.transport.now()
+        self.routes.get().now()
     }
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {
-        Box::pin(async move { Ok(Box::new(self.transport.connect(node).await?) as Box<dyn Stream>) })
+        Box::pin(async move { Ok(Box::new(TcpStream::connect((address(node), HTTP_PORT)).await?) as Box<dyn Stream>) })
     }
 
     fn carry_out(&self, order: Order) -> Pending<'_, bool> {

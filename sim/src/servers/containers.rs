@@ -9,9 +9,9 @@ use knot_server::spaces::{Containers, Doing};
 use knot_server::templates::Platform;
 
 use super::host::now;
-use crate::blackbox::{Findings, Runtimes};
-use crate::checker::Invariant;
+use super::runtimes::Runtimes;
 use crate::draw::Draw;
+use crate::harness::{ContainerEvent, Findings};
 use crate::primitives::shared::Shared;
 
 /// The longest delay of any call but the pull of an image.
@@ -37,17 +37,10 @@ impl SimContainers {
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
 
-    /// Ends the run if the server should not make this start.
-    fn check_start(&self, start: &Start<'_>) {
-        let illegal = self.runtimes.get().check_start(self.node, start.space_id, start.generation);
-        let Some(illegal) = illegal else { return };
-
-        // A server that lost data may repeat an old start.
-        let mut findings = self.findings.get();
-        let has_lost_data = findings.losses().iter().any(|loss| loss.node == self.node);
-        if illegal.is_never_excused || !has_lost_data {
-            findings.end_with(Invariant::Spaces, now(), self.node, illegal.detail);
-        }
+    fn record_start(&self, start: &Start<'_>) {
+        let space_id = start.space_id.to_owned();
+        let event = ContainerEvent { at: now(), node: self.node, space_id, generation: start.generation };
+        self.findings.get().starts.push(event);
     }
 
     /// Rarely lets a running container fail.
@@ -95,7 +88,7 @@ impl Containers for SimContainers {
 
     fn start<'a>(&'a self, start: Start<'a>) -> Doing<'a, String> {
         Box::pin(async move {
-            self.check_start(&start);
+            self.record_start(&start);
             let now_ms = i64::try_from(now().as_micros() / 1_000).unwrap_or(i64::MAX);
             let started = self.runtimes.get().start(self.node, start.space_id, start.generation, now_ms);
             self.delay(CALL_MAX_MS).await;

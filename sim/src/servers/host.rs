@@ -18,12 +18,13 @@ use super::containers::SimContainers;
 use super::disk::CrashDisk;
 use super::leaf::LeafState;
 use super::network::SimNetwork;
+use super::runtimes::Runtimes;
 use super::watched::WatchedStorage;
 use super::wires::Wires;
 use super::{Planted, provider};
-use crate::blackbox::{Findings, Loss, Runtimes, TOKEN, config};
 use crate::checker::Invariant;
 use crate::draw::Draw;
+use crate::harness::{Findings, Loss, TOKEN, config};
 use crate::models::later::Later;
 use crate::models::network::Process;
 use crate::models::node::hasty;
@@ -45,6 +46,8 @@ pub(super) struct Host {
     pub(super) cluster_settings: String,
     /// The server offers single sign-on at the simulated provider.
     pub(super) has_provider: bool,
+    /// The server has a container runtime, so it can host spaces.
+    pub(super) has_containers: bool,
     scenario: Arc<Scenario>,
     /// The host names of all machines.
     names: Arc<[String]>,
@@ -105,6 +108,7 @@ impl Host {
             leaf_state: None,
             cluster_settings: String::new(),
             has_provider: false,
+            has_containers: false,
             scenario: scenario.clone(),
             names: scenario.nodes.iter().map(|node| node.name.clone()).collect(),
             wires: wires.clone(),
@@ -407,7 +411,7 @@ impl Host {
             }),
             faults: self.planted.faults,
             defect: self.planted.defect,
-            containers: self.scenario.tenants.then(|| Arc::new(self.containers.clone()) as Arc<dyn Containers>),
+            containers: self.has_containers.then(|| Arc::new(self.containers.clone()) as Arc<dyn Containers>),
             later: self.scenario.nodes[self.node].later_version.then(|| self.later()),
         }
     }

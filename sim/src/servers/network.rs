@@ -12,7 +12,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use super::provider;
 use super::wires::{SocketId, Wires};
-use crate::blackbox::{CLUSTER_PORT, HTTP_PORT};
+use crate::harness::{CLUSTER_PORT, HTTP_PORT};
 use crate::models::network::Process;
 
 /// The network as one process sees it.

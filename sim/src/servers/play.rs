@@ -8,7 +8,7 @@ use turmoil::Sim;
 
 use super::host::Host;
 use super::wires::Wires;
-use crate::blackbox::{Command, Schedule};
+use crate::harness::{Command, Schedule};
 use crate::observation::watch::{End, Observed, Observer};
 use crate::primitives::shared::Shared;
 use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario};

@@ -1,20 +1,19 @@
 //! The machines and the network of one run.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use knot_engine::Instant;
-use turmoil::net::TcpStream;
 
 use super::Planted;
 use super::host::Host;
 use super::panics::PanicWatch;
 use super::play::SimulatedMachines;
+use super::runtimes::Runtimes;
 use super::wires::{Network, Wires};
-use crate::blackbox::{self, Command, Findings, HTTP_PORT, Runtimes, Schedule, Transport};
 use crate::checker::{Invariant, settle_bound};
+use crate::harness::{self, Command, Findings, Schedule};
 use crate::primitives::shared::Shared;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
@@ -71,10 +70,12 @@ impl Simulation {
         if let Some(panic) = panics.recorded() {
             findings.get().violation(Invariant::NoPanic, Instant::ZERO + elapsed, 0, panic);
         }
+        if let Err(why) = ended {
+            findings.get().violation(Invariant::Progress, Instant::ZERO + elapsed, 0, why);
+        }
 
-        let findings = std::mem::take(&mut *findings.get());
         let recording = std::mem::take(&mut wires.get().recording);
-        let mut report = blackbox::report(&scenario, findings, ended, elapsed, recording);
+        let mut report = findings.get().report(&scenario, elapsed, recording);
         add_network(&mut report, &wires.get());
         report.counts.crashes = crashes;
         report
@@ -95,26 +96,10 @@ fn new_turmoil<'a>(scenario: &Scenario) -> turmoil::Sim<'a> {
         .build()
 }
 
-/// The clients' transport: turmoil's clock and TCP.
-#[derive(Clone, Debug)]
-pub(super) struct TurmoilTransport(pub(super) Arc<Scenario>);
-
-impl Transport for TurmoilTransport {
-    type Stream = TcpStream;
-
-    fn now(&self) -> Instant {
-        Instant::ZERO + turmoil::sim_elapsed().unwrap_or_default()
-    }
-
-    async fn connect(&self, node: usize) -> io::Result<TcpStream> {
-        TcpStream::connect((self.0.nodes[node].name.as_str(), HTTP_PORT)).await
-    }
-}
-
 /// Adds what the network has seen: a leak of plaintext, the trace and the counts.
 fn add_network(report: &mut Report, network: &Network) {
     if let Some((node, canary)) = network.leak() {
-        blackbox::report_leak(report, node, canary);
+        harness::report_leak(report, node, canary);
     }
 
     let counts = network.counts();

@@ -17,9 +17,9 @@ use bytes::{Bytes, BytesMut};
 use knot_engine::membership::Closed;
 use knot_engine::{Instant, SessionEvent, SessionId};
 
-use crate::blackbox::{CLUSTER_PORT, HTTP_PORT};
 use crate::checker::content::leak_in;
 use crate::draw::Draw;
+use crate::harness::{CLUSTER_PORT, HTTP_PORT};
 use crate::models::network::{Attempt, Delivery, Links, Plan, Process, Streams, arrivals};
 use crate::observation::watch::{self, Kind, Observed, Observer};
 use crate::primitives::shared::Shared;

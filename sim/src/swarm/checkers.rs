@@ -3,6 +3,8 @@
 //! Each case ends in one of three ways. The promise *holds*, it is *broken*, or it would be broken but the manual names
 //! an *excuse*, such as a lost disk. Excuses are counted, so that a checker cannot quietly excuse everything.
 
+mod accounts;
+mod administration;
 mod deletes;
 mod expiry;
 mod feeds;
@@ -10,11 +12,13 @@ mod kept;
 mod logins;
 mod merging;
 mod once;
+pub(crate) mod operations;
 mod queries;
 mod reads;
 mod replicas;
 mod rights;
 mod shelves;
+pub(crate) mod spaces;
 mod status;
 mod windows;
 
@@ -25,11 +29,12 @@ use serde::Serialize;
 
 use super::history::{History, NotInSync, WorkloadResult, Write};
 use super::scenario::Swarm;
-use crate::blackbox::Loss;
 use crate::checker::{Invariant, Violation};
+use crate::harness::{Loss, at_ms};
 use crate::scenario::{Fault, FaultKind};
 
 const LOST_DISK: &str = "a disk was lost";
+const LATE: &str = "the edit may be late";
 const LISTED: &str = "the edit is listed";
 
 /// Why a promise does not apply to a case, if there is such a reason.
@@ -65,6 +70,8 @@ pub(crate) enum Promise {
     Quotas,
     Factors,
     SignOn,
+    Accounts,
+    Spaces,
     Status,
     Trimmed,
     Own,
@@ -114,6 +121,8 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
+    accounts::check(swarm, history, ended, &mut verdicts);
+    spaces::check(swarm, history, ended, &mut verdicts);
     status::check(swarm, history, &mut verdicts);
     verdicts
 }
@@ -148,6 +157,8 @@ impl Promise {
             Self::Quotas => ("quotas", Invariant::EditedAsAsked),
             Self::Factors => ("factors", Invariant::ScopeEntitlement),
             Self::SignOn => ("sign-on", Invariant::ScopeEntitlement),
+            Self::Accounts => ("accounts", Invariant::Accounts),
+            Self::Spaces => ("spaces", Invariant::Spaces),
             Self::Status => ("status", Invariant::ViewsAgree),
             Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
             Self::Own => ("own workload", Invariant::EditedAsAsked),
@@ -176,6 +187,15 @@ impl Cases {
 }
 
 impl Verdicts {
+    /// Counts one case. The excuse applies only if the promise does not hold, and `what` describes the violation.
+    fn judge(&mut self, promise: Promise, holds: bool, excuse: Excuse, at: Instant, node: usize, what: &str) {
+        match excuse {
+            _ if holds => self.hold(promise),
+            Some(why) => self.excuse(promise, why),
+            None => self.breach(promise, at, node, what),
+        }
+    }
+
     fn hold(&mut self, promise: Promise) {
         self.cases.entry(promise).or_default().held += 1;
     }
@@ -224,10 +244,6 @@ fn blocks_until_loss(fault: &Fault, write: &Write, loss: &Loss) -> bool {
         && right.contains(&loss.node)
         && at_ms(fault.at_ms) <= write.sent
         && fault.ends_at_ms().is_none_or(|ends_ms| loss.until <= at_ms(ends_ms))
-}
-
-const fn at_ms(milliseconds: u64) -> Instant {
-    Instant::from_micros(milliseconds * 1_000)
 }
 
 /// Names a write in a violation.

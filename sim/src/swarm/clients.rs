@@ -2,10 +2,15 @@
 //!
 //! A run has three phases: the [setup](set_up), the steps, and the [audit] of the final state. Each step runs in a task
 //! of its own. The clients judge nothing; a step that cannot get what it needs is skipped.
+//!
+//! A *plain* scenario, which has no table `[swarm]`, needs no setup. Its [operations] run beside its steps.
 
+mod accounts;
+mod administration;
 mod audit;
 mod feed;
 mod logins;
+mod operations;
 mod operator;
 mod own;
 mod reads;
@@ -13,6 +18,7 @@ mod rights;
 mod secrets;
 mod set_up;
 mod shelves;
+mod spaces;
 mod status;
 mod window;
 mod writes;
@@ -32,11 +38,12 @@ pub(crate) use self::own::DynWorkload;
 pub use self::own::{Cluster, Response, Workload};
 use self::set_up::User;
 use super::history::{History, MemberView};
-use super::scenario::{Credential, SET_UP_MS, Step, Swarm, Verb, View};
-use super::site::{Order, Site, SiteTransport};
-use crate::blackbox::{self, Answer, Findings, Request, joined, rows};
+use super::scenario::{ACCOUNTS, Credential, SET_UP_MS, SPACES, Step, Swarm, Verb, View};
 use crate::checker::Invariant;
+use crate::harness::site::{Order, Site};
+use crate::harness::{self, Answer, Findings, Inspector, Loss, Request, SharedSite, accuracy, joined, living, rows};
 use crate::primitives::shared::Shared;
+use crate::scenario::Scenario;
 
 const VIEW_INTERVAL: Duration = Duration::from_millis(400);
 const TRIES: u32 = 30;
@@ -45,7 +52,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The access to the machines and to the history, which all tasks share.
 #[derive(Clone)]
 struct Client {
-    site: SiteTransport,
+    site: SharedSite,
     swarm: Arc<Swarm>,
     history: Shared<History>,
     /// The level records here the losses that its faults cause.
@@ -67,7 +74,7 @@ pub(crate) async fn run(
     workloads: Vec<Box<dyn DynWorkload>>,
 ) {
     let client = Client {
-        site: SiteTransport(site),
+        site: SharedSite(site),
         swarm,
         history,
         findings,
@@ -76,13 +83,20 @@ pub(crate) async fn run(
     };
     let stage = Arc::new(client.swarm.played().expanded());
 
+    let work = async {
+        if client.swarm.is_plain {
+            Box::pin(play_plain(&client, &stage)).await;
+            Ok(())
+        } else {
+            Box::pin(play(&client, &workloads)).await
+        }
+    };
     let ended = tokio::select! {
         biased;
-        never = blackbox::operate(client.site.clone(), stage, client.findings.clone()) => match never {},
-        ended = Box::pin(play(&client, &workloads)) => ended,
+        never = harness::operate(client.site.clone(), stage.clone(), client.findings.clone()) => match never {},
+        ended = work => ended,
     };
 
-    client.history.get().losses = client.findings.get().losses().to_vec();
     if let Err(why) = ended {
         client.findings.get().violation(Invariant::Progress, client.now(), 0, format!("cannot set up: {why}"));
     }
@@ -103,6 +117,7 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
 
         let end = audit::audit(client).await;
         if end.is_ok() {
+            Box::pin(administration::audit(client)).await;
             Box::pin(logins::sign_on_at_end(client)).await;
             own::check_all(client, workloads, &mut results).await;
         }
@@ -120,8 +135,37 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
     Ok(())
 }
 
-/// Starts each step at its time. Returns once all steps and all faults have ended.
+/// Runs a plain scenario, while monitors poll the servers' queues and their lists of members.
+async fn play_plain(client: &Client, stage: &Arc<Scenario>) {
+    // Writes held only by permanently dead servers are lost.
+    let living = living(stage);
+    for node in client.swarm.machines().filter(|node| !living.contains(node)) {
+        client.findings.get().lose(Loss { node, since: Instant::ZERO, until: Instant::from_micros(u64::MAX) });
+    }
+
+    let inspector = Inspector::new(&client.site, stage, &client.findings);
+    let work = async {
+        tokio::join!(biased; send_steps(client), operations::send_all(client));
+        if operations::audit(client, &inspector).await {
+            Box::pin(administration::audit(client)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        never = inspector.work() => match never {},
+        never = accuracy::watch(client.site.clone(), stage.clone(), client.findings.clone()) => match never {},
+        () = work => {}
+    }
+}
+
+/// Returns once all steps and all faults have ended.
 async fn send_all(client: &Client) {
+    send_steps(client).await;
+    client.sleep_until_ms(client.swarm.stage.quiet_at_ms).await;
+}
+
+/// Starts each step at its time. Returns once all have ended.
+async fn send_steps(client: &Client) {
     let mut requests = JoinSet::new();
     let followed = Followed::default();
     let operator = Operator::default();
@@ -133,7 +177,6 @@ async fn send_all(client: &Client) {
     while let Some(request) = requests.join_next().await {
         joined(request);
     }
-    client.sleep_until_ms(client.swarm.stage.quiet_at_ms).await;
 }
 
 /// Passes a step to its workload, which records the result in the history.
@@ -148,6 +191,8 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
         Verb::Stock => shelves::stock(&client, step).await,
         Verb::Peek => secrets::peek(&client, &step).await,
+        _ if step.collection == ACCOUNTS => Box::pin(accounts::act(&client, &step)).await,
+        _ if step.collection == SPACES => Box::pin(spaces::act(&client, &step)).await,
         _ if step.concerns_logins() => Box::pin(logins::act(&client, &step)).await,
         verb if verb.changes_rights() => rights::change(&client, &step).await,
         verb if verb.is_write() => writes::write(&client, id, step).await,
@@ -211,7 +256,7 @@ fn parse_members(members: &Value, at: Instant) -> MemberView {
 
 impl Client {
     fn now(&self) -> Instant {
-        self.site.0.now()
+        self.site.now()
     }
 
     async fn sleep_until_ms(&self, at_ms: u64) {
@@ -220,7 +265,7 @@ impl Client {
 
     /// Passes an order to the level, and returns whether it has succeeded.
     async fn carry_out(&self, order: Order) -> bool {
-        self.site.0.carry_out(order).await
+        self.site.carry_out(order).await
     }
 
     /// Sends a request, and returns the response whatever its status.

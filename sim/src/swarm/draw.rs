@@ -4,7 +4,7 @@
 //! repeats has more weight.
 
 pub(crate) mod absences;
-mod accounts;
+mod administration;
 mod distance;
 mod documents;
 mod faults;
@@ -14,6 +14,7 @@ pub(crate) mod presets;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 pub(crate) mod processes;
 mod requests;
+mod rights;
 mod shelves;
 
 use self::requests::Requests;
@@ -58,13 +59,28 @@ impl Preset {
         swarm.settings.mixed_forms = paths.chance(500);
         swarm.settings.all_prepared = paths.chance(300);
         swarm.settings.mixed_versions = paths.chance(300);
-        accounts::add_shares(&mut swarm);
+        rights::add_shares(&mut swarm);
 
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.stage.faults.sort_by_key(|fault| fault.at_ms);
         swarm
     }
+}
+
+/// Wraps a scenario without the table `[swarm]`, and draws the steps that `administrators` and `tenants` ask for.
+pub(crate) fn plain(scenario: Scenario) -> Swarm {
+    let mut swarm =
+        Swarm { stage: scenario.expanded(), settings: Settings::default(), steps: Vec::new(), is_plain: true };
+    if swarm.stage.administrators {
+        administration::add_accounts(&mut swarm, 0);
+    }
+    if swarm.stage.tenants {
+        administration::add_spaces(&mut swarm, 0);
+    }
+
+    swarm.steps.sort_by_key(|step| step.at_ms);
+    swarm
 }
 
 /// Draws the scenario of [`Preset::Mixed`].
@@ -93,6 +109,7 @@ fn mixed(seed: u64) -> Swarm {
     distance::add(&mut swarm);
     shelves::add(&mut swarm);
     logins::add(&mut swarm);
+    administration::add(&mut swarm);
     swarm
 }
 
@@ -144,8 +161,8 @@ fn mixed_workloads(swarm: &Swarm, draw: &mut Draw) -> Vec<Step> {
         documents::add_feeds(&mut requests);
     }
     if swarm.settings.other_users > 0 {
-        accounts::add_notes(&mut requests);
-        accounts::add_changes(&mut requests);
+        rights::add_notes(&mut requests);
+        rights::add_changes(&mut requests);
     }
     requests.finish()
 }
@@ -184,7 +201,7 @@ fn machines(seed: u64, topology: Topology<'_>, quiet_at_ms: u64) -> Swarm {
         faults: Vec::new(),
         operations: Vec::new(),
     };
-    Swarm { stage, settings: Settings::default(), steps: Vec::new() }
+    Swarm { stage, settings: Settings::default(), steps: Vec::new(), is_plain: false }
 }
 
 /// Lets the cluster trim and purge within the run.

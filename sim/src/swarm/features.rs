@@ -80,11 +80,13 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("shares", swarm.has_step(|verb| verb == Verb::Share)),
         ("rules", swarm.has_step(|verb| verb == Verb::Stock)),
         ("logins", !history.logins.attempts.is_empty()),
+        ("accounts", swarm.has_step(|verb| verb == Verb::CreateUser)),
+        ("spaces", swarm.has_spaces()),
         ("rights", swarm.has_step(|verb| verb == Verb::Withdraw)),
     ];
     let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);
 
-    let operations = history.operations.iter().filter_map(|operation| operation_feature(operation.step.action));
+    let operations = history.operator_actions.iter().filter_map(|operation| operation_feature(operation.step.action));
     let faults = swarm.stage.faults.iter().map(|fault| fault_feature(&fault.kind));
     settings.chain(operations).chain(faults).collect()
 }

@@ -1,11 +1,14 @@
-//! What clients and operators have seen of a run, and the faults that were injected. Nothing here comes from inside a
-//! server.
+//! What clients and operators have seen of a run, and the faults that were injected. Level 2 adds what machines have
+//! written to their disks, and the containers that they have started.
 //!
-//! The clients fill the [`History`], and the checkers read it. The [swarm's doc](super) defines marks, attempts, listed
-//! edits and losses.
+//! The clients fill the [`History`], and the checkers read it. A *mark* is the number of an edit, which the edit leaves
+//! in its document, and an *attempt* is one request for that edit. An edit is *listed* if a server reports it as
+//! unplaced, or a leaf as refused. A *loss* is an interval whose writes a machine may have lost with its disk.
 
+pub(crate) mod administration;
 pub(crate) mod logins;
 pub(crate) mod marks;
+pub(crate) mod operations;
 pub(crate) mod secrets;
 pub(crate) mod shelves;
 
@@ -18,7 +21,7 @@ use self::marks::Marks;
 pub(crate) use self::secrets::Location;
 use self::secrets::{RightsChange, Secret, Setting, Sighting};
 use super::scenario::{Step, Verb, View};
-use crate::blackbox::Loss;
+use crate::harness::{Archive, Fenced, Findings, Loss, is_refusal};
 use crate::scenario::Target;
 
 /// Everything that the clients have recorded in one run.
@@ -41,10 +44,18 @@ pub(crate) struct History {
     pub(crate) sightings: Vec<Sighting>,
     /// The changes of rights, in the order of sending.
     pub(crate) rights: Vec<RightsChange>,
-    pub(crate) operations: Vec<OperatorAction>,
+    pub(crate) operator_actions: Vec<OperatorAction>,
+    pub(crate) administration: administration::Administration,
+    pub(crate) operations: operations::Operations,
+    /// The intervals in which a server refused writes because it had met a copy of itself.
+    pub(crate) fenced: Vec<Fenced>,
+    /// How often the harness has force-left a member that held trimming back.
+    pub(crate) force_leaves: u64,
+    /// All changes that servers have committed, if a run at level 2 trims.
+    pub(crate) archive: Option<Archive>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) own: Vec<WorkloadResult>,
-    /// The result of the final audit. It is `None` if the run ended early.
+    /// The result of the final audit. It is `None` if the run ended early, or its scenario is plain.
     pub(crate) end: Option<Result<FinalState, NotInSync>>,
 }
 
@@ -244,6 +255,14 @@ pub(crate) struct FinalState {
 }
 
 impl History {
+    /// Copies what the level and the monitors have recorded so far, except for the archive.
+    pub(crate) fn copy_findings(&mut self, findings: &Findings) {
+        self.losses = findings.losses().to_vec();
+        self.fenced.clone_from(&findings.fenced);
+        self.force_leaves = findings.force_leaves;
+        self.administration.starts.clone_from(&findings.starts);
+    }
+
     /// The final state, if the machines have come into sync.
     pub(crate) fn settled(&self) -> Option<&FinalState> {
         self.end.as_ref()?.as_ref().ok()
@@ -271,7 +290,7 @@ impl History {
     /// Whether a fault has taken the write from its own machine.
     pub(crate) fn has_author_lost(&self, write: &Write) -> bool {
         let stored = write.reply.as_ref().map_or(write.sent, |reply| reply.at);
-        self.losses.iter().any(|loss| loss.node == write.step.node && loss.since <= stored && write.sent <= loss.until)
+        self.losses.iter().any(|loss| loss.overlaps(write.step.node, write.sent, stored))
     }
 
     /// Whether faults can have taken the write from its machine, from as many others as the reply counted, and from
@@ -311,7 +330,9 @@ impl History {
 
     /// Whether the operator has restored the whole cluster from a backup at or after `from`.
     pub(crate) fn has_restored_cluster_since(&self, from: Instant) -> bool {
-        self.operations.iter().any(|operation| operation.step.action == Verb::RestoreCluster && from <= operation.at)
+        self.operator_actions
+            .iter()
+            .any(|operation| operation.step.action == Verb::RestoreCluster && from <= operation.at)
     }
 
     /// The latest setting of this kind that was sent for the user.
@@ -346,7 +367,7 @@ impl Write {
 
     /// Whether the reply guarantees that nothing was written. After any other failure, the write may have been applied.
     pub(crate) fn is_refused(&self) -> bool {
-        self.reply.as_ref().is_some_and(|reply| matches!(reply.status, 400..500 | 507))
+        self.reply.as_ref().is_some_and(|reply| is_refusal(reply.status))
     }
 
     /// Whether the reply has reported a change, and has arrived before `time`.

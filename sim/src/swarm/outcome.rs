@@ -26,8 +26,14 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// Runs the checkers. `report` has what the level has found by itself, and `lines` what the servers have logged.
     pub(crate) fn new(swarm: &Swarm, history: &History, mut report: Report, lines: Vec<Line>) -> Self {
-        let verdicts = checkers::check(swarm, history, Instant::from_micros(report.simulated_us));
+        let ended = Instant::from_micros(report.simulated_us);
+        let verdicts = checkers::check(swarm, history, ended);
         report.violations.extend(verdicts.violations);
+        timeline::add_operations(&swarm.stage, history, ended, &mut report.recording);
+        if swarm.is_plain {
+            checkers::operations::check(&swarm.stage, history, &mut report);
+            return Self { report, cases: verdicts.cases, pairs: BTreeSet::new(), listed: 0, notes: 0 };
+        }
 
         let end = history.settled();
         report.settled_us = end.map(|end| end.at.as_micros().saturating_sub(swarm.stage.quiet_at().as_micros()));
@@ -61,5 +67,5 @@ fn count_steps(report: &mut Report, history: &History) {
             None => counts.unknown += 1,
         }
     }
-    counts.faults += history.operations.len() as u64;
+    counts.faults += history.operator_actions.len() as u64;
 }

@@ -8,6 +8,7 @@ mod step;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
+use crate::harness::living;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, is_default};
 
 /// When the setup ends. The users, the tokens and the ledgers exist by then, and the leaves are in sync.
@@ -34,6 +35,10 @@ pub(crate) const SHELVES: &str = "shelves";
 pub(crate) const FACTORS: &str = "factors";
 /// Takes the place of the collection in a step whose key names a subject of the identity provider.
 pub(crate) const SIGN_ONS: &str = "sign_ons";
+/// Takes the place of the collection in a step whose key is the name of a user that administrators manage.
+pub(crate) const ACCOUNTS: &str = "accounts";
+/// Takes the place of the collection in a step whose key is the name of a space.
+pub(crate) const SPACES: &str = "spaces";
 /// This user has a role that requires a factor.
 pub(crate) const STRICT: &str = "strict";
 
@@ -48,11 +53,13 @@ const TABLE: &str = "swarm";
 /// The whole input of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Swarm {
-    /// The machines, the network and the faults. It has no operations and no clients.
+    /// The machines, the network and the faults. Only a plain scenario has operations here.
     pub(crate) stage: Scenario,
     pub(crate) settings: Settings,
     /// The requests and the operator's actions, in time order.
     pub(crate) steps: Vec<Step>,
+    /// The scenario has no table `[swarm]`. It has no setup and no leaves, and need not pass [`Self::check`].
+    pub(crate) is_plain: bool,
 }
 
 /// The keys of the table `[swarm]`, except for `requests`.
@@ -103,8 +110,9 @@ pub(crate) struct Settings {
 }
 
 /// A planted bug outside the engine. `docs/simulate/swarm.md` names the promise that each one breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
 pub(crate) enum Mistake {
     RightsKept,
     RefusalsHidden,
@@ -123,6 +131,13 @@ pub(crate) enum Mistake {
     SessionRevived,
     ClaimsKept,
     BlockIgnored,
+    NamesByArrival,
+    DeletedUserReturns,
+    UseUnrevokes,
+    LastAdministratorGoes,
+    DeletedSpaceReturns,
+    SilentIsTakenOver,
+    StartIsRepeated,
     /// The leaves do not sync the notes of one collection.
     NotesIgnored,
 }
@@ -155,7 +170,7 @@ impl Swarm {
         let stage = Scenario::parse(&file.stage.to_string())?;
         let settings: Settings = settings.try_into().map_err(Box::new)?;
 
-        let swarm = Self { stage, settings, steps };
+        let swarm = Self { stage, settings, steps, is_plain: false };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))
     }
@@ -185,7 +200,7 @@ impl Swarm {
         for Operation { id, node, replicas, .. } in std::mem::take(&mut outline.operations) {
             steps.push(Step { node, w: replicas, ..self.steps[id as usize].clone() });
         }
-        Self { stage: outline, settings: self.settings.clone(), steps }
+        Self { stage: outline, settings: self.settings.clone(), steps, is_plain: false }
     }
 
     /// The stage as a level runs it: the leaves start only once their tokens exist.
@@ -198,7 +213,7 @@ impl Swarm {
     }
 
     pub(crate) fn is_leaf(&self, node: usize) -> bool {
-        self.stage.nodes[node].zone == LEAF_ZONE
+        !self.is_plain && self.stage.nodes[node].zone == LEAF_ZONE
     }
 
     pub(crate) fn machines(&self) -> std::ops::Range<usize> {
@@ -257,6 +272,30 @@ impl Swarm {
 
     pub(crate) fn has_step(&self, predicate: impl Fn(Verb) -> bool) -> bool {
         self.steps.iter().any(|step| predicate(step.action))
+    }
+
+    pub(crate) fn has_spaces(&self) -> bool {
+        self.steps.iter().any(|step| step.collection == SPACES)
+    }
+
+    /// Whether a fault starts a second process on a copy of a server's data.
+    pub(crate) fn has_clone(&self) -> bool {
+        self.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. }))
+    }
+
+    /// The servers that must be in sync at the end. Only a plain scenario can have others.
+    pub(crate) fn living_servers(&self) -> Vec<usize> {
+        living(&self.stage).into_iter().filter(|node| !self.is_leaf(*node)).collect()
+    }
+
+    /// Whether a fault or the operator gives the machine an empty disk and a new identity.
+    pub(crate) fn replaces(&self, node: usize) -> bool {
+        let lost = FaultKind::DiskLost { node };
+        let is_replacement =
+            |step: &Step| step.node == node && matches!(step.action, Verb::Replace | Verb::RestoreServer);
+        self.stage.faults.iter().any(|fault| fault.kind == lost)
+            || self.steps.iter().any(is_replacement)
+            || self.has_step(|verb| verb == Verb::RestoreCluster)
     }
 
     pub(crate) fn has_mistake(&self, mistake: Mistake) -> bool {

@@ -3,11 +3,12 @@
 use knot_engine::Instant;
 
 use super::history::logins::Attempt;
+use super::history::operations::outcome;
 use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write};
 use super::scenario::{Credential, Step, Swarm};
 use crate::observation::watch::{Answer, Observed, Observer};
 use crate::results::recording::Recording;
-use crate::scenario::{Action, Operation, words};
+use crate::scenario::{Action, Operation, Scenario, words};
 
 /// The time and the text of a line of the log.
 pub(crate) type Line = (Instant, String);
@@ -22,6 +23,7 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     log_reads(&mut lines, history);
     log_operator(&mut lines, history);
     lines.extend(history.logins.attempts.iter().map(login_line));
+    log_administration(&mut lines, history);
     log_secrets(&mut lines, history);
     log_claims(&mut lines, history);
     log_feeds(&mut lines, history);
@@ -30,6 +32,23 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     // The sort is stable, so simultaneous lines keep the order above.
     lines.sort_by_key(|(at, _)| *at);
     recording.lines = lines.into_iter().map(|(at, line)| format!("{at} {line}")).collect();
+}
+
+/// Adds the operations of a plain scenario and their responses to the recording, and then the end of the run.
+pub(crate) fn add_operations(scenario: &Scenario, history: &History, end: Instant, recording: &mut Recording) {
+    let mut asked: Vec<(Instant, usize)> =
+        history.operations.exchanges.iter().map(|(index, exchange)| (exchange.asked, *index)).collect();
+    asked.sort_unstable();
+
+    for (asked, index) in asked {
+        let operation = scenario.operations[index].clone();
+        let write = operation.id;
+        recording.observe(asked, Observed::Asked(operation));
+        if let Some((at, answer)) = &history.operations.exchanges[&index].reply {
+            recording.observe(*at, Observed::Answered { write, answer: (&outcome(*at, answer)).into() });
+        }
+    }
+    recording.observe(end, Observed::State(Vec::new()));
 }
 
 fn record_requests(recording: &mut Recording, history: &History) {
@@ -97,8 +116,24 @@ fn log_reads(lines: &mut Vec<Line>, history: &History) {
 }
 
 fn log_operator(lines: &mut Vec<Line>, history: &History) {
-    for OperatorAction { step, at } in &history.operations {
+    for OperatorAction { step, at } in &history.operator_actions {
         lines.push((*at, format!("n{} {}", step.node, step.action.name())));
+    }
+}
+
+fn log_administration(lines: &mut Vec<Line>, history: &History) {
+    let administration = &history.administration;
+    for call in &administration.calls {
+        let status = call.answered.map_or("no result".to_owned(), |(at, status)| format!("{status} at {at}"));
+        lines.push((call.sent, format!("n{} {} {}: {status}", call.step.node, call.name(), call.request)));
+    }
+
+    for (verb, events) in [("starts", &administration.starts), ("loses", &administration.removals)] {
+        for event in events {
+            let text =
+                format!("n{} {verb} generation {} of the space {}", event.node, event.generation, event.space_id);
+            lines.push((event.at, text));
+        }
     }
 }
 

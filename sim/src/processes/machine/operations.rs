@@ -9,7 +9,7 @@ use knot_server::storage::ADMIN_TOKEN_FILE;
 use tokio::process::Command;
 
 use super::{CONFIG, LOG, Machine, data_folder, data_setting, remove};
-use crate::blackbox::{HTTP_PORT, TOKEN};
+use crate::harness::{HTTP_PORT, TOKEN};
 use crate::processes::unready::{IoContext, Unready};
 
 /// The timeout is short, because the faults of the schedule wait for a backup.

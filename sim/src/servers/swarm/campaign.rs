@@ -117,6 +117,7 @@ impl Campaign {
         // A program's workload does not expect to lose a right.
         self.has_built_in
             && !step.concerns_logins()
+            && !step.is_administration()
             && !matches!(step.action, Verb::Withdraw | Verb::Return | Verb::Stock)
     }
 

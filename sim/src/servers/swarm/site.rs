@@ -10,16 +10,18 @@ use knot_engine::Instant;
 use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::seal::ClusterKey;
 use serde_json::{Value, json};
+use turmoil::net::TcpStream;
 
-use crate::blackbox::{self, CLUSTER_KEY, Command, Transport};
+use crate::harness::site::{Order, Pending, Site, SpaceResources, Stream};
+use crate::harness::{self, CLUSTER_KEY, Command, HTTP_PORT};
 use crate::primitives::shared::Shared;
 use crate::scenario::Scenario;
 use crate::servers::host::{Host, WALL_ORIGIN_MS};
-use crate::servers::simulation::{Simulation, TurmoilTransport};
+use crate::servers::runtimes::Runtimes;
+use crate::servers::simulation::Simulation;
 use crate::servers::wires::Wires;
 use crate::swarm::history::Location;
 use crate::swarm::scenario::{Swarm, Verb};
-use crate::swarm::site::{Order, Pending, Site, Stream};
 
 /// How long the operator waits after a command. The simulation carries it out within one tick, which is shorter.
 const COMMAND_TAKES: Duration = Duration::from_millis(15);
@@ -29,6 +31,7 @@ pub(super) struct SimulatedSite {
     scenario: Arc<Scenario>,
     hosts: Vec<Host>,
     wires: Wires,
+    runtimes: Shared<Runtimes>,
     commands: Shared<VecDeque<Command>>,
     backup_file: Shared<Vec<u8>>,
 }
@@ -44,6 +47,7 @@ impl SimulatedSite {
         for server in swarm.servers() {
             let host = &mut simulation.hosts[server];
             host.has_provider = has_provider;
+            host.has_containers = swarm.has_spaces();
             if swarm.settings.capped {
                 host.cluster_settings.push_str("catch_up_kbps = 64\n");
             }
@@ -56,6 +60,7 @@ impl SimulatedSite {
             scenario: simulation.scenario.clone(),
             hosts: simulation.hosts.clone(),
             wires: simulation.wires.clone(),
+            runtimes: simulation.runtimes.clone(),
             commands: simulation.orders.clone(),
             backup_file: Shared::default(),
         }
@@ -109,7 +114,8 @@ impl Site for SimulatedSite {
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            Ok(Box::new(TurmoilTransport(self.scenario.clone()).connect(node).await?) as Box<dyn Stream>)
+            let stream = TcpStream::connect((self.scenario.nodes[node].name.as_str(), HTTP_PORT)).await?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }
 
@@ -122,10 +128,13 @@ impl Site for SimulatedSite {
                 }
                 Order::Connect { leaf, origin, token, collections } => {
                     let [own, origin] = [leaf, origin].map(|node| self.scenario.nodes[node].name.as_str());
-                    let config = blackbox::leaf_config(own, origin, &token, &collections, "");
+                    let config = harness::leaf_config(own, origin, &token, &collections, "");
                     if let Some(leaf_state) = &self.hosts[leaf].leaf_state {
                         leaf_state.get().config = Some(config);
                     }
+                }
+                Order::RemoveContainer { node, space_id, generation } => {
+                    return self.runtimes.get().remove_externally(&space_id, node, generation);
                 }
                 Order::Rename { node, cluster } => self.hosts[node].rename_cluster(&cluster),
                 Order::BackUp(node, status) => return self.back_up(node, &status).is_some(),
@@ -135,6 +144,11 @@ impl Site for SimulatedSite {
             }
             true
         })
+    }
+
+    fn resources(&self, node: usize, space_id: &str) -> SpaceResources {
+        let runtimes = self.runtimes.get();
+        SpaceResources { running: runtimes.running(node, space_id), has_any: runtimes.has(node, space_id) }
     }
 
     fn search(&self, leaf: usize, location: Location) -> Vec<u8> {

@@ -1,4 +1,7 @@
 //! What an acknowledged delete saw stays deleted, unless a write that it did not see revives the document.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::swarm::history::{FinalState, History, Write};

@@ -1,5 +1,8 @@
 //! An acknowledged edit is visible, shown as a conflict, removed by a client that saw it, or listed. An edit that
 //! every server has shown is not merely listed.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
 
 use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
 use crate::swarm::history::{FinalState, History, Write};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts};
+use super::{Excuse, LATE, LISTED, LOST_DISK, Promise, Verdicts};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::logins::{Attempt, FACTOR_KEY, RECOVERY_CODES, account, claims};
 use crate::swarm::history::{FinalState, History};
@@ -220,7 +220,7 @@ impl<'a> Case<'a> {
         if self.history.has_lost_disk_since(node, witness.sent) {
             Some(LOST_DISK)
         } else if self.swarm.trims() {
-            Some("the edit may be late")
+            Some(LATE)
         } else {
             // A response does not promise that the server has stored the changes of other servers.
             self.swarm.stage.faults.iter().any(hits).then_some("the server had a fault")
@@ -238,13 +238,8 @@ impl<'a> Case<'a> {
     fn judge(&self, holds: bool, excuse: Excuse, what: &str, verdicts: &mut Verdicts) {
         let Attempt { step, sent, .. } = self.attempt;
         let promise = if step.collection == FACTORS { Promise::Factors } else { Promise::SignOn };
-        match excuse {
-            _ if holds => verdicts.hold(promise),
-            Some(why) => verdicts.excuse(promise, why),
-            None => {
-                verdicts.breach(promise, *sent, step.node, &format!("{} of {} {what}", step.action.name(), step.key))
-            }
-        }
+        let what = format!("{} of {} {what}", step.action.name(), step.key);
+        verdicts.judge(promise, holds, excuse, *sent, step.node, &what);
     }
 }
 

@@ -1,7 +1,10 @@
 //! The laws of merging that the other checkers leave: one ETag has one value, what was removed or overwritten stays
 //! so, a list finds exactly the conflicts that reads show, and a limit refuses no edit that does not grow its document.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::scenario::FaultKind;
@@ -10,6 +13,7 @@ use crate::swarm::scenario::{BOARDS, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     check_etags(history, verdicts);
+    check_full_histories(swarm, history, verdicts);
     if swarm.settings.nodes_max.is_some() {
         check_limits(history, verdicts);
     }
@@ -45,6 +49,39 @@ fn check_etags(history: &History, verdicts: &mut Verdicts) {
     }
 }
 
+/// If the cluster trims: checks that each value that a server has returned is the result of all its changes.
+fn check_full_histories(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    let Some(archive) = &history.archive else { return };
+
+    // The archive lacks the states that only a leaf has had.
+    let mut served = Vec::new();
+    for read in history.reads.iter().filter(|read| !read.lookup.is_on_leaf) {
+        if let Ok(state) = &read.lookup.state {
+            served.push((read.step.target(), state, read.lookup.answered, read.lookup.node));
+        }
+    }
+    if let Some(end) = history.settled() {
+        for (target, state) in &end.documents {
+            served.push((target.clone(), state, end.at, swarm.holders(target)[0]));
+        }
+    }
+
+    let mut checked = BTreeSet::new();
+    for (target, state, at, node) in served {
+        if !state.exists() || !checked.insert((&state.etag, state.value.to_string())) {
+            continue;
+        }
+
+        let id = target.id();
+        let Some(full) = state.etag.parse().ok().and_then(|etag| archive.rebuild(&id, etag).ok()) else {
+            verdicts.excuse(Promise::OneValue, "no server has committed the full history");
+            continue;
+        };
+        let what = format!("{id} is {} at {}, but its full history gives {:?}", state.value, state.etag, full.value);
+        verdicts.judge(Promise::OneValue, full.value.as_ref() == Some(&state.value), None, at, node, &what);
+    }
+}
+
 /// Compares the values, and the conflicts if both reads have asked for them.
 fn has_same_content(one: &DocumentState, other: &DocumentState) -> bool {
     let lacks_conflicts = one.conflicts.is_null() || other.conflicts.is_null();
@@ -77,9 +114,9 @@ fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &W
         return verdicts.hold(Promise::Removed);
     };
 
-    if end.lists_document(step) || history.may_have_lost_list(removal) {
+    if end.lists_document(step) {
         verdicts.excuse(Promise::Removed, LISTED);
-    } else if history.has_author_lost(removal) || may_be_gone_from_leaf(swarm, history, removal) {
+    } else if history.may_have_lost_list(removal) || may_be_gone_from_leaf(swarm, history, removal) {
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if may_be_put_back(swarm, history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");

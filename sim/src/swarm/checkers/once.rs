@@ -1,4 +1,6 @@
 //! An edit counts at most once, however often it was retried or replayed. A refused edit does not count.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::swarm::history::{DocumentState, FinalState, History, Write};

@@ -1,7 +1,7 @@
 //! A query returns only documents that match. It sees what a GET on the same machine sees, with or without an index.
 
 use super::{Promise, Verdicts};
-use crate::blackbox::rows;
+use crate::harness::rows;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::history::{History, Query};
 

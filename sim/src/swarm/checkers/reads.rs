@@ -2,6 +2,8 @@
 //! no server waits for a token any more.
 //!
 //! Only ledgers keep every edit, so their reads are judged. So are those of a job that exists and was created once.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, name};
 use crate::scenario::{Fault, FaultKind};

@@ -1,6 +1,8 @@
 //! As many other servers hold an edit as `held_by` says, and `w` succeeds only with that many.
 //!
 //! Right after such a write, the client reads the document on all other servers. These reads are its *witnesses*.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::collections::BTreeSet;
 

@@ -51,6 +51,8 @@ fn check_trimmed(swarm: &Swarm, history: &History, count: &TrimCount, verdicts: 
     } else if were_servers_healthy(swarm, step.at_ms) {
         let what = format!("{} is not trimmed while a leaf is away", step.target().id());
         verdicts.breach(Promise::Trimmed, count.at, step.node, &what);
+    } else {
+        verdicts.excuse(Promise::Trimmed, "a server had a fault");
     }
 }
 

@@ -1,12 +1,14 @@
 //! A reader of a feed with `limit` never holds more documents, and holds the first ones once writes pause. A count
 //! equals the matches in a list.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::{Promise, Verdicts};
-use crate::blackbox::rows;
+use crate::harness::rows;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::history::{History, WindowSession};
 use crate::swarm::scenario::LEDGERS;

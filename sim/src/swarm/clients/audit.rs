@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, feed, logins, operator, reads, rights, secrets, text};
-use crate::blackbox::joined;
+use crate::harness::joined;
 use crate::scenario::Target;
 use crate::swarm::history::secrets::Setting;
 use crate::swarm::history::{DocumentState, FinalState, Lookup, NotInSync};

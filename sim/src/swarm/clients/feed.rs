@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Client;
-use crate::blackbox::Request;
+use crate::harness::Request;
 use crate::swarm::history::{FeedEvent, FeedSession, History};
 use crate::swarm::scenario::View;
 

@@ -1,4 +1,6 @@
 //! Users log in with and without a second factor, or at the provider, while a manager changes their accounts.
+//!
+//! Here a step's *mark* is any number, which selects among the choices of its action.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,14 +11,14 @@ use serde_json::{Value, json};
 
 use super::set_up::{PASSWORD, create};
 use super::{Client, text};
-use crate::blackbox::Request;
+use crate::harness::Request;
 use crate::swarm::history::NotInSync;
 use crate::swarm::history::logins::{
     Account, Attempt, CLAIMS, CLIENT_ID, FACTOR_KEY, ISSUER, RECOVERY_CODES, account, claims,
 };
 use crate::swarm::scenario::{FACTORS, SIGN_ONS, STRICT, Step, Verb};
 
-const WHO_AM_I: &str = "/api/users/whoami";
+pub(super) const WHO_AM_I: &str = "/api/users/whoami";
 /// Logins use so few recovery codes that they often repeat one. Enrolments use the last.
 const CODES_USED: usize = 3;
 /// When the provider's tokens expire, in Unix time. No wrong clock reaches it.
@@ -85,7 +87,7 @@ async fn enrol(client: &Client, step: &Step) {
     let mut body = credentials(step);
     body["key"] = json!(FACTOR_KEY);
     body["current_code"] = json!(code);
-    body["code"] = json!(totp(client.site.0.unix_time()));
+    body["code"] = json!(totp(client.site.unix_time()));
     record(client, step, &Request::json("POST", "/api/auth/factor", &body), code).await;
 }
 

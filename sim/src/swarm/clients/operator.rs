@@ -7,11 +7,11 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, set_up};
-use crate::blackbox::{Command, Loss, Request, rows};
+use crate::harness::site::Order;
+use crate::harness::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
 use crate::swarm::history::OperatorAction;
 use crate::swarm::scenario::{Mistake, Step, Verb};
-use crate::swarm::site::Order;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -52,7 +52,7 @@ impl Operator {
         };
 
         if is_done {
-            client.history.get().operations.push(OperatorAction { step, at: began });
+            client.history.get().operator_actions.push(OperatorAction { step, at: began });
         }
     }
 

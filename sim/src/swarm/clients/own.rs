@@ -9,8 +9,8 @@ use knot_engine::Instant;
 use serde_json::Value;
 
 use super::Client;
-use crate::blackbox::{Answer, Request};
 use crate::draw::Draw;
+use crate::harness::{Answer, Request};
 use crate::primitives::shared::Shared;
 use crate::swarm::history::WorkloadResult;
 

@@ -1,9 +1,11 @@
 //! Reads of documents, queries, and the lists of unplaced and refused edits.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use serde_json::Value;
 
 use super::{Client, collection_path, text};
-use crate::blackbox::{Answer, Request, path, rows};
+use crate::harness::{Answer, Request, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{DocumentState, ListedEdit, Lookup, Query, Read};
@@ -115,8 +117,8 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
         if !is_leaf {
             match client.get(node, &format!("/api/cluster/unplaced/{}", entry["number"])).await {
                 Ok(whole) => entry = whole,
-                // No client may read a password.
-                Err(_) if document.starts_with("global/knot.") => {}
+                // No client may read some of the server's own records, such as passwords.
+                Err(_) if document.contains("/knot.") => {}
                 Err(why) => return Err(why),
             }
         }

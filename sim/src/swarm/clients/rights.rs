@@ -7,7 +7,7 @@ use knot_server::accounts::Permission::{self, EditDocuments, ReadDocuments, UseS
 use serde_json::{Value, json};
 
 use super::{Client, text};
-use crate::blackbox::{Request, rows};
+use crate::harness::{Request, rows};
 use crate::swarm::history::secrets::{RightsChange, Setting};
 use crate::swarm::scenario::{COLLECTIONS, Grant, Mistake, Right, Step, Verb};
 

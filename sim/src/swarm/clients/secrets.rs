@@ -1,4 +1,6 @@
 //! Writes secrets, and looks for them in everything that users and leaves get.
+//!
+//! A step's *mark* is the number of the secret that it writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -9,7 +11,7 @@ use serde_json::json;
 
 use super::Client;
 use super::feed::FOLLOWS_FOR;
-use crate::blackbox::Request;
+use crate::harness::Request;
 use crate::swarm::history::NotInSync;
 use crate::swarm::history::secrets::{self, Audience, Location, Principal, Secret, Sighting};
 use crate::swarm::scenario::{Credential, NOTES, Step, Verb, View};
@@ -136,7 +138,7 @@ async fn list(client: &Client, node: usize, principal: Principal, token: Option<
 
 /// Searches one location of a leaf for secrets.
 async fn search(client: &Client, node: usize, principal: Principal, location: Location) -> Sighting {
-    let mut bytes = client.site.0.search(node, location);
+    let mut bytes = client.site.search(node, location);
     if location == Location::Memory {
         for route in MEMORY {
             let request = Request::get(&format!("/api/{route}"));

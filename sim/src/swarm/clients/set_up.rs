@@ -7,12 +7,12 @@ use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
 use super::{Client, logins, rights, shelves, text};
-use crate::blackbox::{Request, path};
+use crate::harness::site::Order;
+use crate::harness::{Request, path};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::secrets::{self, Audience, PASSWORD_HASH, Secret};
 use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, Mistake, NEW_LEDGER, Verb};
-use crate::swarm::site::Order;
 
 pub(super) const PASSWORD: &str = "correct horse battery";
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::set_up::{PASSWORD, create, send};
 use super::{Client, text};
-use crate::blackbox::{Answer, Request};
+use crate::harness::{Answer, Request};
 use crate::swarm::history::shelves::{BYTES_MAX, DELETABLE, DOCUMENTS_MAX, NUMBER_MAX, ShelfWrite, Shelves, TAGS_MAX};
 use crate::swarm::scenario::{SHELVES, Step};
 

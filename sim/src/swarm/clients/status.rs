@@ -6,7 +6,7 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, reads};
-use crate::blackbox::path;
+use crate::harness::path;
 use crate::swarm::history::{SyncClaim, TrimCount};
 use crate::swarm::scenario::Step;
 

@@ -1,4 +1,6 @@
 //! A reader that follows the first documents of an order, while the collection is listed and counted beside it.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::feed::{FOLLOWS_FOR, parse};
-use crate::blackbox::Request;
+use crate::harness::Request;
 use crate::swarm::history::WindowSession;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::scenario::Step;

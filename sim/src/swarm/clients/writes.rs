@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, reads, text};
-use crate::blackbox::{Answer, Request, joined, path, rows};
+use crate::harness::{Answer, Request, joined, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write};

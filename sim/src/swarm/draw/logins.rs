@@ -2,6 +2,8 @@
 //!
 //! A server takes 120 login attempts a minute from one host. The two workloads together leave room for the operator's
 //! logins.
+//!
+//! Here a step's *mark* is any number, which selects among the choices of its action.
 
 use crate::draw::Draw;
 use crate::swarm::scenario::{FACTORS, SET_UP_MS, SIGN_ONS, STRICT, Step, Swarm, Verb};

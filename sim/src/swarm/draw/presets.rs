@@ -1,11 +1,13 @@
 //! Campaigns that dwell on one feature. Their request options are drawn as in any other.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::ops::Range;
 
 use super::absences::{self, Absence, Episode};
 use super::faults::isolation;
 use super::requests::{Requests, global};
-use super::{SMALL_MESH, Topology, accounts, documents, leases, machines, shorten_retention};
+use super::{SMALL_MESH, Topology, documents, leases, machines, rights, shorten_retention};
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, LinkSpec, Target};
 use crate::swarm::scenario::{
@@ -30,9 +32,9 @@ pub(super) fn leaves(seed: u64) -> Swarm {
     documents::add_ledgers(&mut requests);
     documents::add_jobs(&mut requests);
 
-    accounts::add_notes(&mut requests);
+    rights::add_notes(&mut requests);
     let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.stage.quiet_at_ms);
-    accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
+    rights::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
 
     add_edit_of_purged_job(&mut requests);
     for server in swarm.servers() {
@@ -57,8 +59,8 @@ pub(super) fn grants(seed: u64) -> Swarm {
     let mut swarm = with_leaves(seed);
     swarm.settings.grants = true;
     let mut requests = Requests::new(&swarm);
-    accounts::add_notes(&mut requests);
-    accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, CALM_MS.start + 12_000]);
+    rights::add_notes(&mut requests);
+    rights::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, CALM_MS.start + 12_000]);
     swarm.steps = requests.finish();
     swarm
 }

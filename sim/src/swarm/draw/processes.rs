@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::draw::Draw;
 use crate::scenario::{Bounds, FaultKind};
-use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, Settings, Step, Swarm, Verb, View};
+use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, SPACES, Settings, Step, Swarm, Verb, View};
 
 /// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,8 @@ impl Swarm {
         self.settings.all_prepared = false;
         self.settings.capped = false;
         self.settings.retires = false;
-        self.steps.retain(|step| step.action != Verb::History && step.collection != SIGN_ONS);
+        self.steps
+            .retain(|step| step.action != Verb::History && step.collection != SIGN_ONS && step.collection != SPACES);
 
         if let Some(release) = release {
             self.mix_with(release);
@@ -59,6 +60,7 @@ impl Swarm {
             !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock)
                 && step.view != View::Conflicts
                 && !step.concerns_logins()
+                && !step.is_administration()
         });
         for grant in self.steps.iter_mut().flat_map(|step| &mut step.grants) {
             grant.shares = false;

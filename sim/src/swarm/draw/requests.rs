@@ -1,4 +1,6 @@
 //! Collects the requests of the workloads, and draws their options apart from them.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,6 @@
 //! The workload of a collection with a schema and a quota.
+//!
+//! Here a step's *mark* is any number, which selects among the choices of its action.
 
 use crate::draw::Draw;
 use crate::swarm::scenario::{SET_UP_MS, SHELVES, Step, Swarm, Verb};

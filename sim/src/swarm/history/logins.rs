@@ -1,4 +1,6 @@
 //! The requests of the users with a second factor or single sign-on, and of their managers.
+//!
+//! Here a step's *mark* is any number, which selects among the choices of its action.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,8 @@
 //! | sets the title | `"title": 29` |
 //! | appends | `29` in the array `list` |
 //! | increments | 4^5 in the counter `n1`, so that one base-4 digit says how often the edit counts |
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::collections::BTreeMap;
 

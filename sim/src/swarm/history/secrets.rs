@@ -6,6 +6,7 @@ use std::fmt;
 use knot_engine::Instant;
 
 use super::logins::FACTOR_KEY;
+pub(crate) use crate::harness::site::Location;
 use crate::swarm::scenario::{Grant, MARK_MAX};
 
 /// The number of the secret that stands for any password hash, and for the key of a second factor.
@@ -43,23 +44,6 @@ pub(crate) enum Principal {
     Session(usize),
     Token(usize),
     Leaf { user: usize, node: usize },
-}
-
-/// Where the clients search for secrets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Location {
-    /// The response to a step `peek`.
-    Response,
-    /// The lists of all notes, at the end.
-    Lists,
-    /// What a leaf's routes show of its directory and its cache.
-    Memory,
-    /// The bytes that a leaf has received since the last search.
-    Received,
-    /// The values that a leaf has committed since the last search.
-    Committed,
-    /// All rows of a leaf's store, at the end.
-    Disk,
 }
 
 /// The secrets that one search has found.
@@ -114,19 +98,6 @@ impl fmt::Display for Principal {
             Self::Session(user) => write!(f, "the session of user {user}"),
             Self::Token(user) => write!(f, "the token of user {user}"),
             Self::Leaf { user, .. } => write!(f, "the leaf of user {user}"),
-        }
-    }
-}
-
-impl Location {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Response => "a response",
-            Self::Lists => "the final lists",
-            Self::Memory => "the memory",
-            Self::Received => "the received bytes",
-            Self::Committed => "the commits",
-            Self::Disk => "the final disk",
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Validates a swarm's scenario, and refuses what the checkers cannot judge.
+//!
+//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +54,7 @@ impl Swarm {
     /// The names of the features that the stage uses and that only ordinary scenarios support.
     fn unsupported_features(&self) -> Vec<&'static str> {
         let stage = &self.stage;
-        let has_clone = stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. }));
+        let has_clone = self.has_clone();
         let has_eviction = stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }));
         let has_endless_fault = stage.faults.iter().any(|fault| fault.for_ms.is_none() && !self.allows_failover(fault));
 
@@ -65,6 +67,7 @@ impl Swarm {
             ("start_at_ms", stage.nodes.iter().any(|node| node.start_at_ms > 0)),
             ("own_cluster", stage.nodes.iter().any(|node| node.own_cluster)),
             ("clone beside leaves", self.has_leaves() && has_clone),
+            ("clone beside spaces", self.has_spaces() && has_clone),
             ("evict beside leaves", self.has_leaves() && has_eviction),
             ("faults without an end", has_endless_fault),
         ];
@@ -224,7 +227,10 @@ fn check_document(step: &Step) -> Result<(), String> {
         return Err(format!("{name} applies only to {}", collections.join(", ")));
     }
 
-    let needs_key = verb.is_write() || step.concerns_logins() || matches!(verb, Verb::Read | Verb::Stock);
+    let needs_key = verb.is_write()
+        || step.concerns_logins()
+        || step.is_administration()
+        || matches!(verb, Verb::Read | Verb::Stock);
     if needs_key && step.key.is_empty() {
         return Err(format!("{name} needs a key"));
     }
@@ -238,7 +244,7 @@ fn applies_to_leaves(step: &Step) -> bool {
     if step.action.collections().is_empty() {
         return matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk | Verb::Reconnect);
     }
-    !matches!(step.action, Verb::Peek | Verb::History) && !step.concerns_logins()
+    !matches!(step.action, Verb::Peek | Verb::History) && !step.concerns_logins() && !step.is_administration()
 }
 
 fn check_options(step: &Step) -> Result<(), String> {

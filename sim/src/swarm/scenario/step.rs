@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, SHELVES, SIGN_ONS};
+use super::{ACCOUNTS, BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, SHELVES, SIGN_ONS, SPACES};
 use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
 
 /// One entry of `requests` in a scenario file. Most fields apply only to some actions.
@@ -20,7 +20,7 @@ pub(crate) struct Step {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) key: String,
     /// Identifies an edit within its document, or a secret within the run. Writes with one mark are attempts of one
-    /// edit.
+    /// edit. In the other steps, the mark is any number, which selects among the choices of the action.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) mark: u32,
     /// The number of other servers that a write waits for.
@@ -107,6 +107,27 @@ pub(crate) enum Verb {
     /// Deactivates a user of the identity provider.
     Block,
     DeleteUser,
+    /// Creates a user with the role Admin, and retries until the faults end.
+    CreateAdmin,
+    CreateUser,
+    /// Sets one field of a user.
+    ChangeUser,
+    /// Removes all roles of an administrator.
+    Demote,
+    /// Logs a user in, and creates an API token.
+    CreateToken,
+    UseToken,
+    RevokeToken,
+    /// Creates the owner and the template of all spaces, and retries until the faults end.
+    PrepareSpaces,
+    CreateSpace,
+    StartSpace,
+    StopSpace,
+    DeleteSpace,
+    /// Removes the container of a space that runs on the step's server, without telling that server.
+    RemoveContainer,
+    /// Chooses which users may reach a web port of a space.
+    SetAudience,
     /// Writes a secret into a new document.
     Note,
     /// Writes a secret into the template of the user's group.
@@ -264,7 +285,21 @@ impl Verb {
             Self::Resume => ("resume", &[FACTORS, SIGN_ONS]),
             Self::SignOn => ("sign_on", &[SIGN_ONS]),
             Self::Block => ("block", &[SIGN_ONS]),
-            Self::DeleteUser => ("delete_user", &[SIGN_ONS]),
+            Self::DeleteUser => ("delete_user", &[SIGN_ONS, ACCOUNTS]),
+            Self::CreateAdmin => ("create_admin", &[ACCOUNTS]),
+            Self::CreateUser => ("create_user", &[ACCOUNTS]),
+            Self::ChangeUser => ("change_user", &[ACCOUNTS]),
+            Self::Demote => ("demote", &[ACCOUNTS]),
+            Self::CreateToken => ("create_token", &[ACCOUNTS]),
+            Self::UseToken => ("use_token", &[ACCOUNTS]),
+            Self::RevokeToken => ("revoke_token", &[ACCOUNTS]),
+            Self::PrepareSpaces => ("prepare_spaces", &[SPACES]),
+            Self::CreateSpace => ("create_space", &[SPACES]),
+            Self::StartSpace => ("start_space", &[SPACES]),
+            Self::StopSpace => ("stop_space", &[SPACES]),
+            Self::DeleteSpace => ("delete_space", &[SPACES]),
+            Self::RemoveContainer => ("remove_container", &[SPACES]),
+            Self::SetAudience => ("set_audience", &[SPACES]),
             Self::Note => ("note", &NOTES),
             Self::Peek => ("peek", &NOTES),
             Self::Brief => ("brief", &[]),
@@ -306,6 +341,11 @@ impl Step {
 
     pub(crate) fn concerns_logins(&self) -> bool {
         [FACTORS, SIGN_ONS].contains(&self.collection.as_str())
+    }
+
+    /// Whether the step belongs to the workload of accounts or to that of spaces.
+    pub(crate) fn is_administration(&self) -> bool {
+        [ACCOUNTS, SPACES].contains(&self.collection.as_str())
     }
 
     pub(crate) fn has_same_document(&self, other: &Self) -> bool {

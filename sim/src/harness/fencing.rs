@@ -12,7 +12,7 @@ use knot_engine::Instant;
 use tokio::task::JoinSet;
 
 use super::request::{Answer, Request};
-use super::{Findings, Transport, at_ms, joined};
+use super::{Findings, SharedSite, at_ms, joined};
 use crate::checker::{FENCED_WITHIN, Invariant, LOSS_ENVELOPE};
 use crate::primitives::shared::Shared;
 use crate::scenario::{Fault, FaultKind, RESTART_AFTER, Scenario};
@@ -25,29 +25,24 @@ const SLACK: Duration = Duration::from_secs(3);
 
 /// An interval in which every poll found the process fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fenced {
-    pub(super) node: usize,
-    pub(super) from: Instant,
-    pub(super) until: Instant,
+pub(crate) struct Fenced {
+    pub(crate) node: usize,
+    pub(crate) from: Instant,
+    pub(crate) until: Instant,
 }
 
 /// Polls all servers, if the scenario has a `Clone` fault.
-pub(super) struct FenceMonitor<R> {
-    transport: R,
+pub(super) struct FenceMonitor {
+    site: SharedSite,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
     /// The current interval of each server that is fenced now.
     fenced: BTreeMap<usize, Fenced>,
 }
 
-impl<R: Transport> FenceMonitor<R> {
-    pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
-        Self {
-            transport: transport.clone(),
-            scenario: scenario.clone(),
-            findings: findings.clone(),
-            fenced: BTreeMap::new(),
-        }
+impl FenceMonitor {
+    pub(super) fn new(site: &SharedSite, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
+        Self { site: site.clone(), scenario: scenario.clone(), findings: findings.clone(), fenced: BTreeMap::new() }
     }
 
     pub(super) async fn work(mut self) -> Infallible {
@@ -57,7 +52,7 @@ impl<R: Transport> FenceMonitor<R> {
 
         loop {
             let answers = self.ask_all().await;
-            let now = self.transport.now();
+            let now = self.site.now();
             self.check_only_duplicates_fenced(now);
             self.check_one_of_two_fenced(&answers, now);
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -68,8 +63,8 @@ impl<R: Transport> FenceMonitor<R> {
     async fn ask_all(&mut self) -> Vec<Option<bool>> {
         let mut requests = JoinSet::new();
         for node in 0..self.scenario.nodes.len() {
-            let transport = self.transport.clone();
-            requests.spawn(async move { (node, transport.now(), is_fenced(&transport, node).await, transport.now()) });
+            let site = self.site.clone();
+            requests.spawn(async move { (node, site.now(), is_fenced(&site, node).await, site.now()) });
         }
 
         let mut answers = vec![None; self.scenario.nodes.len()];
@@ -154,14 +149,14 @@ impl<R: Transport> FenceMonitor<R> {
     fn violation(&self, invariant: Invariant, node: usize, detail: String) {
         let mut findings = self.findings.get();
         if !findings.is_over {
-            findings.end_with(invariant, self.transport.now(), node, detail);
+            findings.end_with(invariant, self.site.now(), node, detail);
         }
     }
 }
 
-async fn is_fenced<R: Transport>(transport: &R, node: usize) -> Option<bool> {
+async fn is_fenced(site: &SharedSite, node: usize) -> Option<bool> {
     const FENCED: &str = "another live server runs on a copy of this server's data";
-    let answer = tokio::time::timeout(TIMEOUT, Request::get("/readyz").ask(transport, node)).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(TIMEOUT, Request::get("/readyz").ask(site, node)).await.ok()?.ok()?;
     let Answer { status, body, .. } = answer;
     Some(status == 503 && body["error"] == FENCED)
 }

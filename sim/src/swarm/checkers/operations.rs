@@ -1,96 +1,75 @@
-//! Runs the checkers over the clients' findings.
+//! Passes the `operations` of a plain scenario to level 1's checkers, so that one file runs at all three levels.
+//!
+//! Those checkers report to a *referee*. Its *facts* hold the *ledger*, which lists each write with its outcome.
+
+mod patches;
+mod retention;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::findings::{Exchange, Findings, Loss};
-use super::request::Answer;
-use super::{patches, retention};
 use crate::checker::account::Accounting;
 use crate::checker::convergence::Seen;
 use crate::checker::edited::Edits;
 use crate::checker::phantom::written_fields;
-use crate::checker::{self, Facts, Invariant, Machines, Referee, Violation};
+use crate::checker::{self, Facts, Invariant, Machines, Referee};
+use crate::harness::{Answer, Loss};
 use crate::models::ledger::{Ledger, Outcome, Write};
 use crate::models::tap::Tap;
-use crate::observation::watch::{Observed, Observer};
-use crate::results::recording::Recording;
 use crate::results::report::{Counts, Report};
 use crate::scenario::{Action, Operation, Scenario};
+use crate::swarm::history::History;
+use crate::swarm::history::operations::{Exchange, outcome};
 
-/// Judges a run that has taken `elapsed`. `ended` is an error if the level had to abort the run.
-pub(crate) fn report(
-    scenario: &Scenario,
-    mut findings: Findings,
-    ended: Result<(), String>,
-    elapsed: Duration,
-    mut recording: Recording,
-) -> Report {
-    let end = Instant::ZERO + elapsed;
-    let mut referee = new_referee(scenario, &findings);
-    retention::check_full_histories(scenario, &mut findings, &mut referee, end);
-    record(scenario, &findings, end, &mut recording);
+/// Adds the violations, the counts and the fate of the writes to the report.
+pub(crate) fn check(scenario: &Scenario, history: &History, report: &mut Report) {
+    let end = Instant::from_micros(report.simulated_us);
+    let mut referee = new_referee(scenario, history);
+    retention::check_full_histories(scenario, history, &mut referee, end);
 
     // The other checkers look the writes up in the facts.
-    let faults: u64 = scenario.faults.iter().map(|fault| fault.begins_at_ms().count() as u64).sum();
-    let mut counts = Counts { faults: faults + findings.force_leaves, ..Counts::default() };
-    add_writes(scenario, &findings, &mut referee.facts.ledger, &mut counts);
-    lose_disks(&findings.losses, &mut referee.facts.ledger);
-    patches::add_facts(scenario, &findings, &mut referee.facts);
+    add_writes(scenario, history, &mut referee.facts.ledger, &mut report.counts);
+    lose_disks(&history.losses, &mut referee.facts.ledger);
+    patches::add_facts(scenario, history, &mut referee.facts);
 
     // The responses during the run.
     let mut edits = Edits::default();
     let mut accounting = Accounting::default();
-    patches::check(scenario, &findings, &mut referee, &mut edits);
-    check_fenced(scenario, &findings, &mut referee);
-    check_reads(scenario, &findings, &mut referee, &mut accounting);
+    patches::check(scenario, history, &mut referee, &mut edits);
+    check_fenced(scenario, history, &mut referee);
+    check_reads(scenario, history, &mut referee, &mut accounting);
 
     // The final state.
-    let settled_us = check_settled(scenario, &findings, ended, &mut referee, end);
-    check_retention(&findings, &mut referee, &mut counts, end);
-    check_replicas(&findings, &mut referee, &mut edits, end);
-    count_final_reads(&findings, &referee.facts, &mut accounting, end);
-    if scenario.canary {
-        referee.at(end).report(Invariant::Canary, 0, || "this run was to fail".to_owned());
-    }
+    report.settled_us = check_settled(scenario, history, &mut referee, end);
+    check_retention(history, &mut referee, &mut report.counts, end);
+    check_replicas(history, &mut referee, &mut edits, end);
+    count_final_reads(history, &referee.facts, &mut accounting, end);
 
-    Report {
-        seed: scenario.seed,
-        nodes: scenario.nodes.len(),
-        trace: String::new(),
-        simulated_us: end.as_micros(),
-        settled_us,
-        counts,
-        account: accounting.account(&referee.facts, |write| {
-            write.operation.target.only_grows() && write.operation.action != Action::Increment
-        }),
-        violations: referee.violations,
-        marks: Vec::new(),
-        left_behind: None,
-        recording,
-    }
+    report.account = accounting.account(&referee.facts, |write| {
+        write.operation.target.only_grows() && write.operation.action != Action::Increment
+    });
+    report.violations.extend(referee.violations);
 }
 
-/// A referee that knows nothing from inside the servers, and starts with the violations that the monitors have found.
-fn new_referee(scenario: &Scenario, findings: &Findings) -> Referee {
+/// A referee that knows nothing from inside the servers.
+fn new_referee(scenario: &Scenario, history: &History) -> Referee {
     let mut facts = Facts::new(scenario, Tap::new(|_| None, scenario.nodes.len()), Machines::default());
     if let Some(trimmed) = &mut facts.trimmed {
-        trimmed.has_outsider |= findings.force_leaves > 0;
+        trimmed.has_outsider |= history.force_leaves > 0;
     }
-    Referee { facts, violations: findings.violations.clone() }
+    Referee { facts, violations: Vec::new() }
 }
 
 /// Adds each write with its outcome to the ledger and to the counts.
-fn add_writes(scenario: &Scenario, findings: &Findings, ledger: &mut Ledger, counts: &mut Counts) {
-    for (index, Exchange { asked, reply }) in &findings.exchanges {
+fn add_writes(scenario: &Scenario, history: &History, ledger: &mut Ledger, counts: &mut Counts) {
+    for (index, Exchange { asked, reply }) in &history.operations.exchanges {
         let operation = &scenario.operations[*index];
         if operation.action == Action::Read {
             continue;
         }
 
-        let outcome = reply.as_ref().map_or(Outcome::Unknown, |(at, answer)| patches::outcome(*at, answer));
+        let outcome = reply.as_ref().map_or(Outcome::Unknown, |(at, answer)| outcome(*at, answer));
         match &outcome {
             Outcome::Acknowledged { .. } => counts.acknowledged += 1,
             Outcome::Refused(_) => counts.refused += 1,
@@ -102,8 +81,8 @@ fn add_writes(scenario: &Scenario, findings: &Findings, ledger: &mut Ledger, cou
 }
 
 /// A read shows only what clients have written. If its document only grows, it shows its own server's earlier writes.
-fn check_reads(scenario: &Scenario, findings: &Findings, referee: &mut Referee, accounting: &mut Accounting) {
-    for (index, Exchange { asked, reply }) in &findings.exchanges {
+fn check_reads(scenario: &Scenario, history: &History, referee: &mut Referee, accounting: &mut Accounting) {
+    for (index, Exchange { asked, reply }) in &history.operations.exchanges {
         let Operation { node, action, ref target, .. } = scenario.operations[*index];
         let Some((at, Answer { status: 200, body, .. })) = reply else { continue };
         // A truncated body is not an object.
@@ -116,27 +95,16 @@ fn check_reads(scenario: &Scenario, findings: &Findings, referee: &mut Referee, 
         if target.only_grows() {
             let fields = written_fields(body).into_iter().collect();
             accounting.count_read(cx.facts, target, &fields, *asked);
-            let since = last_rollback(&findings.losses, node, *at);
+            let since = last_rollback(&history.losses, node, *at);
             checker::reads::check_own_writes(cx, (node, since), target, &fields, *asked);
         }
     }
 }
 
-/// Checks that the run has ended, and that the servers have converged in time. Returns that time in microseconds.
-fn check_settled(
-    scenario: &Scenario,
-    findings: &Findings,
-    ended: Result<(), String>,
-    referee: &mut Referee,
-    end: Instant,
-) -> Option<u64> {
+/// Checks that the servers have converged in time. Returns that time in microseconds.
+fn check_settled(scenario: &Scenario, history: &History, referee: &mut Referee, end: Instant) -> Option<u64> {
     let cx = &mut referee.at(end);
-    if let Err(why) = ended {
-        cx.report(Invariant::Progress, 0, || why);
-        return None;
-    }
-
-    match findings.settled.clone()? {
+    match history.operations.settled.clone()? {
         Ok(settled) => {
             let within_ms = scenario.promises.settled_within_ms;
             checker::promised::check_promised(cx, 0, within_ms, settled, || "all were alike only".to_owned());
@@ -150,10 +118,10 @@ fn check_settled(
 }
 
 /// In a run with a retention: checks the deleted documents, and excuses the writes that a server may list as unplaced.
-fn check_retention(findings: &Findings, referee: &mut Referee, counts: &mut Counts, end: Instant) {
-    let Some(expired) = &findings.expired else { return };
+fn check_retention(history: &History, referee: &mut Referee, counts: &mut Counts, end: Instant) {
+    let Some(expired) = &history.operations.expired else { return };
     counts.add_expired(expired.changes, expired.tombstones);
-    retention::check_deleted(findings, referee, end);
+    retention::check_deleted(history, referee, end);
 
     // Only a server that the cluster has not waited for can have edits on trimmed history.
     if referee.facts.has_outsider() {
@@ -164,71 +132,46 @@ fn check_retention(findings: &Findings, referee: &mut Referee, counts: &mut Coun
 }
 
 /// Checks the final values against the acknowledged writes and the laws of merging, and then the final histories.
-fn check_replicas(findings: &Findings, referee: &mut Referee, edits: &mut Edits, end: Instant) {
+fn check_replicas(history: &History, referee: &mut Referee, edits: &mut Edits, end: Instant) {
     let cx = &mut referee.at(end);
-    checker::acknowledged::audit_shown(cx, edits, &findings.seen);
+    checker::acknowledged::audit_shown(cx, edits, &history.operations.seen);
     edits.laws.audit_laws(cx);
 
-    for (target, histories) in &findings.histories {
-        for (node, history) in histories {
-            checker::histories::check_history(cx, *node, target, history);
+    for (target, histories) in &history.operations.histories {
+        for (node, changes) in histories {
+            checker::histories::check_history(cx, *node, target, changes);
         }
     }
 }
 
 /// Counts the writes that all replicas show as the last read of each document that only grows.
-fn count_final_reads(findings: &Findings, facts: &Facts, accounting: &mut Accounting, end: Instant) {
+fn count_final_reads(history: &History, facts: &Facts, accounting: &mut Accounting, end: Instant) {
     let fields_of = |seen: &Seen| seen.value.iter().flat_map(written_fields).collect::<BTreeSet<u32>>();
-    for (target, replicas) in findings.seen.iter().filter(|(target, _)| target.only_grows()) {
+    for (target, replicas) in history.operations.seen.iter().filter(|(target, _)| target.only_grows()) {
         let on_all = replicas.iter().map(|(_, seen)| fields_of(seen)).reduce(|one, other| &one & &other);
         accounting.count_read(facts, target, &on_all.unwrap_or_default(), end);
     }
 }
 
-/// Adds the requests and their responses to the recording, in the order of sending.
-fn record(scenario: &Scenario, findings: &Findings, end: Instant, recording: &mut Recording) {
-    let mut asked: Vec<(Instant, usize)> =
-        findings.exchanges.iter().map(|(index, exchange)| (exchange.asked, *index)).collect();
-    asked.sort_unstable();
-
-    for (asked, index) in asked {
-        let operation = scenario.operations[index].clone();
-        let write = operation.id;
-        recording.observe(asked, Observed::Asked(operation));
-        if let Some((at, answer)) = &findings.exchanges[&index].reply {
-            recording.observe(*at, Observed::Answered { write, answer: (&patches::outcome(*at, answer)).into() });
-        }
-    }
-    recording.observe(end, Observed::State(Vec::new()));
-}
-
 /// A fenced process must accept no new writes.
-fn check_fenced(scenario: &Scenario, findings: &Findings, referee: &mut Referee) {
-    for (index, Exchange { reply, .. }) in &findings.exchanges {
+fn check_fenced(scenario: &Scenario, history: &History, referee: &mut Referee) {
+    for (index, Exchange { reply, .. }) in &history.operations.exchanges {
         let Operation { node, id, .. } = scenario.operations[*index];
         let Some((at, answer)) = reply else { continue };
-        let has_changed = matches!(patches::outcome(*at, answer), Outcome::Acknowledged { changed: true, .. });
-        let meanwhile = findings.fenced.iter().find(|fenced| fenced.node == node && *at <= fenced.until);
+        let has_changed = matches!(outcome(*at, answer), Outcome::Acknowledged { changed: true, .. });
+        let meanwhile = history.fenced.iter().find(|fenced| fenced.node == node && *at <= fenced.until);
         if has_changed && scenario.operations[*index].action != Action::Read {
             checker::fenced::check_not_fenced(&mut referee.at(*at), node, id, meanwhile.map(|fenced| fenced.from));
         }
     }
 }
 
-/// Adds the violation that a server has sent the text `canary` unencrypted.
-pub(crate) fn report_leak(report: &mut Report, node: usize, canary: &str) {
-    let detail = format!("sent {canary:?} in plaintext");
-    let at_us = report.simulated_us;
-    report.violations.push(Violation { invariant: Invariant::NoPlaintext, at_us, node, detail });
-}
-
 /// Excuses writes that may have existed only on a lost disk.
 fn lose_disks(losses: &[Loss], ledger: &mut Ledger) {
     for loss in losses {
-        // A write in flight during a backup may be missing from it.
         let is_lost = |write: &&Write| {
-            let answered = matches!(write.outcome, Outcome::Acknowledged { at, .. } if at >= loss.since);
-            write.operation.node == loss.node && answered && write.asked <= loss.until
+            let Outcome::Acknowledged { at, .. } = write.outcome else { return false };
+            loss.overlaps(write.operation.node, write.asked, at)
         };
         let lost: Vec<u32> = ledger.writes().filter(is_lost).map(|write| write.operation.id).collect();
         for id in lost {
@@ -238,16 +181,21 @@ fn lose_disks(losses: &[Loss], ledger: &mut Ledger) {
 }
 
 /// The time of the server's last disk loss or rollback.
-pub(super) fn last_rollback(losses: &[Loss], node: usize, before: Instant) -> Instant {
+fn last_rollback(losses: &[Loss], node: usize, before: Instant) -> Instant {
     let own = losses.iter().filter(|loss| loss.node == node && loss.until <= before);
     own.map(|loss| loss.until).max().unwrap_or(Instant::ZERO)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::harness::Findings;
+    use crate::results::recording::Recording;
+    use crate::swarm::history::operations::Operations;
 
     const TWO_WRITES: &str = "
         format = 1
@@ -284,16 +232,17 @@ mod tests {
         let reply =
             |index: usize| Answer { status: statuses[index], etag: None, body: Value::Null, head: String::new() };
         let seen = Seen { value: Some(value.clone()), ..Seen::default() };
-        let findings = Findings {
+        let operations = Operations {
             exchanges: (0..2)
                 .map(|index| (index, Exchange { asked: asked[index], reply: Some((asked[index], reply(index))) }))
                 .collect(),
             settled: Some(Ok(Duration::ZERO)),
             seen: [(scenario.operations[0].target.clone(), vec![(0, seen.clone()), (1, seen)])].into(),
-            losses: losses.to_vec(),
-            ..Findings::default()
+            ..Operations::default()
         };
-        let report = report(&scenario, findings, Ok(()), Duration::from_secs(20), Recording::default());
+        let history = History { operations, losses: losses.to_vec(), ..History::default() };
+        let mut report = Findings::default().report(&scenario, Duration::from_secs(20), Recording::default());
+        check(&scenario, &history, &mut report);
         let broken: BTreeSet<Invariant> = report.violations.iter().map(|violation| violation.invariant).collect();
         (broken.into_iter().collect(), report.account.excused)
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::request::{Request, body};
-use super::{Findings, Transport, joined};
+use super::{Findings, SharedSite, joined};
 use crate::checker::Invariant;
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, Scenario};
@@ -20,8 +20,8 @@ use crate::scenario::{FaultKind, Scenario};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Carries out the scenario's `Evict` faults.
-pub(super) struct Evictor<R> {
-    transport: R,
+pub(super) struct Evictor {
+    site: SharedSite,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
     evictions: Vec<Eviction>,
@@ -61,8 +61,8 @@ struct EvictionView {
     live: BTreeSet<String>,
 }
 
-impl<R: Transport> Evictor<R> {
-    pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
+impl Evictor {
+    pub(super) fn new(site: &SharedSite, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
         let mut evictions = Vec::new();
         for fault in &scenario.faults {
             let FaultKind::Evict { node, by } = fault.kind else { continue };
@@ -76,7 +76,7 @@ impl<R: Transport> Evictor<R> {
                 probe: None,
             }));
         }
-        Self { transport: transport.clone(), scenario: scenario.clone(), findings: findings.clone(), evictions }
+        Self { site: site.clone(), scenario: scenario.clone(), findings: findings.clone(), evictions }
     }
 
     pub(super) async fn work(mut self) -> Infallible {
@@ -95,17 +95,17 @@ impl<R: Transport> Evictor<R> {
 
     /// Requests each eviction that is due from one server after another, until one accepts it.
     async fn evict_due(&mut self) {
-        let now = self.transport.now();
+        let now = self.site.now();
         let is_due = |eviction: &&mut Eviction| !eviction.is_done && eviction.from <= now && now < eviction.until;
         for eviction in self.evictions.iter_mut().filter(is_due) {
             if eviction.id.is_none() {
-                eviction.id = view(&self.transport, eviction.node).await.map(|view| view.id);
+                eviction.id = view(&self.site, eviction.node).await.map(|view| view.id);
             }
             let Some(id) = &eviction.id else { continue };
 
             let others = (0..self.scenario.nodes.len()).filter(|node| *node != eviction.by);
             for by in std::iter::once(eviction.by).chain(others).filter(|node| *node != eviction.node) {
-                eviction.is_done = change(&self.transport, by, "evict", id).await;
+                eviction.is_done = change(&self.site, by, "evict", id).await;
                 if eviction.is_done {
                     break;
                 }
@@ -116,7 +116,7 @@ impl<R: Transport> Evictor<R> {
     async fn poll(&mut self) {
         let losses = self.losses();
         let views = self.views().await;
-        let now = self.transport.now();
+        let now = self.site.now();
 
         for (node, view) in views.iter().enumerate() {
             let Some(view) = view else { continue };
@@ -143,7 +143,7 @@ impl<R: Transport> Evictor<R> {
             let stays_evicted =
                 self.evictions.iter().any(|eviction| eviction.id.as_ref() == Some(id) && now < eviction.until);
             if *id != view.id && !stays_evicted {
-                change(&self.transport, node, "readmit", id).await;
+                change(&self.site, node, "readmit", id).await;
             }
         }
     }
@@ -168,7 +168,7 @@ impl<R: Transport> Evictor<R> {
         let mut hidden = Vec::new();
         for (writer, name, hidden_from) in [(others[0], "without", vec![*node]), (*node, "within", others.clone())] {
             let path = format!("/api/documents/shut-out/{index}-{losses}-{name}");
-            let put = Request::json("PUT", &path, &json!({})).ask(&self.transport, writer).await;
+            let put = Request::json("PUT", &path, &json!({})).ask(&self.site, writer).await;
             if put.is_ok_and(|answer| (200..300).contains(&answer.status)) {
                 hidden.push((path, hidden_from));
             }
@@ -180,7 +180,7 @@ impl<R: Transport> Evictor<R> {
     async fn check_isolation(&self, eviction: &Eviction, probe: &IsolationProbe) {
         for (path, nodes) in &probe.hidden {
             for node in nodes {
-                let answer = Request::get(path).ask(&self.transport, *node).await;
+                let answer = Request::get(path).ask(&self.site, *node).await;
                 if answer.is_ok_and(|answer| answer.status == 200) && self.losses() == probe.losses {
                     let name = &self.scenario.nodes[eviction.node].name;
                     self.violation(*node, format!("has {path} although {name} is evicted everywhere"));
@@ -192,8 +192,8 @@ impl<R: Transport> Evictor<R> {
     async fn views(&self) -> Vec<Option<EvictionView>> {
         let mut requests = JoinSet::new();
         for node in 0..self.scenario.nodes.len() {
-            let transport = self.transport.clone();
-            requests.spawn(async move { (node, view(&transport, node).await) });
+            let site = self.site.clone();
+            requests.spawn(async move { (node, view(&site, node).await) });
         }
 
         let mut views = vec![None; self.scenario.nodes.len()];
@@ -211,16 +211,16 @@ impl<R: Transport> Evictor<R> {
     fn violation(&self, node: usize, detail: String) {
         let mut findings = self.findings.get();
         if !findings.is_over {
-            findings.end_with(Invariant::ShutOut, self.transport.now(), node, detail);
+            findings.end_with(Invariant::ShutOut, self.site.now(), node, detail);
         }
     }
 }
 
 /// Reads a server's members between two reads of its evictions. It ignores the evictions that have changed meanwhile.
-async fn view<R: Transport>(transport: &R, node: usize) -> Option<EvictionView> {
-    let (id, before) = evicted(body(transport, node, "/api/cluster/status").await?)?;
-    let members = body(transport, node, "/api/cluster-info").await?;
-    let (_, after) = evicted(body(transport, node, "/api/cluster/status").await?)?;
+async fn view(site: &SharedSite, node: usize) -> Option<EvictionView> {
+    let (id, before) = evicted(body(site, node, "/api/cluster/status").await?)?;
+    let members = body(site, node, "/api/cluster-info").await?;
+    let (_, after) = evicted(body(site, node, "/api/cluster/status").await?)?;
 
     let is_live = |member: &&Value| member["state"] == "alive" || member["state"] == "suspect";
     let live = members.as_array()?.iter().filter(is_live).map(|member| text(&member["id"]));
@@ -238,7 +238,7 @@ fn text(value: &Value) -> Option<String> {
 }
 
 /// Asks a server to `evict` or to `readmit` a member. Returns whether it has done so.
-async fn change<R: Transport>(transport: &R, node: usize, what: &str, id: &str) -> bool {
+async fn change(site: &SharedSite, node: usize, what: &str, id: &str) -> bool {
     let request = Request::json("POST", &format!("/api/cluster/{what}"), &json!({ "id": id }));
-    request.ask(transport, node).await.is_ok_and(|answer| answer.status == 200)
+    request.ask(site, node).await.is_ok_and(|answer| answer.status == 200)
 }

@@ -8,7 +8,7 @@ use knot_engine::{EditRequest, EtagMatch, Precondition};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::Transport;
+use super::site::{SharedSite, Stream};
 use crate::models::workload;
 use crate::scenario::{Operation, Target};
 
@@ -23,7 +23,7 @@ pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) etag: Option<String>,
     /// The status line and the headers.
-    pub(super) head: String,
+    pub(crate) head: String,
     /// A string if the body is not valid JSON.
     pub(crate) body: Value,
 }
@@ -66,7 +66,6 @@ impl Request {
     }
 
     /// Adds a header.
-    #[cfg(feature = "l2")]
     pub(crate) fn with(self, header: &str, value: &str) -> Self {
         Self { headers: format!("{}{header}: {value}\r\n", self.headers), ..self }
     }
@@ -108,16 +107,15 @@ impl Request {
     }
 
     /// Sends the request on a new connection.
-    pub(crate) async fn ask<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
-        let answer = tokio::time::timeout(TIMEOUT, self.exchange(transport, node)).await;
+    pub(crate) async fn ask(&self, site: &SharedSite, node: usize) -> io::Result<Answer> {
+        let answer = tokio::time::timeout(TIMEOUT, self.exchange(site, node)).await;
         answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Returns the part of an endless response that arrives within `lasting`, or `None` unless its status is 200.
-    #[cfg(feature = "l2")]
-    pub(crate) async fn listen<R: Transport>(&self, transport: &R, node: usize, lasting: Duration) -> Option<String> {
+    pub(crate) async fn listen(&self, site: &SharedSite, node: usize, lasting: Duration) -> Option<String> {
         let mut reply = Vec::new();
-        let read = async { self.send(transport, node).await?.read_to_end(&mut reply).await };
+        let read = async { self.send(site, node).await?.read_to_end(&mut reply).await };
         // The events before an error count.
         let _ = tokio::time::timeout(lasting, read).await;
 
@@ -126,10 +124,10 @@ impl Request {
         Some(chunks(body).collect())
     }
 
-    async fn send<R: Transport>(&self, transport: &R, node: usize) -> io::Result<R::Stream> {
+    async fn send(&self, site: &SharedSite, node: usize) -> io::Result<Box<dyn Stream>> {
         let Self { method, path, headers, body, token } = self;
         let token = token.as_deref().unwrap_or(TOKEN);
-        let mut stream = transport.connect(node).await?;
+        let mut stream = site.connect(node).await?;
 
         let head = format!(
             "{method} {path} HTTP/1.1\r\nhost: knot\r\nauthorization: Bearer {token}\r\nconnection: close\r\n{headers}\
@@ -141,9 +139,9 @@ impl Request {
         Ok(stream)
     }
 
-    async fn exchange<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
+    async fn exchange(&self, site: &SharedSite, node: usize) -> io::Result<Answer> {
         let mut reply = String::new();
-        self.send(transport, node).await?.read_to_string(&mut reply).await?;
+        self.send(site, node).await?.read_to_string(&mut reply).await?;
 
         let (head, body) = reply.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
@@ -173,8 +171,8 @@ fn chunks(mut body: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The body of a successful GET.
-pub(crate) async fn body<R: Transport>(transport: &R, node: usize, path: &str) -> Option<Value> {
-    match Request::get(path).ask(transport, node).await {
+pub(crate) async fn body(site: &SharedSite, node: usize, path: &str) -> Option<Value> {
+    match Request::get(path).ask(site, node).await {
         Ok(Answer { status: 200, body, .. }) => Some(body),
         Ok(_) | Err(_) => None,
     }
@@ -199,4 +197,10 @@ pub(crate) fn path(target: &Target) -> String {
 /// The elements of a JSON array. Any other value has none.
 pub(crate) fn rows(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+/// Whether the status guarantees that nothing was written.
+pub(crate) fn is_refusal(status: u16) -> bool {
+    const NO_ROOM: u16 = 507;
+    (400..500).contains(&status) || status == NO_ROOM
 }

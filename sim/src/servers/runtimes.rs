@@ -1,24 +1,16 @@
-//! The containers of all simulated machines. They outlive server processes and may run only on request.
+//! The containers of all simulated machines. They outlive server processes.
 //!
-//! Each start of a space has a new *generation*. The workload tells the runtimes what it has requested, so that they
-//! can recognize a start that no server should make.
+//! Each start of a space has a new *generation*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use knot_server::spaces::agent::{Container, Here, Seen};
 use knot_server::spaces::runtime::RuntimeError;
 
-/// The container runtime of each machine, and the requests that concern it.
+/// The container runtime of each machine.
 #[derive(Debug, Default)]
-pub(crate) struct Runtimes {
+pub(super) struct Runtimes {
     machines: BTreeMap<usize, MachineRuntime>,
-    /// The space and the server of each start that the workload has requested.
-    asked: BTreeSet<(String, usize)>,
-    /// The space, the server and the generation of each container that the workload has removed after the server had
-    /// reported it as running.
-    removed: BTreeSet<(String, usize, u64)>,
-    /// The space of each deletion, and the server that has acknowledged it.
-    deleted: BTreeSet<(String, usize)>,
     /// The number of containers that were created, from which they get their ids.
     created: u64,
 }
@@ -31,30 +23,13 @@ struct MachineRuntime {
     volumes: BTreeSet<String>,
 }
 
-/// An illegal start. A disk loss may excuse it.
-#[derive(Debug)]
-pub(crate) struct IllegalStart {
-    pub(crate) detail: String,
-    pub(crate) is_never_excused: bool,
-}
-
 impl Runtimes {
-    pub(super) fn record_start_request(&mut self, space_id: &str, node: usize) {
-        self.asked.insert((space_id.to_owned(), node));
-    }
-
-    pub(super) fn record_deletion(&mut self, space_id: &str, node: usize) {
-        self.deleted.insert((space_id.to_owned(), node));
-    }
-
-    /// Removes a container without telling the server.
-    pub(super) fn remove_externally(&mut self, space_id: &str, node: usize, generation: u64) {
-        let Some(machine) = self.machines.get_mut(&node) else { return };
+    /// Removes a container without telling the server. Returns whether there was one.
+    pub(super) fn remove_externally(&mut self, space_id: &str, node: usize, generation: u64) -> bool {
+        let Some(machine) = self.machines.get_mut(&node) else { return false };
         let before = machine.containers.len();
         machine.containers.retain(|seen| seen.space_id != space_id || seen.generation != generation);
-        if machine.containers.len() < before {
-            self.removed.insert((space_id.to_owned(), node, generation));
-        }
+        machine.containers.len() < before
     }
 
     /// The running generations of a space.
@@ -71,21 +46,19 @@ impl Runtimes {
         })
     }
 
-    pub(crate) fn power_lost(&mut self, node: usize) {
+    pub(super) fn power_lost(&mut self, node: usize) {
         const KILLED: i64 = 137;
         for container in self.running_on(node) {
             container.state = Container::Exited(KILLED);
         }
     }
 
-    /// Replaces the machine with an empty one, which knows of no earlier removal or deletion.
-    pub(crate) fn replace(&mut self, node: usize) {
+    /// Replaces the machine with an empty one.
+    pub(super) fn replace(&mut self, node: usize) {
         self.machines.remove(&node);
-        self.removed.retain(|(_, at, _)| *at != node);
-        self.deleted.retain(|(_, at)| *at != node);
     }
 
-    pub(crate) fn list(&self, node: usize) -> Here {
+    pub(super) fn list(&self, node: usize) -> Here {
         let machine = self.machines.get(&node);
         Here {
             containers: machine.map(|machine| machine.containers.clone()).unwrap_or_default(),
@@ -94,7 +67,7 @@ impl Runtimes {
     }
 
     /// Makes one running container exit. `choice` is any number, which selects the container.
-    pub(crate) fn exit_one(&mut self, node: usize, choice: usize, status: i64) {
+    pub(super) fn exit_one(&mut self, node: usize, choice: usize, status: i64) {
         let mut running: Vec<&mut Seen> = self.running_on(node).collect();
         if let Some(index) = choice.checked_rem(running.len()) {
             running[index].state = Container::Exited(status);
@@ -107,7 +80,7 @@ impl Runtimes {
     }
 
     /// Starts a generation of a space in place of the older ones, and returns the id of its container.
-    pub(crate) fn start(
+    pub(super) fn start(
         &mut self,
         node: usize,
         space_id: &str,
@@ -141,31 +114,13 @@ impl Runtimes {
         Ok(container_id)
     }
 
-    /// Returns why the server should not start this generation, if there is a reason.
-    pub(crate) fn check_start(&self, node: usize, space_id: &str, generation: u64) -> Option<IllegalStart> {
-        let key = (space_id.to_owned(), node);
-        if !self.asked.contains(&key) {
-            let detail = format!("started space {space_id} without a request");
-            return Some(IllegalStart { detail, is_never_excused: true });
-        }
-
-        let detail = if self.removed.contains(&(space_id.to_owned(), node, generation)) {
-            format!("recreated generation {generation} of space {space_id} after reporting it running")
-        } else if self.deleted.contains(&key) {
-            format!("started deleted space {space_id}")
-        } else {
-            return None;
-        };
-        Some(IllegalStart { detail, is_never_excused: false })
-    }
-
-    pub(crate) fn stop(&mut self, node: usize, space_id: &str) {
+    pub(super) fn stop(&mut self, node: usize, space_id: &str) {
         for container in self.running_on(node).filter(|seen| seen.space_id == space_id) {
             container.state = Container::Exited(0);
         }
     }
 
-    pub(crate) fn remove(&mut self, node: usize, space_id: &str, with_volumes: bool) {
+    pub(super) fn remove(&mut self, node: usize, space_id: &str, with_volumes: bool) {
         let Some(machine) = self.machines.get_mut(&node) else { return };
         machine.containers.retain(|seen| seen.space_id != space_id);
         if with_volumes {

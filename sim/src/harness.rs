@@ -1,57 +1,47 @@
-//! Shared by levels 2 and 3: configuration, fault schedule, HTTP clients and checks.
+//! What levels 2 and 3 share around the workloads: configuration, faults, an HTTP client and monitors.
 //!
 //! Both levels treat a server as a black box, which they reach as a client or an operator would. Each level supplies a
-//! [`Transport`], and carries out the commands of the [`Schedule`].
+//! [`site::Site`], and carries out the commands of the [`Schedule`]. The workloads and their checkers are in `swarm`.
 //!
 //! | Modules | Job |
 //! |---|---|
-//! | `request` | the HTTP client |
+//! | `site`, `request` | reach the machines |
 //! | `schedule` | turns faults into commands for machines |
-//! | `clients`, `patches`, `administrators`, `tenants` | the workloads: documents, accounts and spaces |
-//! | `runtimes` | the simulated containers of spaces |
-//! | `accuracy`, `fencing`, `inspector`, `operator`, `retention` | poll the servers, and act as an operator would |
-//! | `convergence`, `audit` | wait for the servers after the faults, and read the final state |
-//! | `findings`, `archive` | record what all of these have seen |
-//! | `report` | runs the checkers over that record |
+//! | `fencing`, `operator`, `retention` | do what faults need from an operator |
+//! | `accuracy`, `inspector`, `status` | poll what the servers say about themselves |
+//! | `findings`, `archive` | record what the level and the monitors have seen |
 
-mod accuracy;
-mod administrators;
+pub(crate) mod accuracy;
 mod archive;
-mod audit;
-mod clients;
-mod convergence;
 mod fencing;
 mod findings;
 mod inspector;
 mod operator;
-mod patches;
-mod report;
 mod request;
 mod retention;
-mod runtimes;
 mod schedule;
-mod tenants;
+pub(crate) mod site;
+pub(crate) mod status;
 
-use std::io;
+use std::convert::Infallible;
 use std::panic::resume_unwind;
+use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::Instant;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinError;
 
-pub(crate) use self::clients::clients;
-pub(crate) use self::findings::{Findings, Loss};
-pub(crate) use self::report::{report, report_leak};
-pub(crate) use self::request::{HTTP_PORT, TOKEN};
-pub(crate) use self::runtimes::Runtimes;
+pub(crate) use self::archive::Archive;
+use self::fencing::FenceMonitor;
+pub(crate) use self::fencing::Fenced;
+pub(crate) use self::findings::{ContainerEvent, Findings, Loss, report_leak};
+pub(crate) use self::inspector::Inspector;
+use self::operator::Evictor;
+pub(crate) use self::request::{Answer, HTTP_PORT, Request, TOKEN, is_refusal, path, rows};
+pub(crate) use self::retention::force_leave;
 pub(crate) use self::schedule::{Command, Schedule};
-#[cfg(feature = "l2")]
-pub(crate) use self::{
-    clients::operate,
-    request::{Answer, Request, path, rows},
-};
-use crate::draw::Draw;
+pub(crate) use self::site::SharedSite;
+use crate::primitives::shared::Shared;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Scenario};
 
 pub(crate) const CLUSTER_PORT: u16 = 3_100;
@@ -60,16 +50,19 @@ pub(crate) const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 const OTHER_KEY: &str = "vutsrqponmlkjihgfedcba9876543210";
 /// A server's `peers` names at most this many servers.
 const PEERS: usize = 3;
+/// A server restarts within this time after the last fault.
+pub(crate) const STARTS_WITHIN: Duration = Duration::from_secs(3);
 
-/// A level's client transport and clock.
-pub(crate) trait Transport: Clone + Send + Sync + 'static {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send;
-
-    /// The time since the start of the run.
-    fn now(&self) -> Instant;
-
-    /// Opens a connection to the machine's HTTP port.
-    fn connect(&self, node: usize) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+/// Does what faults need from an operator: evictions, the restarts of fenced servers, and force-leaves.
+pub(crate) async fn operate(site: SharedSite, scenario: Arc<Scenario>, findings: Shared<Findings>) -> Infallible {
+    let operator = Evictor::new(&site, &scenario, &findings);
+    let watcher = FenceMonitor::new(&site, &scenario, &findings);
+    tokio::select! {
+        biased;
+        never = operator.work() => never,
+        never = watcher.work() => never,
+        never = retention::force_leave_overdue(site, scenario, findings) => never,
+    }
 }
 
 /// Propagates a task's panic. The task must not be aborted.
@@ -123,7 +116,6 @@ fn seeds(scenario: &Scenario, node: usize) -> Vec<usize> {
 }
 
 /// A leaf's `knot.toml`. `host` is its own host name, and `origin` is that of its server.
-#[cfg(feature = "l2")]
 pub(crate) fn leaf_config(host: &str, origin: &str, token: &str, collections: &[String], own: &str) -> String {
     format!(
         "[server]\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{host}:{HTTP_PORT}'\n{own}\
@@ -133,7 +125,7 @@ pub(crate) fn leaf_config(host: &str, origin: &str, token: &str, collections: &[
 }
 
 /// The servers that must converge: the scenario's core, or else all servers that run at the end.
-fn living(scenario: &Scenario) -> Vec<usize> {
+pub(crate) fn living(scenario: &Scenario) -> Vec<usize> {
     if !scenario.core.is_empty() {
         return scenario.core.clone();
     }
@@ -145,15 +137,7 @@ fn stops_for_ever(fault: &Fault, server: usize) -> bool {
     node == server && fault.for_ms.is_none()
 }
 
-/// Draws `count` times between `from` and `until`, and sorts them.
-fn random_times(draw: &mut Draw, count: usize, from: Instant, until: Instant) -> Vec<Instant> {
-    let span_us = u64::try_from(until.since(from).as_micros()).unwrap_or(u64::MAX);
-    let mut times: Vec<Instant> = (0..count).map(|_| from + Duration::from_micros(draw.between(0, span_us))).collect();
-    times.sort_unstable();
-    times
-}
-
 /// Converts a time of the scenario.
-fn at_ms(milliseconds: u64) -> Instant {
+pub(crate) const fn at_ms(milliseconds: u64) -> Instant {
     Instant::from_micros(milliseconds.saturating_mul(1_000))
 }

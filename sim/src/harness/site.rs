@@ -1,6 +1,7 @@
 //! What the clients need from the level that runs the machines.
 
 use std::io;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,8 +10,7 @@ use knot_engine::Instant;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::history::Location;
-use crate::blackbox::{Command, Transport};
+use super::Command;
 
 /// A boxed future, which lets [`Site`] be a trait object.
 pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -37,6 +37,11 @@ pub(crate) trait Site: Send + Sync {
 
     /// The bytes that a leaf holds in this location. The result is empty if the level cannot read them.
     fn search(&self, leaf: usize, location: Location) -> Vec<u8>;
+
+    /// What the machine's container runtime holds of a space. A level without containers has nothing.
+    fn resources(&self, _node: usize, _space_id: &str) -> SpaceResources {
+        SpaceResources::default()
+    }
 }
 
 /// What an operator does to a machine.
@@ -52,21 +57,57 @@ pub(crate) enum Order {
     Rename { node: usize, cluster: String },
     /// Fills the empty disk of a stopped server from the backup file.
     Restore { node: usize, new_cluster: Option<String> },
+    /// Removes the container of one start of a space, without telling the server. Fails if there is none.
+    RemoveContainer { node: usize, space_id: String, generation: u64 },
 }
 
-/// Adapts a [`Site`] to [`Transport`]. In async functions, the compiler cannot prove that bound for a bare `Arc<dyn
-/// Site>`.
-#[derive(Clone)]
-pub(super) struct SiteTransport(pub Arc<dyn Site>);
+/// What one machine holds of a space.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceResources {
+    /// The generation of each running container. Each start of a space has a new generation.
+    pub(crate) running: Vec<u64>,
+    /// There is a volume, or a container in any state.
+    pub(crate) has_any: bool,
+}
 
-impl Transport for SiteTransport {
-    type Stream = Box<dyn Stream>;
+/// Where the clients search for secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Location {
+    /// The response to a step `peek`.
+    Response,
+    /// The lists of all notes, at the end.
+    Lists,
+    /// What a leaf's routes show of its directory and its cache.
+    Memory,
+    /// The bytes that a leaf has received since the last search.
+    Received,
+    /// The values that a leaf has committed since the last search.
+    Committed,
+    /// All rows of a leaf's store, at the end.
+    Disk,
+}
 
-    fn now(&self) -> Instant {
-        self.0.now()
+impl Location {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Response => "a response",
+            Self::Lists => "the final lists",
+            Self::Memory => "the memory",
+            Self::Received => "the received bytes",
+            Self::Committed => "the commits",
+            Self::Disk => "the final disk",
+        }
     }
+}
 
-    async fn connect(&self, node: usize) -> io::Result<Self::Stream> {
-        self.0.connect(node).await
+/// A [`Site`] that tasks share.
+#[derive(Clone)]
+pub(crate) struct SharedSite(pub(crate) Arc<dyn Site>);
+
+impl Deref for SharedSite {
+    type Target = dyn Site;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
     }
 }

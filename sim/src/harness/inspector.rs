@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::convergence::scopes;
 use super::request::{Answer, Request, body};
-use super::{Findings, Transport, living};
+use super::status::scopes;
+use super::{Findings, SharedSite, living};
 use crate::checker::Invariant;
 use crate::checker::queues::{is_emptied, queue_max};
 use crate::primitives::shared::Shared;
@@ -30,8 +30,8 @@ const INEXCUSABLE: [(&str, Invariant); 2] = [
 ];
 
 /// Checks what the servers say about themselves.
-pub(super) struct Inspector<R> {
-    transport: R,
+pub(crate) struct Inspector {
+    site: SharedSite,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
 }
@@ -44,19 +44,19 @@ struct Queue {
     limit: usize,
 }
 
-impl<R: Transport> Inspector<R> {
-    pub(super) fn new(transport: &R, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
-        Self { transport: transport.clone(), scenario: scenario.clone(), findings: findings.clone() }
+impl Inspector {
+    pub(crate) fn new(site: &SharedSite, scenario: &Arc<Scenario>, findings: &Shared<Findings>) -> Self {
+        Self { site: site.clone(), scenario: scenario.clone(), findings: findings.clone() }
     }
 
     /// Polls all servers throughout the run, and ends the run if a status shows a violation.
-    pub(super) async fn work(&self) -> Infallible {
+    pub(crate) async fn work(&self) -> Infallible {
         loop {
             for node in 0..self.scenario.nodes.len() {
                 let status = tokio::time::timeout(TIMEOUT, self.status(node)).await.ok().flatten();
                 let zone = &self.scenario.nodes[node].zone;
                 if let Some((invariant, detail)) = status.and_then(|status| violation_in(zone, &status)) {
-                    self.findings.get().end_with(invariant, self.transport.now(), node, detail);
+                    self.findings.get().end_with(invariant, self.site.now(), node, detail);
                 }
             }
             tokio::time::sleep(STATUS_INTERVAL).await;
@@ -64,7 +64,7 @@ impl<R: Transport> Inspector<R> {
     }
 
     /// Checks the counters and the queues once the servers have converged.
-    pub(super) async fn audit(&self) {
+    pub(crate) async fn audit(&self) {
         for node in living(&self.scenario) {
             self.check_drops(node).await;
             // Queues stay busy while faults remain outside the core.
@@ -75,15 +75,15 @@ impl<R: Transport> Inspector<R> {
     }
 
     fn violation(&self, invariant: Invariant, node: usize, detail: String) {
-        self.findings.get().violation(invariant, self.transport.now(), node, detail);
+        self.findings.get().violation(invariant, self.site.now(), node, detail);
     }
 
     async fn status(&self, node: usize) -> Option<Value> {
-        body(&self.transport, node, "/api/cluster/status").await
+        body(&self.site, node, "/api/cluster/status").await
     }
 
     async fn check_drops(&self, node: usize) {
-        let metrics = match Request::get("/metrics").ask(&self.transport, node).await {
+        let metrics = match Request::get("/metrics").ask(&self.site, node).await {
             Ok(Answer { status: 200, body: Value::String(metrics), .. }) => metrics,
             Ok(Answer { status, body, .. }) => {
                 return self.violation(Invariant::Answered, node, format!("answers /metrics with {status} {body}"));

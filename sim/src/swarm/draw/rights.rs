@@ -1,4 +1,6 @@
 //! The workload of secrets, and of the rights and grants that guard them.
+//!
+//! A step's *mark* is the number of the secret that it writes.
 
 use super::requests::Requests;
 use crate::draw::Draw;

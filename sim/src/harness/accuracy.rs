@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::clients::STARTS_WITHIN;
-use super::convergence::alive;
 use super::request::body;
-use super::{Findings, Transport, at_ms};
+use super::status::alive;
+use super::{Findings, STARTS_WITHIN, SharedSite, at_ms};
 use crate::checker::{ACCURACY_GRACE, Invariant, LOSS_ENVELOPE};
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
@@ -20,46 +19,36 @@ const ASK_BEFORE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Checks each fault-free period of the scenario in turn.
-pub(super) async fn watch<R: Transport>(
-    transport: R,
-    scenario: Arc<Scenario>,
-    findings: Shared<Findings>,
-) -> Infallible {
+pub(crate) async fn watch(site: SharedSite, scenario: Arc<Scenario>, findings: Shared<Findings>) -> Infallible {
     for [from, until] in calm_periods(&scenario) {
-        tokio::time::sleep(from.since(transport.now())).await;
-        check_period(&transport, scenario.nodes.len(), from, until, &findings).await;
+        tokio::time::sleep(from.since(site.now())).await;
+        check_period(&site, scenario.nodes.len(), from, until, &findings).await;
     }
     std::future::pending().await
 }
 
 /// Compares the failures in each server's timeline near the start and near the end of the period.
-async fn check_period<R: Transport>(
-    transport: &R,
-    nodes: usize,
-    from: Instant,
-    until: Instant,
-    findings: &Shared<Findings>,
-) {
-    while transport.now() < until && !all_see_all(transport, nodes).await {
+async fn check_period(site: &SharedSite, nodes: usize, from: Instant, until: Instant, findings: &Shared<Findings>) {
+    while site.now() < until && !all_see_all(site, nodes).await {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut before = Vec::new();
     for node in 0..nodes {
-        before.push(failures(transport, node).await);
+        before.push(failures(site, node).await);
     }
 
-    tokio::time::sleep(until.since(transport.now() + ASK_BEFORE)).await;
+    tokio::time::sleep(until.since(site.now() + ASK_BEFORE)).await;
     for (node, before) in before.into_iter().enumerate() {
-        let after = failures(transport, node).await;
+        let after = failures(site, node).await;
         // A late response may include real failures.
-        if transport.now() >= until {
+        if site.now() >= until {
             continue;
         }
 
         let Some((before, after)) = before.zip(after) else { continue };
         for failure in after.difference(&before) {
             let detail = format!("declared {failure}, with no fault since {from}");
-            findings.get().violation(Invariant::MembershipAccurate, transport.now(), node, detail);
+            findings.get().violation(Invariant::MembershipAccurate, site.now(), node, detail);
         }
     }
 }
@@ -102,9 +91,9 @@ fn faulty_periods(scenario: &Scenario) -> Vec<[Instant; 2]> {
 }
 
 /// Whether every server lists every member as alive.
-async fn all_see_all<R: Transport>(transport: &R, nodes: usize) -> bool {
+async fn all_see_all(site: &SharedSite, nodes: usize) -> bool {
     for node in 0..nodes {
-        let members = body(transport, node, "/api/cluster?status=alive").await;
+        let members = body(site, node, "/api/cluster?status=alive").await;
         if members.and_then(|members| alive(&members)).is_none_or(|alive| alive.len() != nodes) {
             return false;
         }
@@ -113,8 +102,8 @@ async fn all_see_all<R: Transport>(transport: &R, nodes: usize) -> bool {
 }
 
 /// The failures in a server's timeline, except members first seen as failed.
-async fn failures<R: Transport>(transport: &R, node: usize) -> Option<BTreeSet<String>> {
-    let timeline = body(transport, node, "/api/cluster/timeline").await?;
+async fn failures(site: &SharedSite, node: usize) -> Option<BTreeSet<String>> {
+    let timeline = body(site, node, "/api/cluster/timeline").await?;
     let steps = timeline["data"].as_array()?.iter();
     let failed = steps.filter(|step| step["to"] == "failed" && !step["from"].is_null());
     Some(

@@ -1,0 +1,113 @@
+//! What the monitors and the level record during a run.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use knot_engine::Instant;
+
+use super::archive::Archive;
+use super::fencing::Fenced;
+use crate::checker::{Invariant, Violation};
+use crate::results::recording::Recording;
+use crate::results::report::{Counts, Report};
+use crate::scenario::Scenario;
+
+/// The observations that belong to no workload.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(super) violations: Vec<Violation>,
+    pub(super) losses: Vec<Loss>,
+    /// The servers that were fenced at their last poll, and have not restarted since.
+    pub(crate) fenced_now: BTreeSet<usize>,
+    /// The past intervals in which a server was fenced.
+    pub(crate) fenced: Vec<Fenced>,
+    /// The containers that servers have started. Only level 2 has containers.
+    pub(crate) starts: Vec<ContainerEvent>,
+    /// All committed changes. Only level 2 collects them, and only if the run has a retention.
+    pub(crate) archive: Option<Archive>,
+    pub(crate) force_leaves: u64,
+    /// Ends the run early.
+    pub(crate) is_over: bool,
+}
+
+/// A fault may have lost the writes that `node` acknowledged in this interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Loss {
+    pub(crate) node: usize,
+    pub(crate) since: Instant,
+    pub(crate) until: Instant,
+}
+
+impl Loss {
+    /// Whether the loss can include a write that `node` has stored at some time between `sent` and `answered`.
+    pub(crate) fn overlaps(&self, node: usize, sent: Instant, answered: Instant) -> bool {
+        self.node == node && self.since <= answered && sent <= self.until
+    }
+
+    /// Whether the loss includes what `node` has stored at this time.
+    pub(crate) fn covers(&self, node: usize, at: Instant) -> bool {
+        self.overlaps(node, at, at)
+    }
+}
+
+/// The start or the removal of a container.
+#[derive(Clone, Debug)]
+pub(crate) struct ContainerEvent {
+    pub(crate) at: Instant,
+    pub(crate) node: usize,
+    pub(crate) space_id: String,
+    /// Each start of a space has a new generation.
+    pub(crate) generation: u64,
+}
+
+impl Findings {
+    /// The report of a run that has taken `elapsed`, before the checkers of its workloads add to it.
+    pub(crate) fn report(&self, scenario: &Scenario, elapsed: Duration, recording: Recording) -> Report {
+        let at_us = (Instant::ZERO + elapsed).as_micros();
+        let mut violations = self.violations.clone();
+        if scenario.canary {
+            let detail = "this run was to fail".to_owned();
+            violations.push(Violation { invariant: Invariant::Canary, at_us, node: 0, detail });
+        }
+
+        let faults: u64 = scenario.faults.iter().map(|fault| fault.begins_at_ms().count() as u64).sum();
+        Report {
+            seed: scenario.seed,
+            nodes: scenario.nodes.len(),
+            trace: String::new(),
+            simulated_us: at_us,
+            settled_us: None,
+            counts: Counts { faults: faults + self.force_leaves, ..Counts::default() },
+            account: Default::default(),
+            violations,
+            marks: Vec::new(),
+            left_behind: None,
+            recording,
+        }
+    }
+
+    pub(crate) fn losses(&self) -> &[Loss] {
+        &self.losses
+    }
+
+    pub(crate) fn lose(&mut self, loss: Loss) {
+        self.losses.push(loss);
+    }
+
+    pub(crate) fn violation(&mut self, invariant: Invariant, at: Instant, node: usize, detail: String) {
+        self.violations.push(Violation { invariant, at_us: at.as_micros(), node, detail });
+    }
+
+    /// Reports a violation and ends the run.
+    pub(crate) fn end_with(&mut self, invariant: Invariant, at: Instant, node: usize, detail: String) {
+        self.violation(invariant, at, node, detail);
+        self.is_over = true;
+    }
+}
+
+/// Adds the violation that a server has sent the text `canary` unencrypted.
+pub(crate) fn report_leak(report: &mut Report, node: usize, canary: &str) {
+    let detail = format!("sent {canary:?} in plaintext");
+    let at_us = report.simulated_us;
+    report.violations.push(Violation { invariant: Invariant::NoPlaintext, at_us, node, detail });
+}

@@ -1,0 +1,133 @@
+//! Waits until the servers agree on their members and on the digests of their scopes.
+//!
+//! Operations can name any collection, so this compares digests where the audit of the steps compares lists.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use knot_engine::Instant;
+use serde_json::Value;
+
+use crate::checker::phantom::written_fields;
+use crate::checker::settle_bound;
+use crate::harness::status::{Scopes, alive, scopes};
+use crate::harness::{force_leave, living, rows};
+use crate::scenario::Scenario;
+use crate::swarm::clients::{Client, reads};
+use crate::swarm::history::operations::Expired;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Polls the servers until they have converged. Returns the time since `quiet`, or the difference that remains.
+pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, String> {
+    let scenario = &client.swarm.stage;
+    let deadline = quiet + settle_bound(scenario.nodes.len());
+    while let Err(difference) = check_settled(client).await {
+        if client.now() >= deadline {
+            return Err(difference);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(client.now().since(quiet))
+}
+
+/// Fails unless the servers agree. With a retention, they must also have finished their purges and replays.
+async fn check_settled(client: &Client) -> Result<(), String> {
+    let scenario = &client.swarm.stage;
+    compare_servers(client).await?;
+    if scenario.bounds.history_ms.is_none() {
+        return Ok(());
+    }
+
+    let expired = expired(client).await?;
+    client.history.get().operations.expired = Some(expired);
+
+    // A server may have replayed edits meanwhile.
+    compare_servers(client).await
+}
+
+/// Fails with the first difference between the members or the scopes of the servers.
+async fn compare_servers(client: &Client) -> Result<(), String> {
+    let scenario = &client.swarm.stage;
+    let living = living(scenario);
+    let names: BTreeSet<&str> = living.iter().map(|node| scenario.nodes[*node].name.as_str()).collect();
+
+    let mut views = Vec::new();
+    for node in living {
+        let name = scenario.nodes[node].name.as_str();
+        let view = cluster_view(client, node).await.map_err(|why| format!("{name} {why}"))?;
+
+        // Members outside a healed core may have any status.
+        let alive: BTreeSet<&str> = view.alive.iter().map(String::as_str).collect();
+        let has_right_members = if scenario.core.is_empty() { alive == names } else { names.is_subset(&alive) };
+        if !has_right_members {
+            return Err(format!("{name} sees {alive:?} alive"));
+        }
+        views.push((node, view.scopes));
+    }
+
+    let labels: BTreeSet<&String> = views.iter().flat_map(|(_, scopes)| scopes.keys()).collect();
+    for label in labels {
+        compare_scope(scenario, &views, label)?;
+    }
+    Ok(())
+}
+
+/// Compares one scope on all servers that should hold it.
+fn compare_scope(scenario: &Scenario, views: &[(usize, Scopes)], label: &str) -> Result<(), String> {
+    let zone = label.strip_prefix("zone:");
+    let holders = views.iter().filter(|(node, _)| zone.is_none_or(|zone| scenario.nodes[*node].zone == zone));
+    let mut held = holders.map(|(node, scopes)| (&scenario.nodes[*node].name, scopes.get(label)));
+
+    let Some((first, known)) = held.next() else { return Ok(()) };
+    let Some((name, other)) = held.find(|(_, other)| *other != known) else { return Ok(()) };
+
+    let describe = |scope: Option<&Value>| scope.map_or_else(|| format!("nothing in {label}"), Value::to_string);
+    Err(format!("{name} has {} and {first} has {}", describe(other), describe(known)))
+}
+
+/// What one server says about the cluster.
+#[derive(Debug, PartialEq)]
+struct ClusterView {
+    alive: Vec<String>,
+    scopes: Scopes,
+}
+
+async fn cluster_view(client: &Client, node: usize) -> Result<ClusterView, String> {
+    let members = client.get(node, "/api/cluster?status=alive").await?;
+    let status = client.get(node, "/api/cluster/status").await?;
+
+    let without = |what: &str, body: &Value| format!("response lacks {what}: {body}");
+    Ok(ClusterView {
+        alive: alive(&members).ok_or_else(|| without("the names of members", &members))?,
+        scopes: scopes(&status).ok_or_else(|| without("scopes", &status))?,
+    })
+}
+
+/// Force-leaves the members that never return. Fails while a server has tombstones or pending edits.
+async fn expired(client: &Client) -> Result<Expired, String> {
+    let scenario = &client.swarm.stage;
+    let mut expired = Expired::default();
+    let mut with_tombstones = None;
+    for node in living(scenario) {
+        let status = client.get(node, "/api/cluster/status").await?;
+        let history = &status["history"];
+        force_leave(&client.site, node, history).await;
+
+        // This error waits until the end, so that all servers get their force-leaves.
+        if rows(&status["scopes"]).any(|scope| scope["deleted"] != 0) {
+            with_tombstones = Some(format!("n{node} still has tombstones: {history}"));
+        }
+        expired.changes += history["trimmed_changes"].as_u64().unwrap_or_default();
+        expired.tombstones += history["purged_documents"].as_u64().unwrap_or_default();
+
+        for entry in reads::unplaced(client, node).await? {
+            if entry["reason"] == "pending" {
+                return Err(format!("n{node} still has pending edits: {entry}"));
+            }
+            let entry = client.get(node, &format!("/api/cluster/unplaced/{}", entry["number"])).await?;
+            expired.unplaced.extend(written_fields(&entry["value"]));
+        }
+    }
+    with_tombstones.map_or(Ok(expired), Err)
+}

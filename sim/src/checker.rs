@@ -59,7 +59,7 @@ pub use self::account::Account;
 pub use self::amplification::{ENVELOPE_BYTES_MAX, MEETING_BYTES_MAX};
 pub use self::connected::RECONNECT_WITHIN;
 pub use self::convergence::settle_bound;
-pub(crate) use self::facts::{Facts, Past, etag_of};
+pub(crate) use self::facts::{ChangeLinks, Facts, etag_of};
 pub use self::fenced::FENCED_WITHIN;
 pub use self::idle::{
     IDLE_AFTER, IDLE_DATAGRAM_BYTES_MAX, IDLE_DATAGRAM_BYTES_MIN, IDLE_FOR, IDLE_FRAME_BYTES_MAX, KNOCKS_BYTES_MAX,

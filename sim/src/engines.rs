@@ -68,7 +68,7 @@ use self::pairs::Pairs;
 use self::propagation::Propagation;
 use self::queue::SimEvent;
 use self::roaming::Roaming;
-pub(crate) use self::scale::Manual;
+pub(crate) use self::scale::ManualWorld;
 use self::settle::Answers;
 use self::upgrades::Upgrades;
 use crate::checker;
@@ -77,7 +77,7 @@ use crate::checker::push_acks::PendingPushes;
 use crate::checker::{Facts, Invariant, Machines, Referee};
 use crate::draw::Draw;
 use crate::models::hostile::Hostile;
-use crate::models::later::Later;
+use crate::models::later::LaterRelease;
 use crate::models::ledger::Outcome;
 use crate::models::network::RETRANSMIT;
 use crate::models::tap::Tap;
@@ -130,7 +130,7 @@ struct World<D: Document> {
     evictions: Evictions,
     upgrades: Upgrades,
     hostile: Hostile,
-    later: Later,
+    later: LaterRelease,
 
     referee: Referee,
     checkers: Checkers,
@@ -159,7 +159,7 @@ impl<D: Document> World<D> {
         let until = watch.until;
         let cluster = Cluster::<D>::new(scenario.expanded(), planted, watch);
         let mut facts = initial_facts(&cluster);
-        facts.values_are_own = application.is_none();
+        facts.has_builtin_workload = application.is_none();
 
         let Cluster { scenario, nodes, .. } = &cluster;
         let mut verdicts = Draw::new(scenario.seed, "verdicts");
@@ -176,7 +176,7 @@ impl<D: Document> World<D> {
             evictions: Evictions::default(),
             upgrades: Upgrades::default(),
             hostile: Hostile::new(scenario.seed, scenario.document, |bytes| D::header(bytes).ok()),
-            later: Later::new(Draw::new(scenario.seed, "later version")),
+            later: LaterRelease::new(Draw::new(scenario.seed, "later version")),
             referee: Referee { facts, violations: Vec::new() },
             checkers: Checkers::default(),
             answers: Answers::default(),

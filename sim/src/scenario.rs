@@ -119,7 +119,7 @@ pub struct Scenario {
 impl Scenario {
     /// Whether a fault may destroy the only copy of a write.
     pub(crate) fn may_lose_writes(&self) -> bool {
-        !self.core.is_empty() || self.faults.iter().any(Fault::takes_disk_away)
+        !self.core.is_empty() || self.faults.iter().any(Fault::may_lose_data)
     }
 
     /// Whether a server joins late or returns after the cluster stopped waiting for it. Its changes may be late.
@@ -143,7 +143,7 @@ impl Scenario {
 /// Whether the fault can make a server join late, or return after the cluster stopped waiting for it.
 fn makes_outsider(fault: &Fault) -> bool {
     let delays_join = fault.at_ms < generate::FAULTS_BEGIN_MS;
-    let returns_without_its_data = fault.for_ms.is_some() && fault.takes_disk_away();
+    let returns_without_its_data = fault.for_ms.is_some() && fault.may_lose_data();
     let is_eviction = matches!(fault.kind, FaultKind::Evict { .. });
     delays_join || returns_without_its_data || is_eviction
 }

@@ -116,7 +116,7 @@ pub fn plan(scenario: &Scenario, seeds: u64, jobs: usize) -> Plan {
         jobs::lock(&gauges).insert(offset, gauge);
         ControlFlow::Continue(())
     });
-    summary(scenario, jobs::gathered(gauges).into_values().collect())
+    summary(scenario, jobs::into_inner(gauges).into_values().collect())
 }
 
 /// Combines the measurements of all runs.

@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::checker::idle::Sent;
 use crate::draw::Draw;
-use crate::engines::Manual;
+use crate::engines::ManualWorld;
 use crate::scenario::{
     Action, Bounds, DiskSpec, DocumentKind, FORMAT, LinkSpec, NetworkSpec, NodeSpec, Operation, Promises, Scenario,
     Target,
@@ -88,7 +88,7 @@ pub struct Row {
 #[must_use]
 pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row {
     let zones = zones.clamp(1, nodes.max(1));
-    let mut run = MembershipRun { world: Manual::new(scenario(nodes, zones, seed)) };
+    let mut run = MembershipRun { world: ManualWorld::new(scenario(nodes, zones, seed)) };
 
     // All servers but the last form the cluster.
     let joins_through_seeds = nodes <= JOIN_MAX;
@@ -101,7 +101,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row 
     run.world.advance(if joins_through_seeds { WARM_UP } else { WARM_UP_INTRODUCED });
     let idle = run.measure_idle(meter);
 
-    run.world.begin(nodes - 1);
+    run.world.start(nodes - 1);
     let join_one_ms = run.time_until(|run| run.views_are_complete(nodes));
     run.rest();
 
@@ -114,7 +114,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row 
     let crash_ms = run.time_until(MembershipRun::all_detected_crash);
 
     run.world.move_away(CRASHED_NODE);
-    run.world.begin(CRASHED_NODE);
+    run.world.start(CRASHED_NODE);
     let record_ms = run.time_until(MembershipRun::all_know_new_address);
 
     Row {
@@ -131,7 +131,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row 
         memory_bytes: idle.memory_bytes,
         cpu_ms: idle.cpu_ms,
         false_failures: run.world.false_failures(),
-        broken: run.world.broken(),
+        broken: run.world.first_violation(),
     }
 }
 
@@ -147,7 +147,7 @@ struct IdleCost {
 
 /// A cluster whose events the measurement triggers one by one.
 struct MembershipRun {
-    world: Manual<ModelDocument>,
+    world: ManualWorld<ModelDocument>,
 }
 
 impl MembershipRun {

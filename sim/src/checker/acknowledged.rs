@@ -101,7 +101,7 @@ fn check_kept(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen) {
         cx.report(Invariant::AcknowledgedKept, node, || format!("{write} is not in the history here{why}"));
     }
 
-    if target.only_grows() && cx.facts.values_are_own {
+    if target.only_grows() && cx.facts.has_builtin_workload {
         check_grow_only(cx, node, target, seen, &history);
     }
 }

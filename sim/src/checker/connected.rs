@@ -1,4 +1,4 @@
-//! Servers that can reach each other have a stream, direct or relayed.
+//! Servers that can reach each other have a peer session (a *stream*), direct or relayed.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(crate) fn check_relayed(cx: &mut Context<'_>, node: usize, other: usize, lac
     }
 }
 
-/// A relayed stream must become direct within two attempts.
+/// A relayed stream must become direct within two attempts. `retry` is the interval between attempts.
 pub(crate) fn check_direct(cx: &mut Context<'_>, node: usize, other: usize, retry: Duration, healthy_for: Duration) {
     if healthy_for >= (retry + CONNECT_TIMEOUT) * 2 {
         cx.report(Invariant::Connected, node, || {

@@ -98,7 +98,7 @@ fn view_error(facts: &Facts, members: &[Member], live: &[ReplicaStatus]) -> Opti
 
     let mut live = live.iter().peekable();
     for (node, seen) in by_node.into_iter().enumerate() {
-        if facts.outside.contains(&node) {
+        if facts.unhealed.contains(&node) {
             continue;
         }
         let error = match live.next_if(|replica| replica.node == node) {

@@ -231,7 +231,7 @@ impl Edits {
         // The change's dependencies show which state the server has really edited.
         let heads = facts.heads_of(&change.deps);
         let parent = etag_of(&heads);
-        let existed = heads.iter().any(|head| facts.past(head).is_some_and(|past| !past.is_delete));
+        let existed = heads.iter().any(|head| facts.links_of(head).is_some_and(|past| !past.is_delete));
         asked.check_precondition(parent, existed)?;
 
         let wrong = |why: String| Err((Invariant::EditedAsAsked, why));

@@ -30,9 +30,9 @@ pub(crate) struct Facts {
     pub(crate) ledger: Ledger,
     pub(crate) machines: Machines,
     /// The servers that may stay partly unreachable after the faults have ended. Liveness checks skip them.
-    pub(crate) outside: BTreeSet<usize>,
+    pub(crate) unhealed: BTreeSet<usize>,
     /// Whether values come from the built-in workload, where each field identifies its write.
-    pub(crate) values_are_own: bool,
+    pub(crate) has_builtin_workload: bool,
     /// Whether concurrently created counters add up. Those of `ModelDocument`, the cheap stand-in for Automerge, do not.
     pub(crate) counters_add_up: bool,
     /// What trims and purges have removed; `None` if the servers keep all history.
@@ -50,7 +50,7 @@ pub(crate) struct Facts {
 /// The etag in an edit's answer identifies its change, which is the only head of that state.
 #[derive(Debug, Default)]
 struct ReportedGraph {
-    links: BTreeMap<ChangeHash, Past>,
+    links: BTreeMap<ChangeHash, ChangeLinks>,
     /// Each change, by the etag of the state in which it is the only head.
     changes: BTreeMap<Etag, ChangeHash>,
     /// Acknowledged writes by etag.
@@ -59,7 +59,7 @@ struct ReportedGraph {
 
 /// A change's position in the graph.
 #[derive(Clone, Debug)]
-pub(crate) struct Past {
+pub(crate) struct ChangeLinks {
     pub(crate) deps: Vec<ChangeHash>,
     pub(crate) is_delete: bool,
 }
@@ -72,8 +72,8 @@ impl Facts {
             tap,
             ledger,
             machines,
-            outside: BTreeSet::new(),
-            values_are_own: true,
+            unhealed: BTreeSet::new(),
+            has_builtin_workload: true,
             counters_add_up: false,
             trimmed: Trimmed::from_scenario(scenario),
             zones: scenario.nodes.iter().map(|node| node.zone.clone()).collect(),
@@ -130,12 +130,12 @@ impl Facts {
     }
 
     /// Records the etag with which a write was acknowledged.
-    pub(crate) fn tell_of_write(&mut self, id: u32, etag: Etag) {
+    pub(crate) fn record_write(&mut self, id: u32, etag: Etag) {
         self.reported.writes.insert(etag, id);
     }
 
     /// Records a history. Histories omit the genesis change.
-    pub(crate) fn tell_of_changes(&mut self, target: &Target, changes: &[(ChangeHash, Past)]) {
+    pub(crate) fn record_history(&mut self, target: &Target, changes: &[(ChangeHash, ChangeLinks)]) {
         let genesis = AutomergeDocument::genesis_hash(&target.id());
         self.expect_document(genesis);
         for (hash, past) in changes {
@@ -149,24 +149,24 @@ impl Facts {
     }
 
     /// The change that a write created. It is found in the tap, or else by the etag of the write's answer.
-    pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, Past)> {
+    pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, ChangeLinks)> {
         let hash = match self.tap.number_of_write(id) {
             Some(number) => self.tap.change(number).hash,
             None => *self.reported.changes.get(&edited?.etag)?,
         };
-        Some((hash, self.past(&hash)?))
+        Some((hash, self.links_of(&hash)?))
     }
 
     /// A change's position in the graph, from the tap or else from a history response.
-    pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
+    pub(super) fn links_of(&self, hash: &ChangeHash) -> Option<ChangeLinks> {
         let Some(number) = self.tap.number_of(hash) else { return self.reported.links.get(hash).cloned() };
         let change = self.tap.change(number);
-        Some(Past { deps: change.deps.clone(), is_delete: change.is_delete })
+        Some(ChangeLinks { deps: change.deps.clone(), is_delete: change.is_delete })
     }
 
     /// Filters out dependencies that were not heads: a change also depends on its author's previous change.
     pub(super) fn heads_of(&self, deps: &[ChangeHash]) -> Vec<ChangeHash> {
-        let parents = |hash: &ChangeHash| self.past(hash).map(|past| past.deps).unwrap_or_default();
+        let parents = |hash: &ChangeHash| self.links_of(hash).map(|past| past.deps).unwrap_or_default();
         let mut heads = deps.to_vec();
         if deps.len() > 1 {
             let mut ancestors = BTreeSet::new();
@@ -184,16 +184,7 @@ impl Facts {
 
     /// These changes and their ancestors. Ascending numbers are a causal order.
     pub(super) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
-        let mut stack: Vec<_> = heads.into_iter().collect();
-        let mut found = BTreeSet::new();
-        while let Some(hash) = stack.pop() {
-            if let Some(number) = self.tap.number_of(hash)
-                && found.insert(number)
-            {
-                stack.extend(&self.tap.change(number).deps);
-            }
-        }
-        found
+        self.tap.ancestry(heads)
     }
 
     /// Whether each of the last `count` changes descends from all earlier ones. Concurrent changes can prevent a trim.

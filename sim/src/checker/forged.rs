@@ -18,7 +18,7 @@ pub(crate) fn check_forged(cx: &mut Context<'_>, hostile: &Hostile, target: &Tar
     let has_only_forged = hostile.own().any(|own| own == target);
     for (node, seen) in replicas {
         let changes = changes_of(cx.facts, seen);
-        let condemned = condemned(&changes, |hash| hostile.fails_trial(hash));
+        let condemned = condemned(&changes, |hash| hostile.fails_verification(hash));
 
         for (hash, header) in &changes {
             let actual = seen.changes.get(hash).cloned().flatten();

@@ -5,12 +5,12 @@
 use knot_engine::ChangeHash;
 
 use super::acknowledged::must_be_kept;
-use super::{Context, Invariant, Past};
+use super::{ChangeLinks, Context, Invariant};
 use crate::models::ledger::Outcome;
 use crate::scenario::Target;
 
 /// A final history contains all acknowledged writes, and otherwise only unanswered ones.
-pub(crate) fn check_history(cx: &mut Context<'_>, node: usize, target: &Target, changes: &[(ChangeHash, Past)]) {
+pub(crate) fn check_history(cx: &mut Context<'_>, node: usize, target: &Target, changes: &[(ChangeHash, ChangeLinks)]) {
     let facts = cx.facts;
     let acknowledged: Vec<u32> = changes.iter().filter_map(|(hash, _)| facts.write_of(*hash)).collect();
 

@@ -145,7 +145,7 @@ impl Laws {
         // The model needs the state that the author edited. Without a read, only an absent document's is known.
         if let Some((_, before)) = reads.get(&parent_etag) {
             replay.write(hash, &parents, before, &edit)?;
-        } else if parents.iter().all(|head| facts.past(head).is_some_and(|past| past.is_delete)) {
+        } else if parents.iter().all(|head| facts.links_of(head).is_some_and(|past| past.is_delete)) {
             replay.write(hash, &parents, &Reading::default(), &edit)?;
         }
 

@@ -35,7 +35,7 @@ pub(super) fn check_phantoms(cx: &mut Context<'_>, node: usize, target: &Target,
 
 /// Every field must come from a write to this document that was not refused.
 pub(crate) fn check_fields(cx: &mut Context<'_>, node: usize, target: &Target, value: &Value) {
-    if !cx.facts.values_are_own {
+    if !cx.facts.has_builtin_workload {
         return;
     }
     for id in written_fields(value) {

@@ -35,7 +35,7 @@ pub(crate) fn queue_max(name: &str, limit: usize) -> usize {
 }
 
 /// Whether a queue must be empty on an idle server.
-pub(crate) fn is_emptied(name: &str) -> bool {
+pub(crate) fn must_drain(name: &str) -> bool {
     MUST_DRAIN.contains(&name)
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn report_over_admission(cx: &mut Context<'_>, node: usize, id: u32) 
 
 /// Checks that queues have drained. `least` is each queue's minimum depth over several samples after settling.
 pub(crate) fn check_emptied(cx: &mut Context<'_>, node: usize, least: &[Queue]) {
-    for queue in least.iter().filter(|queue| is_emptied(queue.name) && queue.depth > 0) {
+    for queue in least.iter().filter(|queue| must_drain(queue.name) && queue.depth > 0) {
         cx.report(Invariant::QueuesBounded, node, || format!("{} holds {} while idle", queue.name, queue.depth));
     }
 }

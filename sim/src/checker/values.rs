@@ -83,7 +83,7 @@ fn value_at<D: Document>(
         let changes: Changes = headers.map(|header| (header.hash, header)).collect();
         // An earlier release may have quarantined more than the rules do.
         let quarantined = quarantined_on_disk(facts, disk, document_key);
-        let condemned = condemned(&changes, |hash| quarantined.contains(hash) || hostile.fails_trial(hash));
+        let condemned = condemned(&changes, |hash| quarantined.contains(hash) || hostile.fails_verification(hash));
         live.retain(|change| !condemned.contains_key(&change.hash));
     }
 

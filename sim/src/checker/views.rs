@@ -9,7 +9,7 @@ use super::{Context, Invariant};
 
 const PAGE_KEYS: usize = 3;
 /// The queues that need not drain: streams stay open, and an orphan's dependencies may never arrive.
-const NEVER_EMPTY: [&str; 3] = ["sessions", "orphans", "orphan_bytes"];
+const NEED_NOT_DRAIN: [&str; 3] = ["sessions", "orphans", "orphan_bytes"];
 
 /// Checks that the full, paged and prefix listings give `keys`. `list` takes a prefix, the key after which to start,
 /// and a limit.
@@ -109,7 +109,7 @@ pub(crate) fn check_view_hashes(cx: &mut Context<'_>, tables: &[MemberTable]) {
 
 /// An idle server has empty queues and knows that its data is replicated.
 pub(crate) fn check_at_rest(cx: &mut Context<'_>, node: usize, queues: &[Queue], held_elsewhere: bool) {
-    for queue in queues.iter().filter(|queue| queue.depth > 0 && !NEVER_EMPTY.contains(&queue.name)) {
+    for queue in queues.iter().filter(|queue| queue.depth > 0 && !NEED_NOT_DRAIN.contains(&queue.name)) {
         cx.report(Invariant::ViewsAgree, node, || format!("is idle, but {} holds {}", queue.name, queue.depth));
     }
     if !held_elsewhere {
@@ -117,7 +117,8 @@ pub(crate) fn check_at_rest(cx: &mut Context<'_>, node: usize, queues: &[Queue],
     }
 }
 
-/// Suspects never compare equal: a restarted server leaves members that it only restored out of its hash.
+/// Suspects never compare equal. A restarted server lists the live members of its previous run as suspects, and
+/// leaves them out of its hash until it hears of them.
 fn is_same(one: &Member, other: &Member) -> bool {
     let compared_fields = |member: &Member| {
         let record = &member.record;

@@ -15,7 +15,7 @@ use super::output::{print, print_or_fail};
 use super::selection::{RunOptions, Selection};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
-use crate::primitives::jobs::{each, gathered, lock};
+use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::Level;
@@ -152,7 +152,7 @@ fn perform<S: ValueEnum + Copy + Send + Sync>(
         if must_stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
 
-    let PresetTotals { runs, failures, print_error } = gathered(totals);
+    let PresetTotals { runs, failures, print_error } = into_inner(totals);
     let failed = failures.len() as u64;
     // The error of a closed stdout ends the process with exit code 0, so it must not hide a failure.
     if failed == 0

@@ -16,7 +16,7 @@ use super::progress::ProgressLine;
 use super::selection::{RunOptions, Selection, check_supported, pick, read_scenario};
 use super::{CliError, Exit, account, failure};
 use crate::analysis::page;
-use crate::primitives::jobs::{gathered, lock};
+use crate::primitives::jobs::{into_inner, lock};
 use crate::results::report::Report;
 use crate::scenario::Shape;
 use crate::search::campaign::{self, Campaign, FAILURES_MAX, Listener, Progress, Runs, Summary};
@@ -224,7 +224,7 @@ pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
         print(text(&summary, args, campaign.level))?;
     }
     if let Some(junit) = junit {
-        let mut cases: Vec<Case> = gathered(reporter.failed).into_values().collect();
+        let mut cases: Vec<Case> = into_inner(reporter.failed).into_values().collect();
         cases.extend(Case::passing_seeds(summary.runs - summary.failures.len() as u64));
         if args.require_marks {
             cases.push(marks_case(&summary));

@@ -16,7 +16,7 @@ use super::output::{number, print, print_json, render_table, table};
 use super::selection::{RunOptions, Selection};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
-use crate::primitives::jobs::{each, gathered, lock};
+use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::{Level, NotRun};
@@ -134,7 +134,7 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
         if totals.failures.len() >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
 
-    let mut totals = gathered(totals);
+    let mut totals = into_inner(totals);
     match totals.error.take() {
         Some(error) => Err(error),
         None => Ok(totals),

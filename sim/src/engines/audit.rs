@@ -329,7 +329,7 @@ fn queues_of<D: Document>(cluster: &Cluster<D>, node: usize) -> Vec<Queue> {
 /// A server's peers, sorted by id. Empty if its disk may be out of date.
 fn members_of<D: Document>(cluster: &Cluster<D>, facts: &Facts, node: usize) -> Vec<KnownMember> {
     let Some(here) = cluster.active(node) else { return Vec::new() };
-    if facts.outside.contains(&node) || here.engine.is_disk_full() || here.engine.is_storage_failed() {
+    if facts.unhealed.contains(&node) || here.engine.is_disk_full() || here.engine.is_storage_failed() {
         return Vec::new();
     }
 
@@ -369,7 +369,7 @@ fn has_ideal_conditions<D: Document>(cluster: &Cluster<D>) -> bool {
     let network = &cluster.scenario.network;
     let is_lossy = network.loss_per_mille_most() > 0 || network.links.iter().any(|link| link.bytes_per_s.is_some());
     // A repair in small pieces (*windows*) pays the overhead of a frame more often.
-    let has_tight_limits = cluster.scenario.bounds.has_small_windows() || !cluster.scenario.bounds.takes_all();
+    let has_tight_limits = cluster.scenario.bounds.has_small_windows() || !cluster.scenario.bounds.has_default_queues();
     cluster.counts.faults == 0 && !is_lossy && !has_tight_limits
 }
 
@@ -378,7 +378,7 @@ fn read_replicas<D: Document>(world: &mut World<D>, target: &Target) -> Vec<(usi
     let id = target.id();
     let holders: Vec<usize> = (0..world.cluster.nodes.len())
         .filter(|&node| target.is_held_in(&world.cluster.nodes[node].spec.zone))
-        .filter(|&node| world.cluster.nodes[node].running.is_some() && !world.referee.facts.outside.contains(&node))
+        .filter(|&node| world.cluster.nodes[node].running.is_some() && !world.referee.facts.unhealed.contains(&node))
         .collect();
 
     world.answers = Answers::default();

@@ -64,7 +64,7 @@ impl Clients {
         self.check_shown(cluster, &mut referee.at(cluster.now), process, &operation.target, answer, true);
 
         let document = cluster.scenario.document;
-        let drawn = edits::of_operation(&cluster.scenario, &operation, &base, document);
+        let drawn = edits::draw_edit(&cluster.scenario, &operation, &base, document);
         cluster.trace.log(cluster.now, process.node, || {
             let edit: String = format!("{:?}", drawn.edit).chars().take(1_000).collect();
             format!("asked w{}: {edit}", operation.id)

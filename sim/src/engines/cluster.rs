@@ -155,7 +155,7 @@ impl<D: Document> Cluster<D> {
 
     /// The running engines in the healed core.
     pub(super) fn core_engines(&self, facts: &Facts) -> impl Iterator<Item = (usize, &Engine<D>)> {
-        let core = self.nodes.iter().filter(|node| !facts.outside.contains(&node.index));
+        let core = self.nodes.iter().filter(|node| !facts.unhealed.contains(&node.index));
         core.filter_map(|node| Some((node.index, &node.running.as_ref()?.engine)))
     }
 

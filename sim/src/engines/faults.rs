@@ -172,7 +172,7 @@ impl<D: Document> World<D> {
 
     /// Starts or ends a disk fault, and gives the disk the combined effect of its active faults.
     fn set_disk_fault(&mut self, node: usize, index: usize, on: bool) {
-        let condition = self.disk_faults.change((index, on), &self.cluster.scenario.faults, node);
+        let condition = self.disk_faults.set_active(index, on, &self.cluster.scenario.faults, node);
         let disk = &mut self.cluster.nodes[node].disk;
         disk.full = condition.full;
         disk.reads_fail = condition.reads_fail;
@@ -202,7 +202,7 @@ impl<D: Document> World<D> {
 
         // Servers outside the core may stay partly reachable.
         self.cluster.calm.end(self.cluster.now);
-        self.referee.facts.outside = (0..self.cluster.nodes.len()).filter(|node| !core.contains(node)).collect();
+        self.referee.facts.unhealed = (0..self.cluster.nodes.len()).filter(|node| !core.contains(node)).collect();
         self.cluster.links_changed();
     }
 

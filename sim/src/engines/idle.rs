@@ -63,7 +63,7 @@ pub(super) fn measure_idle<D: Document>(world: &mut World<D>) {
 /// Whether the idle budgets apply to this run.
 fn has_idle_budget<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> bool {
     // Loss and partly reachable servers cause extra probes.
-    if cluster.scenario.network.loss_per_mille_most() > IDLE_LOSS_MAX || !facts.outside.is_empty() {
+    if cluster.scenario.network.loss_per_mille_most() > IDLE_LOSS_MAX || !facts.unhealed.is_empty() {
         return false;
     }
 

@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::queue::SimEvent;
 use crate::checker::Referee;
 use crate::models::hostile::{Endpoints, Hostile};
-use crate::models::later::Later;
+use crate::models::later::LaterRelease;
 use crate::models::network::{Plan, Process};
 use crate::models::node::ReadFor;
 use crate::scenario::Target;
@@ -78,7 +78,7 @@ pub(super) fn on_forged_read<D: Document>(
 }
 
 /// Lets a server of a later version follow a real datagram with an unknown one.
-pub(super) fn send_unknown<D: Document>(cluster: &mut Cluster<D>, later: &mut Later, node: usize, to: usize) {
+pub(super) fn send_unknown<D: Document>(cluster: &mut Cluster<D>, later: &mut LaterRelease, node: usize, to: usize) {
     let to = cluster.nodes[to].key.node_id();
     if is_later(cluster, node)
         && let Some(unknown) = later.datagram()

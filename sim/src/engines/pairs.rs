@@ -312,7 +312,7 @@ pub(super) fn stream_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Op
         return None;
     }
 
-    let core: Vec<usize> = (0..cluster.nodes.len()).filter(|node| !facts.outside.contains(node)).collect();
+    let core: Vec<usize> = (0..cluster.nodes.len()).filter(|node| !facts.unhealed.contains(node)).collect();
     for &node in &core {
         let Some(here) = cluster.active(node) else { continue };
         for &other in &core {

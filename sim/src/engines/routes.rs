@@ -57,7 +57,7 @@ impl Routes {
 fn needs_relay<D: Document>(cluster: &Cluster<D>, node: usize, other: usize) -> bool {
     let is_partitioned = cluster.links.is_blocked(node, other) && cluster.links.is_blocked(other, node);
     // Reduced queues may be too small for relaying.
-    if !is_partitioned || !cluster.scenario.bounds.takes_all() || cluster.active(other).is_none() {
+    if !is_partitioned || !cluster.scenario.bounds.has_default_queues() || cluster.active(other).is_none() {
         return false;
     }
 

@@ -15,9 +15,9 @@ use crate::observation::watch::{End, Watch};
 use crate::scenario::Scenario;
 
 /// A world that its caller advances step by step. It has no final audit.
-pub(crate) struct Manual<D: Document>(World<D>);
+pub(crate) struct ManualWorld<D: Document>(World<D>);
 
-impl<D: Document> Manual<D> {
+impl<D: Document> ManualWorld<D> {
     pub(crate) fn new(scenario: Scenario) -> Self {
         Self(World::new(scenario, Faults::default(), Watch::default(), None))
     }
@@ -50,7 +50,7 @@ impl<D: Document> Manual<D> {
     }
 
     /// The first violation, if any.
-    pub(crate) fn broken(&self) -> Option<String> {
+    pub(crate) fn first_violation(&self) -> Option<String> {
         self.0.referee.violations.first().map(ToString::to_string)
     }
 
@@ -63,7 +63,7 @@ impl<D: Document> Manual<D> {
     }
 
     /// Schedules a server's start for now.
-    pub(crate) fn begin(&mut self, node: usize) {
+    pub(crate) fn start(&mut self, node: usize) {
         self.0.cluster.schedule(self.0.cluster.now, SimEvent::Start(node));
     }
 

@@ -55,8 +55,8 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
     write_off_dead_disks(&world.cluster, &mut world.referee);
 
     // The deadline counts from when the data that faults have delayed has arrived.
-    let outside = &world.referee.facts.outside;
-    let streams_clear_at = world.cluster.streams.clear_at(|node| !outside.contains(&node));
+    let unhealed = &world.referee.facts.unhealed;
+    let streams_clear_at = world.cluster.streams.clear_at(|node| !unhealed.contains(&node));
     let since = world.cluster.calm.last_disturbance().max(faults_ended).max(streams_clear_at);
     let end = since + settle_bound(world.cluster.nodes.len());
 
@@ -78,7 +78,7 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
 
 /// Writes held only by permanently stopped servers count as on a lost disk.
 fn write_off_dead_disks<D: Document>(cluster: &Cluster<D>, referee: &mut Referee) {
-    let live = |node: &usize| cluster.nodes[*node].held_down == 0 && !referee.facts.outside.contains(node);
+    let live = |node: &usize| cluster.nodes[*node].held_down == 0 && !referee.facts.unhealed.contains(node);
     let (living, dead): (Vec<usize>, Vec<usize>) = (0..cluster.nodes.len()).partition(live);
     for node in dead {
         let held: Vec<_> = referee.facts.tap.nodes[node].durable.iter().copied().collect();
@@ -111,7 +111,7 @@ pub(super) fn replicas<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Vec<
 
 /// The first read or write that a server in the healed core has not answered.
 fn unanswered<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
-    for node in cluster.nodes.iter().filter(|node| !facts.outside.contains(&node.index)) {
+    for node in cluster.nodes.iter().filter(|node| !facts.unhealed.contains(&node.index)) {
         if let Some(running) = &node.running
             && let Some(read) = running.reads.values().next()
         {
@@ -120,7 +120,7 @@ fn unanswered<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
         }
     }
 
-    let mut writes = facts.ledger.writes().filter(|write| !facts.outside.contains(&write.operation.node));
+    let mut writes = facts.ledger.writes().filter(|write| !facts.unhealed.contains(&write.operation.node));
     let write = writes.find(|write| write.outcome == Outcome::Pending)?;
     let detail = format!("w{} was asked at {}", write.operation.id, write.asked);
     Some(Gap { invariant: Invariant::Answered, node: write.operation.node, detail })

@@ -43,13 +43,13 @@ pub(super) fn on_acknowledged<D: Document>(
         return;
     }
     let Some(number) = cx.facts.tap.number_of_write(id) else { return };
-    if cluster.datagrams_pass() && cluster.scenario.bounds.repairs_soon() {
+    if cluster.datagrams_pass() && cluster.scenario.bounds.repairs_at_full_speed() {
         cluster.schedule(cluster.now + STALL_MAX, SimEvent::Overdue(number));
     }
 
     // The push can be judged only if the streams have had time to open, and no queue drops it.
     let Some((quiet, timing)) = cluster.quiet() else { return };
-    if quiet < timing.stream() || !cluster.scenario.bounds.takes_all() || cluster.active_seeds() < 2 {
+    if quiet < timing.stream() || !cluster.scenario.bounds.has_default_queues() || cluster.active_seeds() < 2 {
         return;
     }
 

@@ -50,7 +50,7 @@ impl Upgrades {
 
     /// A pending release prevents convergence.
     pub(super) fn release_gap<D: Document>(&self, cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
-        let (node, document) = self.unreleased(cluster).into_iter().find(|(node, _)| !facts.outside.contains(node))?;
+        let (node, document) = self.unreleased(cluster).into_iter().find(|(node, _)| !facts.unhealed.contains(node))?;
         Some(Gap { invariant: Invariant::Answered, node, detail: format!("{document} is not released") })
     }
 

@@ -12,7 +12,7 @@ use super::request::{Answer, Request, body};
 use super::status::scopes;
 use super::{Findings, SharedSite, living};
 use crate::checker::Invariant;
-use crate::checker::queues::{is_emptied, queue_max};
+use crate::checker::queues::{must_drain, queue_max};
 use crate::primitives::shared::Shared;
 use crate::scenario::Scenario;
 
@@ -112,7 +112,7 @@ impl Inspector {
                 return;
             }
 
-            let held = queues(&status).into_iter().flatten().filter(|queue| queue.depth > 0 && is_emptied(&queue.name));
+            let held = queues(&status).into_iter().flatten().filter(|queue| queue.depth > 0 && must_drain(&queue.name));
             let was_held = |queue: &Queue| left.as_ref().is_none_or(|left| left.contains_key(&queue.name));
             let held: BTreeMap<_, _> = held.filter(was_held).map(|queue| (queue.name, queue.depth)).collect();
             if held.is_empty() {

@@ -14,7 +14,7 @@ use crate::scenario::{BOARDS, Bounds, DocumentKind, LARGE, Operation, Scenario};
 const FAST_LINK_BYTES_PER_S: u64 = 10_000_000;
 
 /// Draws the edit of a `patch` operation from `base`, the state that its client has read, and predicts the result.
-pub(crate) fn of_operation(scenario: &Scenario, operation: &Operation, base: &Base, document: DocumentKind) -> Drawn {
+pub(crate) fn draw_edit(scenario: &Scenario, operation: &Operation, base: &Base, document: DocumentKind) -> Drawn {
     if operation.target.collection == BOARDS {
         return board_edit(operation.id, base, document);
     }
@@ -46,7 +46,7 @@ fn board_edit(id: u32, base: &Base, document: DocumentKind) -> Drawn {
 fn allows_large_changes(scenario: &Scenario) -> bool {
     let defaults = Bounds::default();
     let is_slow = |bytes_per_s: Option<u64>| bytes_per_s.is_some_and(|bytes| bytes < FAST_LINK_BYTES_PER_S);
-    scenario.bounds.takes_all()
+    scenario.bounds.has_default_queues()
         && scenario.bounds.window_bytes == defaults.window_bytes
         && scenario.bounds.orphan_bytes == defaults.orphan_bytes
         && !scenario.network.links.iter().any(|link| is_slow(link.bytes_per_s))

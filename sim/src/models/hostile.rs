@@ -111,7 +111,7 @@ impl Hostile {
     }
 
     /// Whether a change was forged with content that does not apply.
-    pub(crate) fn fails_trial(&self, hash: &ChangeHash) -> bool {
+    pub(crate) fn fails_verification(&self, hash: &ChangeHash) -> bool {
         self.forged(hash).is_some_and(|forged| matches!(forged.content, Content::Into(..)))
     }
 

@@ -13,9 +13,9 @@ const FRAME_BYTES_MAX: usize = 2_000;
 
 /// Draws the messages of a later release.
 #[derive(Debug)]
-pub(crate) struct Later(Draw);
+pub(crate) struct LaterRelease(Draw);
 
-impl Later {
+impl LaterRelease {
     pub(crate) const fn new(draw: Draw) -> Self {
         Self(draw)
     }

@@ -97,7 +97,7 @@ struct Host {
 
 /// The traffic of a run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct TrafficCounts {
     pub(crate) datagrams: u64,
     pub(crate) lost: u64,
     pub(crate) frames: u64,
@@ -179,7 +179,7 @@ pub(crate) struct Links {
     uplinks: Vec<Uplink>,
     /// The faults that apply to all links.
     faults: PacketFaults,
-    pub(crate) counts: Counts,
+    pub(crate) counts: TrafficCounts,
 }
 
 impl Links {
@@ -195,7 +195,7 @@ impl Links {
             seed,
             uplinks: vec![Uplink::default(); nodes.len()],
             faults: PacketFaults::default(),
-            counts: Counts::default(),
+            counts: TrafficCounts::default(),
         }
     }
 

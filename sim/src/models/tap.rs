@@ -86,6 +86,20 @@ impl Tap {
         self.by_hash.get(hash).copied()
     }
 
+    /// These changes and their ancestors. Ascending numbers are a causal order.
+    pub(crate) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
+        let mut stack: Vec<_> = heads.into_iter().collect();
+        let mut found = BTreeSet::new();
+        while let Some(hash) = stack.pop() {
+            if let Some(number) = self.number_of(hash)
+                && found.insert(number)
+            {
+                stack.extend(&self.change(number).deps);
+            }
+        }
+        found
+    }
+
     /// The write's first change.
     pub(crate) fn number_of_write(&self, id: u32) -> Option<ChangeNo> {
         self.by_write.get(&id).copied()

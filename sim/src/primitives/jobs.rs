@@ -29,7 +29,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Takes the results out of a mutex once all threads have finished. Ignores poisoning.
-pub(crate) fn gathered<T>(mutex: Mutex<T>) -> T {
+pub(crate) fn into_inner<T>(mutex: Mutex<T>) -> T {
     mutex.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -44,7 +44,7 @@ mod tests {
             lock(&ran).push(number);
             if number < 50 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        let mut ran = gathered(ran);
+        let mut ran = into_inner(ran);
         ran.sort_unstable();
         assert!(ran.iter().copied().eq(10..10 + ran.len() as u64), "{ran:?}");
         assert!((41..=44).contains(&ran.len()), "{ran:?}");

@@ -27,7 +27,7 @@ const LINES_MAX: usize = 400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It is still in flight.
-    UnderWay,
+    InFlight,
     Arrived(Instant),
     Lost,
     /// A partition dropped it.
@@ -51,7 +51,7 @@ pub(crate) struct Message {
 
 /// One run of a server's process.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Life {
+pub(crate) struct ProcessSpan {
     pub(crate) starts: Instant,
     pub(crate) ends: Option<(Instant, End)>,
 }
@@ -77,7 +77,7 @@ pub(crate) struct FaultSpan {
 pub struct Recording {
     pub(crate) messages: Messages,
     /// The processes of each server, oldest first.
-    pub(crate) lives: BTreeMap<usize, Vec<Life>>,
+    pub(crate) lives: BTreeMap<usize, Vec<ProcessSpan>>,
     /// The start and end of each pause, by server.
     pub(crate) pauses: BTreeMap<usize, Vec<(Instant, Option<Instant>)>>,
     pub(crate) faults: Vec<FaultSpan>,
@@ -87,7 +87,7 @@ pub struct Recording {
     /// Each change of a scope's status, by server and scope.
     pub(crate) scopes: BTreeMap<(usize, Scope), Vec<(Instant, ScopeStatus)>>,
     /// Each change in a membership view: time, observer, subject and new status.
-    pub(crate) beliefs: Vec<(Instant, usize, usize, Status)>,
+    pub(crate) member_changes: Vec<(Instant, usize, usize, Status)>,
     /// Each start of a repair: time, server and scope.
     pub(crate) repairs: Vec<(Instant, usize, Scope)>,
     pub(crate) spread: Spread,
@@ -113,7 +113,9 @@ impl Observer for Recording {
         self.spread.observe(now, &what);
 
         match what {
-            Observed::Starts { node } => self.lives.entry(node).or_default().push(Life { starts: now, ends: None }),
+            Observed::Starts { node } => {
+                self.lives.entry(node).or_default().push(ProcessSpan { starts: now, ends: None })
+            }
             Observed::Ends { node, how } => self.on_end(now, node, how),
             Observed::Pauses { node, on } => self.on_pause(now, node, on),
             Observed::FaultBegins(fault) => self.faults.push(FaultSpan { fault, begins: now, ends: None }),
@@ -133,12 +135,14 @@ impl Observer for Recording {
             }
             Observed::Frame { end, from, to, bytes } => {
                 let kind = Kind::of_frame(&bytes);
-                self.send_on(end, Message { sent: now, from, to, kind, bytes: bytes.len(), fate: Fate::UnderWay });
+                self.send_on(end, Message { sent: now, from, to, kind, bytes: bytes.len(), fate: Fate::InFlight });
             }
             Observed::FrameArrives { end } => self.on_frame_arrival(now, end),
             Observed::StreamEnds { end } => self.on_stream_end(now, end),
 
-            Observed::Member { observer, subject, status } => self.beliefs.push((now, observer, subject, status)),
+            Observed::Member { observer, subject, status } => {
+                self.member_changes.push((now, observer, subject, status))
+            }
             Observed::Scopes { node, scopes } => {
                 for scope in scopes {
                     self.on_scope(now, node, scope);
@@ -153,7 +157,7 @@ impl Observer for Recording {
 
 impl Recording {
     /// Ends a run that has panicked. Returns the time of its last event.
-    pub(crate) fn break_off(&mut self) -> Instant {
+    pub(crate) fn abort(&mut self) -> Instant {
         self.finish(self.last, Vec::new());
         self.last
     }
@@ -238,7 +242,7 @@ impl Recording {
     fn lose_frames_to(&mut self, now: Instant, end: (u64, usize)) {
         for at in self.in_flight.get(&end).into_iter().flatten() {
             if let Some(message) = self.messages.get_mut(*at)
-                && message.fate == Fate::UnderWay
+                && message.fate == Fate::InFlight
             {
                 message.fate = Fate::StreamEnded(now);
             }
@@ -275,7 +279,7 @@ impl Recording {
         for message in self.messages.iter_mut() {
             let Fate::Arrived(at) = message.fate else { continue };
             if at > now {
-                message.fate = Fate::UnderWay;
+                message.fate = Fate::InFlight;
             } else if !was_running(&self.lives, message.to, at) {
                 message.fate = Fate::ReceiverDown(at);
             }
@@ -284,7 +288,7 @@ impl Recording {
 }
 
 /// Whether a server had a process at a given time.
-fn was_running(lives: &BTreeMap<usize, Vec<Life>>, node: usize, at: Instant) -> bool {
+fn was_running(lives: &BTreeMap<usize, Vec<ProcessSpan>>, node: usize, at: Instant) -> bool {
     let Some(lives) = lives.get(&node) else { return false };
     let started = lives.partition_point(|life| life.starts <= at);
     let Some(latest) = lives[..started].last() else { return false };

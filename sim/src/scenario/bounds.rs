@@ -113,7 +113,7 @@ impl Bounds {
     /// The documents of a large bulk load: as many as replicate in half a minute. `None` if the limits are too small
     /// for such a load.
     pub(super) fn large_load_documents(&self) -> Option<u64> {
-        if !self.takes_all() || self.serves_per_peer != Self::default().serves_per_peer {
+        if !self.has_default_queues() || self.serves_per_peer != Self::default().serves_per_peer {
             return None;
         }
         Some(if self.has_small_windows() { 2_500 } else { 4_500 })
@@ -124,7 +124,7 @@ impl Bounds {
     }
 
     /// Whether repair runs at production speed.
-    pub(crate) fn repairs_soon(&self) -> bool {
+    pub(crate) fn repairs_at_full_speed(&self) -> bool {
         let default = Self::default();
         self.incoming_bytes == default.incoming_bytes
             && self.persist_bytes == default.persist_bytes
@@ -139,7 +139,7 @@ impl Bounds {
     }
 
     /// Whether queues are large enough for all peer traffic.
-    pub(crate) fn takes_all(&self) -> bool {
+    pub(crate) fn has_default_queues(&self) -> bool {
         let default = Self::default();
         self.incoming_bytes == default.incoming_bytes
             && self.persist_bytes == default.persist_bytes

@@ -21,7 +21,7 @@ pub(crate) struct DiskFaults(BTreeSet<usize>);
 impl DiskFaults {
     /// Starts or ends a fault and returns the resulting state of `node`'s disk.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others leave disks as they are")]
-    pub(crate) fn change(&mut self, (index, on): (usize, bool), faults: &[Fault], node: usize) -> DiskCondition {
+    pub(crate) fn set_active(&mut self, index: usize, on: bool, faults: &[Fault], node: usize) -> DiskCondition {
         if on {
             self.0.insert(index);
         } else {
@@ -53,7 +53,7 @@ mod tests {
             [FaultKind::DiskFull { node: 1 }, FaultKind::DiskFull { node: 1 }, FaultKind::ReadFails { node: 0 }];
         let faults = faults.map(|kind| Fault::new(0, Some(1), kind));
         let mut disk_faults = DiskFaults::default();
-        let mut change = |index, on| disk_faults.change((index, on), &faults, 1);
+        let mut change = |index, on| disk_faults.set_active(index, on, &faults, 1);
         assert!(change(0, true).full && change(1, true).full && change(1, false).full);
         assert!(!change(2, true).reads_fail, "the fault is on another server");
         assert_eq!(change(0, false), DiskCondition::default());

@@ -271,7 +271,7 @@ impl Fault {
 
     /// Whether stored data may become permanently unavailable.
     #[must_use]
-    pub(crate) fn takes_disk_away(&self) -> bool {
+    pub(crate) fn may_lose_data(&self) -> bool {
         let is_lost = matches!(
             self.kind,
             FaultKind::Restore { .. }

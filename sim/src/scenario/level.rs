@@ -94,7 +94,7 @@ impl Level {
     }
 
     /// Adapts a generated scenario to this level: removes unsupported features, and may add the workloads of level 2.
-    pub(crate) fn cut_to_size(self, mut scenario: Scenario) -> Scenario {
+    pub(crate) fn adapt(self, mut scenario: Scenario) -> Scenario {
         if self == Self::Processes {
             scenario.bounds = Bounds::default();
             scenario.hasty = false;
@@ -160,7 +160,7 @@ mod tests {
         for seed in 0..200 {
             let drawn = Scenario::generate(seed, &shape);
             outlasting += drawn.faults.iter().filter(|fault| fault.ends_at_ms() > Some(drawn.quiet_at_ms)).count();
-            assert_eq!(Level::Processes.cut_to_size(drawn).check(), Ok(()), "seed {seed}");
+            assert_eq!(Level::Processes.adapt(drawn).check(), Ok(()), "seed {seed}");
         }
         assert!(outlasting > 0, "no seed has drawn the case");
     }

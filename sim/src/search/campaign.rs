@@ -256,9 +256,9 @@ pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotR
         if progress.failures >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
 
-    match jobs::gathered(not_run) {
+    match jobs::into_inner(not_run) {
         Some(why) => Err(why),
-        None => Ok(jobs::gathered(totals).finish()),
+        None => Ok(jobs::into_inner(totals).finish()),
     }
 }
 

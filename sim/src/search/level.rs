@@ -20,8 +20,8 @@ impl Level {
             #[cfg(feature = "l2")]
             Self::Servers => crate::servers::generate(seed, shape),
             #[cfg(not(feature = "l2"))]
-            Self::Servers => self.cut_to_size(Scenario::generate(seed, shape)),
-            Self::Processes => self.cut_to_size(Scenario::generate(seed, shape)),
+            Self::Servers => self.adapt(Scenario::generate(seed, shape)),
+            Self::Processes => self.adapt(Scenario::generate(seed, shape)),
         }
     }
 

@@ -92,7 +92,7 @@ pub fn detect(fault: Fault, length: Option<Length>, first: u64, seeds_max: u64, 
         ControlFlow::Break(())
     });
 
-    let (seed, violation) = jobs::gathered(found).pop_first().unzip();
+    let (seed, violation) = jobs::into_inner(found).pop_first().unzip();
     Detection {
         area: fault.area().name(),
         name: fault.name(),

@@ -14,7 +14,7 @@ use knot_netcheck::{Cause, Diagnosis, Limits, Pair, Party, Prober, Responder, Se
 use self::sockets::{Fabric, NODES, ProbeHost, address};
 use crate::draw::Draw;
 use crate::models::network::Links;
-use crate::primitives::jobs::{each, gathered, lock};
+use crate::primitives::jobs::{each, into_inner, lock};
 use crate::scenario::{FaultKind, NetworkSpec, NodeSpec, Packets, Spread};
 
 /// How long a probe holds its connection open.
@@ -54,7 +54,7 @@ pub(crate) fn campaign(seeds: Range<u64>, thorough: bool, jobs: usize) -> BTreeM
         lock(&table).entry(truth.name).or_default().add(&truth, &diagnosis);
         ControlFlow::Continue(())
     });
-    gathered(table)
+    into_inner(table)
 }
 
 impl GroundTruth {

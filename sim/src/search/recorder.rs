@@ -44,7 +44,7 @@ pub(crate) fn record_with(mut watch: Watch, run: impl FnOnce(Watch) -> Report) -
 
     // The report of a panic has no time, so take it from the recording.
     if report.violations.iter().any(|violation| violation.invariant == Invariant::NoPanic) {
-        report.simulated_us = recording.break_off().as_micros();
+        report.simulated_us = recording.abort().as_micros();
         for violation in &mut report.violations {
             violation.at_us = report.simulated_us;
         }

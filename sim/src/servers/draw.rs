@@ -12,7 +12,7 @@ const PER_SECOND_MAX: u64 = 10;
 /// Level 1's scenario without unsupported faults, with fewer operations and with disk corruption.
 pub(crate) fn generate(seed: u64, shape: &Shape) -> Scenario {
     let drawn = Scenario::generate(seed, &Shape { document: DocumentKind::Automerge, ..*shape });
-    let mut scenario = Level::Servers.cut_to_size(drawn);
+    let mut scenario = Level::Servers.adapt(drawn);
 
     let kept_per_mille = PER_SECOND_MAX * scenario.quiet_at_ms / scenario.operations.len().max(1) as u64;
     let mut kept = Draw::new(seed, "kept operations");

@@ -25,7 +25,7 @@ use super::{Planted, provider};
 use crate::checker::Invariant;
 use crate::draw::Draw;
 use crate::harness::{Findings, Loss, TOKEN, config};
-use crate::models::later::Later;
+use crate::models::later::LaterRelease;
 use crate::models::network::Process;
 use crate::models::node::hasty;
 use crate::observation::watch::End;
@@ -65,7 +65,7 @@ struct HostState {
     randomness: Draw,
     /// Draws the duration of each commit.
     commits: Draw,
-    later: Later,
+    later: LaterRelease,
     /// The delay that a slow disk adds to every commit.
     slow: Duration,
     /// How far the wall clock is ahead.
@@ -117,7 +117,7 @@ impl Host {
             machine: Shared::new(HostState {
                 randomness: draw("randomness"),
                 commits: draw("commits"),
-                later: Later::new(draw("later version")),
+                later: LaterRelease::new(draw("later version")),
                 slow: Duration::ZERO,
                 offset_s: scenario.nodes[node].clock_offset_s,
                 replaced: 0,

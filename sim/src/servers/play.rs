@@ -164,7 +164,7 @@ impl<'a> SimulatedMachines<'a> {
     }
 
     fn update_disk_faults(&mut self, node: usize, index: usize, on: bool) {
-        let condition = self.disk_faults.change((index, on), &self.scenario.faults, node);
+        let condition = self.disk_faults.set_active(index, on, &self.scenario.faults, node);
         self.hosts[node].disk.set_full(condition.full);
         self.hosts[node].disk.set_reads_fail(condition.reads_fail);
         self.hosts[node].set_slow(condition.slow.unwrap_or_default());

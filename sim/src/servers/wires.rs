@@ -150,7 +150,7 @@ impl Network {
         all
     }
 
-    pub(super) fn counts(&self) -> crate::models::network::Counts {
+    pub(super) fn counts(&self) -> crate::models::network::TrafficCounts {
         self.links.counts
     }
 
@@ -502,7 +502,7 @@ impl Network {
 
         let now = self.local_now();
         if let Some(far) = self.streams.far_end(process, session) {
-            let message = Message { sent: now, from, to, kind: Kind::Stream, bytes: bytes.len(), fate: Fate::UnderWay };
+            let message = Message { sent: now, from, to, kind: Kind::Stream, bytes: bytes.len(), fate: Fate::InFlight };
             self.recording.send_on(far, message);
         }
 

@@ -334,7 +334,7 @@ fn messages(drawn: &[Message]) -> Messages {
         let took = |at: Instant| i64::try_from(at.as_micros().saturating_sub(sent)).unwrap_or(i64::MAX);
         let (took, lost) = match message.fate {
             Fate::Arrived(at) => (took(at), None),
-            Fate::UnderWay => (-1, Some("still in flight")),
+            Fate::InFlight => (-1, Some("still in flight")),
             Fate::Lost => (-1, Some("lost")),
             Fate::Blocked => (-1, Some("link cut")),
             Fate::ReceiverDown(at) => (-took(at).max(1), Some("receiver down")),
@@ -470,7 +470,7 @@ fn roots(page: &Page<'_>, scopes: &[Scope], most: usize, all_from: u64) -> Roots
 }
 
 fn beliefs(page: &Page<'_>, most: usize) -> Vec<(u64, usize, usize, &'static str)> {
-    last(&page.report.recording.beliefs, most)
+    last(&page.report.recording.member_changes, most)
         .map(|(at, observer, subject, status)| (at.as_micros(), *observer, *subject, status_name(*status)))
         .collect()
 }

@@ -10,7 +10,7 @@ use knot_engine::{Instant, Retention};
 use serde::Serialize;
 
 use super::{IDLE, NEVER_MS, STEP, WARM_UP_INTRODUCED, millis, scenario, target};
-use crate::engines::Manual;
+use crate::engines::ManualWorld;
 use crate::scenario::{Action, Operation, Target};
 
 /// Each phase takes whole rounds: at least this many, and at least [`IDLE`].
@@ -64,7 +64,7 @@ struct TrafficSnapshot {
 
 /// A cluster that advances by whole stability rounds.
 struct ReplicationRun {
-    world: Manual<ModelDocument>,
+    world: ManualWorld<ModelDocument>,
     round_timeout: Duration,
 }
 
@@ -118,7 +118,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, history: Duration, writes_
 }
 
 /// A cluster whose servers all start at once, and whose writes wait for a manual trigger.
-fn cluster(nodes: usize, zones: usize, seed: u64, history: Duration) -> Manual<ModelDocument> {
+fn cluster(nodes: usize, zones: usize, seed: u64, history: Duration) -> ManualWorld<ModelDocument> {
     let mut scenario = scenario(nodes, zones, seed);
     scenario.bounds.history_ms = Some(millis(history));
     for node in &mut scenario.nodes {
@@ -127,13 +127,17 @@ fn cluster(nodes: usize, zones: usize, seed: u64, history: Duration) -> Manual<M
     scenario.operations = (0..WRITES_MAX).map(|number| write(number, nodes)).collect();
 
     // Servers that start with complete member tables connect only to neighbours, so those of a full mesh must join.
-    if nodes > scenario.bounds.full_mesh { Manual::introduced(scenario) } else { Manual::new(scenario) }
+    if nodes > scenario.bounds.full_mesh { ManualWorld::introduced(scenario) } else { ManualWorld::new(scenario) }
 }
 
 impl ReplicationRun {
     /// Runs until the slowest server enters a round after `at_least`. Returns the number of rounds, or `None` if one
     /// times out.
-    fn rounds(&mut self, at_least: Duration, each_step: &mut impl FnMut(&mut Manual<ModelDocument>)) -> Option<u32> {
+    fn rounds(
+        &mut self,
+        at_least: Duration,
+        each_step: &mut impl FnMut(&mut ManualWorld<ModelDocument>),
+    ) -> Option<u32> {
         let begun = self.world.now();
         let mut rounds = 0;
         while rounds < ROUNDS_MIN || self.world.now().since(begun) < at_least {
@@ -166,7 +170,7 @@ impl ReplicationRun {
 
     /// Why the measurement is invalid: a violation, or servers that hold fewer than `writes` documents.
     fn problem(&self, writes: u64) -> Option<String> {
-        if let Some(violation) = self.world.broken() {
+        if let Some(violation) = self.world.first_violation() {
             return Some(violation);
         }
         let lacking = self.world.engines().filter(|(_, engine)| engine.scopes()[0].documents < writes).count();

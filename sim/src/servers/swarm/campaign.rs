@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use knot_engine::Faults;
 
 use super::{Workload, run_with};
-use crate::primitives::jobs::{each, gathered, lock};
+use crate::primitives::jobs::{each, into_inner, lock};
 use crate::scenario::{FaultKind, ScenarioError};
 use crate::swarm::clients::DynWorkload;
 use crate::swarm::draw::Preset;
@@ -77,7 +77,7 @@ impl Campaign {
             lock(&failures).insert(seed, failure);
             ControlFlow::Break(())
         });
-        gathered(failures).into_values().next().map_or(Ok(()), Err)
+        into_inner(failures).into_values().next().map_or(Ok(()), Err)
     }
 
     /// Runs the text of a scenario file that has the table `[swarm]`.
@@ -103,7 +103,7 @@ impl Campaign {
             bounds.history_ms = None;
             bounds.versions = None;
             bounds.force_leave_after_ms = None;
-            faults.retain(|fault| !fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Evict { .. }));
+            faults.retain(|fault| !fault.may_lose_data() && !matches!(fault.kind, FaultKind::Evict { .. }));
         }
         swarm
     }

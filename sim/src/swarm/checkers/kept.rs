@@ -66,7 +66,7 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
     // cluster take data from all servers.
     let stage = &swarm.stage;
     let may_spread_loss =
-        stage.bounds.force_leave_after_ms.is_some() || stage.faults.iter().any(|fault| fault.takes_disk_away());
+        stage.bounds.force_leave_after_ms.is_some() || stage.faults.iter().any(|fault| fault.may_lose_data());
     if (may_spread_loss && !history.losses.is_empty()) || history.has_restored_cluster_since(write.sent) {
         return false;
     }

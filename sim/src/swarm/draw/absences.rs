@@ -96,7 +96,7 @@ pub(super) fn add_one(swarm: &mut Swarm, draw: &mut Draw) {
         other @ (Absence::Replaced { .. } | Absence::ClusterRestored { .. }) => other,
     };
 
-    swarm.stage.faults.retain(|fault| !fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Evict { .. }));
+    swarm.stage.faults.retain(|fault| !fault.may_lose_data() && !matches!(fault.kind, FaultKind::Evict { .. }));
     add(swarm, &absence, SET_UP_MS + draw.between(1_000, 8_000));
 }
 

@@ -49,7 +49,7 @@ fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
     let remaining_ms = swarm.stage.quiet_at_ms - ends_ms;
 
     // An old disk does most harm if it takes writes before it meets the cluster.
-    if fault.takes_disk_away() && draw.chance(600) {
+    if fault.may_lose_data() && draw.chance(600) {
         let alone_ms = draw.between(1_000, 6_000).min(remaining_ms);
         faults.push(Fault::new(ends_ms, Some(alone_ms), isolation(swarm, node)));
     }
@@ -139,14 +139,14 @@ fn are_incompatible(one: &Fault, other: &Fault) -> bool {
     }
 
     // A machine has one copy of its disk at a time.
-    let shares_disk = one.takes_disk_away() && other.takes_disk_away() && one.kind.nodes() == other.kind.nodes();
+    let shares_disk = one.may_lose_data() && other.may_lose_data() && one.kind.nodes() == other.kind.nodes();
     let overlaps = lasts_until(one, other.at_ms) && lasts_until(other, one.at_ms);
     one.contends_with(other) || other.contends_with(one) || (shares_disk && overlaps)
 }
 
 /// Whether the fault damages or replaces a disk. A restore only rolls it back.
 fn destroys_disk(fault: &Fault) -> bool {
-    fault.kind.damages().is_some() || (fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. }))
+    fault.kind.damages().is_some() || (fault.may_lose_data() && !matches!(fault.kind, FaultKind::Restore { .. }))
 }
 
 /// Whether the fault and the restart after it end at `at_ms` or later.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_engine::{ChangeHash, Etag, Instant};
 
-use crate::checker::Past;
+use crate::checker::ChangeLinks;
 use crate::checker::convergence::Seen;
 use crate::harness::{Answer, is_refusal};
 use crate::models::edits::{Base, Drawn};
@@ -39,7 +39,7 @@ pub(crate) struct Exchange {
 }
 
 /// The changes of a document, as its route `history` lists them.
-pub(crate) type ChangeGraph = Vec<(ChangeHash, Past)>;
+pub(crate) type ChangeGraph = Vec<(ChangeHash, ChangeLinks)>;
 
 /// The state that a client has read, and the edit that it has drawn for that state.
 #[derive(Clone, Debug)]

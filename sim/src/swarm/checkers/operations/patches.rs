@@ -64,7 +64,7 @@ fn check_base_gone(history: &History, referee: &mut Referee, node: usize, etag: 
 pub(super) fn add_facts(scenario: &Scenario, history: &History, facts: &mut Facts) {
     for (target, histories) in &history.operations.histories {
         for (_, changes) in histories {
-            facts.tell_of_changes(target, changes);
+            facts.record_history(target, changes);
         }
     }
 
@@ -74,7 +74,7 @@ pub(super) fn add_facts(scenario: &Scenario, history: &History, facts: &mut Fact
             && let Outcome::Acknowledged { changed: true, .. } = outcome(*at, answer)
             && let Some(Ok(etag)) = answer.body["etag"].as_str().map(str::parse)
         {
-            facts.tell_of_write(operation.id, etag);
+            facts.record_write(operation.id, etag);
         }
     }
 }

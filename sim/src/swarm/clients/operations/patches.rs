@@ -4,7 +4,7 @@ use knot_engine::ChangeHash;
 use knot_engine::documents::{Conflict, ConflictValue};
 use serde_json::Value;
 
-use crate::checker::Past;
+use crate::checker::ChangeLinks;
 use crate::checker::convergence::Seen;
 use crate::harness::{Answer, Request, path};
 use crate::models::edits::{self, Base};
@@ -25,7 +25,7 @@ pub(super) async fn edit(client: Client, index: usize) {
         None => return,
     };
 
-    let drawn = edits::of_operation(scenario, operation, &base, DocumentKind::Automerge);
+    let drawn = edits::draw_edit(scenario, operation, &base, DocumentKind::Automerge);
     let request = Request::edit(target, edits::request(&drawn, operation));
     {
         let operations = &mut client.history.get().operations;
@@ -88,7 +88,7 @@ fn parse_history(body: &Value) -> Option<ChangeGraph> {
     let mut history = ChangeGraph::new();
     for change in body["data"].as_array()? {
         let deps = change["deps"].as_array()?.iter().map(parse_hash).collect::<Option<_>>()?;
-        history.push((parse_hash(&change["hash"])?, Past { deps, is_delete: change["kind"] == "delete" }));
+        history.push((parse_hash(&change["hash"])?, ChangeLinks { deps, is_delete: change["kind"] == "delete" }));
     }
     Some(history)
 }

@@ -1,24 +1,48 @@
-//! Bounded history between peers: reports of [rounds](crate::replication::Report), purged actors, diverged documents.
+//! Tells peers what this node holds, so that all members learn which history they may drop.
 //!
-//! Members pass through numbered *stability rounds*. A node enters the next round once it holds all that every member
-//! held on entering this one. Its *report* says, for each member, the last round for which that is so.
+//! # Rounds and reports
 //!
-//! A node may count a peer's report only once it holds everything that the peer held. Equal roots prove that. In a busy cluster
-//! roots are seldom equal, so the node runs a *full sync*: a repair that leaves no document out and counts only if it is complete.
+//! Members pass through numbered *stability rounds*. A node has *collected* a round from a member once it holds all
+//! that the member held on entering it. The node enters the next round once it has collected this one from every
+//! member. Its *report* (`Progress` on the wire) lists the last round that it has collected from each.
 //!
-//! A report is *news* if counting it is worth such a sync. A peer whose data this node has fetched is a *source*.
+//! 1. B reports "B: 7, C: 7" to A, along with its root.
+//! 2. If A has had that root, it holds all that B held. It collects the report at once: round 7 from both B and C.
+//! 3. In a busy cluster, roots are seldom equal. If the report is *news*, which means that it is worth the cost, A
+//!    runs a full sync with B. It collects the report once that sync is complete.
 //!
-//! The replica also asks for full syncs, by number, before it replays late edits or ends the healing of damaged
-//! documents. A document has *diverged* if a peer's change does not follow the local base. The base with the higher
-//! *rank* then wins.
+//! A peer whose data this node has fetched in either way is a *source*.
 //!
-//! In a cluster that is too large for a full mesh, reports travel along a [`tree`].
+//! In a large cluster, lists of all members cost too much. Reports then carry *tallies*, which sum up many members in
+//! a fixed size, up a [`tree`] to the member at its *top* and down again. A *branch* is the part of a report that
+//! concerns the tree.
+//!
+//! # Syncs for the replica
+//!
+//! The replica also needs a full sync with every peer before it replays late edits or ends the healing of damaged
+//! documents. It numbers these requests from 1, so that a sync that began earlier cannot satisfy a later request.
+//!
+//! # Other parts
+//!
+//! The [`Retainer`] passes the remaining messages about history to these parts:
+//!
+//! | Part | Job |
+//! |---|---|
+//! | [`Purges`] | spreads the knowledge of what was purged |
+//! | [`diverged`] | decides between two different bases of a document |
+//! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
+//! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
+mod diverged;
+mod purges;
+mod send;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::purges::{Purges, compare_purged};
+use self::send::{PeerSession, send_history};
 use self::tree::{LISTS_AFTER, SpanningTree};
 use super::context::{Context, ZONE_SCOPE, scope_index};
 use super::handover::Handover;
@@ -28,7 +52,7 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::{ActorRange, DocKey, RANGES_MAX, Rank, Replica, Report, RoundList, Sum, Synced};
+use crate::replication::{ActorRange, DocKey, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, take_due};
 use crate::wire::history::{Branch, HistoryMessage};
@@ -39,6 +63,8 @@ const SWEEP_STEP: Duration = Duration::from_millis(5);
 /// The pause before another attempt at a full sync. It doubles after each failed one.
 const SYNC_RETRY: Duration = Duration::from_millis(125);
 const SYNC_DOUBLINGS_MAX: u32 = 5;
+/// Stands for the number of a request while the replica waits for no full sync.
+const NO_REQUEST: u64 = 0;
 /// The pause between two attempts to replay late edits or conclude healing.
 const REPLAY_INTERVAL: Duration = Duration::from_secs(1);
 /// A change whose dependencies have not arrived expires no sooner than this.
@@ -57,13 +83,13 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
 
-/// A peer, and the session on which to reach it.
-type PeerSession = (NodeId, SessionId);
-
 pub(super) enum InEvent {
     Enable(Retention),
+    /// Gives the replica the expected members now, without waiting for the next round.
     RefreshMembers,
+    /// This node wants to retire, and asks its peers whether they stay.
     BeginHandover,
+    /// Sets whether the last server of a zone may retire although the zone has documents.
     GiveUpZone(bool),
     CancelHandover,
     SessionOpened {
@@ -87,6 +113,7 @@ pub(super) enum InEvent {
         document: DocumentId,
         peer: NodeId,
     },
+    /// The replica has purges to announce: to one peer, or to all if `to` is `None`.
     Purged {
         to: Option<NodeId>,
         scope: Scope,
@@ -104,19 +131,24 @@ pub(super) enum InEvent {
     },
 }
 
+/// Sends and collects reports, and times the work of retention. The replica decides what to drop.
 #[derive(Debug, Default)]
 pub(super) struct Retainer {
     /// `None` while retention is disabled.
     round: Option<RoundTimer>,
+    /// When to report to the peers.
     report_at: Option<Instant>,
     /// The tree of each scope, in the order of [`Context::scopes`]. `None` in a small cluster.
     trees: Option<[SpanningTree; 2]>,
+    /// When to update this node's place in the trees.
     tree_at: Option<Instant>,
     /// From then on, the next report goes to all neighbours even if a tree carries the rounds.
     refresh_after: Instant,
     /// Identifies the membership from which the replica has its members.
     members_version: Option<MembersVersion>,
+    /// When to take the next step of the sweep.
     sweep_at: Option<Instant>,
+    /// When to start the full syncs that are needed, and check for completed ones.
     sync_at: Option<Instant>,
     replay_after: Instant,
     expire_orphans_after: Instant,
@@ -124,8 +156,7 @@ pub(super) struct Retainer {
     peers: BTreeMap<(Scope, NodeId), PeerProgress>,
     /// Connected peers without a member record yet.
     unknown_zone: BTreeSet<NodeId>,
-    /// The purges to announce, by recipient and scope. A key without a peer addresses all peers.
-    announcements: BTreeMap<(Option<NodeId>, Scope), Announcement>,
+    purges: Purges,
     handover: Handover,
     witnesses: Witnesses,
 }
@@ -164,17 +195,10 @@ struct ReceivedReport {
     branch: Branch,
 }
 
-/// Purged actors and documents that peers have yet to hear of.
-#[derive(Debug, Default)]
-struct Announcement {
-    ranges: Vec<ActorRange>,
-    documents: Vec<DocKey>,
-}
-
 /// What a peer has reported about one scope, and how the full syncs with it have gone.
 #[derive(Debug, Default)]
 struct PeerProgress {
-    /// The latest report, possibly not counted yet.
+    /// The latest report, possibly not collected yet.
     report: Report,
     /// The peer's root at that report.
     root: Sum,
@@ -184,8 +208,9 @@ struct PeerProgress {
     awaits_roots_until: Instant,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
-    /// The scope's `syncs_wanted` when the last complete sync began.
+    /// The number of the replica's latest request that a complete sync has satisfied.
     synced: u64,
+    /// The incomplete syncs in a row, which set the backoff.
     failures: u32,
     retry_after: Instant,
 }
@@ -220,8 +245,8 @@ impl Retainer {
                 self.on_message(cx, repair, (peer, session), scope, message, now)
             }
 
-            InEvent::Diverged { document, peer } => send_diverged(cx, document, peer),
-            InEvent::Purged { to, scope, ranges, documents } => self.announce(to, scope, ranges, documents),
+            InEvent::Diverged { document, peer } => diverged::send_rank(cx, document, peer),
+            InEvent::Purged { to, scope, ranges, documents } => self.purges.announce(to, scope, ranges, documents),
             InEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
                 self.on_full_sync(cx, peer, &scope, &sync, is_complete, now)
             }
@@ -256,22 +281,14 @@ impl Retainer {
         if self.sweep_at.is_none() && cx.replica.is_sweeping() {
             self.sweep_at = Some(now + SWEEP_STEP);
         }
-        if self.sync_at.is_none() && cx.scopes.iter().any(|scope| syncs_wanted(cx, scope).is_some()) {
+        if self.sync_at.is_none() && cx.scopes.iter().any(|scope| pending_sync_request(cx, scope).is_some()) {
             self.sync_at = Some(now + SYNC_RETRY);
         }
     }
 
     /// Sends the queued purges. They must precede the changes of a new document with a purged name.
     pub(super) fn send_announcements(&mut self, cx: &mut Context<'_, impl Document>) {
-        while let Some(((to, scope), Announcement { mut ranges, mut documents })) = self.announcements.pop_first() {
-            let mut peers = cx.holders(&scope);
-            peers.retain(|(peer, _)| to.is_none_or(|to| to == *peer));
-            while !ranges.is_empty() || !documents.is_empty() {
-                let ranges = ranges.split_off(ranges.len().saturating_sub(RANGES_MAX));
-                let documents = documents.split_off(documents.len().saturating_sub(RANGES_MAX));
-                send_history(cx, &peers, &scope, &HistoryMessage::Purged { ranges, documents });
-            }
-        }
+        self.purges.send_announcements(cx);
     }
 
     /// Whether a peer's copy of the data counts when this node retires.
@@ -283,7 +300,8 @@ impl Retainer {
         self.handover.gives_up_zone()
     }
 
-    /// Whether the replica knows which members a round waits for. A tally does not tell that.
+    /// Whether the replica knows which members a round waits for. It does while reports are lists, because a tally
+    /// names no members.
     pub(super) fn knows_awaited(
         &self,
         membership: &Membership,
@@ -330,7 +348,7 @@ impl Retainer {
                 continue;
             };
             if record.zone == cx.config.zone {
-                self.send_progress(cx, &cx.scopes[ZONE_SCOPE], &[(peer, session)], now);
+                self.send_report(cx, &cx.scopes[ZONE_SCOPE], &[(peer, session)], now);
             }
         }
     }
@@ -356,7 +374,8 @@ impl Retainer {
             evicted: cx.membership.evicted().len(),
         };
         let is_unchanged = self.members_version.replace(version) == Some(version);
-        if is_unchanged && self.trees.is_some() {
+        let was_large = self.trees.is_some();
+        if was_large && is_unchanged {
             return;
         }
 
@@ -433,7 +452,7 @@ impl Retainer {
         let Some(state) = cx.replica.scope_state(scope) else { return };
 
         tree.retain(|peer| cx.sessions.of(peer).is_some());
-        let borders_on_earlier = peers.iter().any(|(_, session)| !cx.sessions.takes_hints(*session));
+        let borders_on_earlier = peers.iter().any(|(_, session)| !knows_trees(cx, *session));
         tree.choose_parent(cx.node, state.rounds(), borders_on_earlier);
 
         // Only at the top is this the tally of all members. Elsewhere the replica ignores it.
@@ -441,7 +460,7 @@ impl Retainer {
         cx.replica.collect(scope, cx.node, &own, now);
 
         peers.retain(|&(peer, session)| self.has_new_branch_for(cx, scope, peer, session));
-        self.send_progress(cx, scope, &peers, now);
+        self.send_report(cx, scope, &peers, now);
     }
 
     /// What to tell the peer about the tree. `None` unless the peer takes part in one.
@@ -453,7 +472,7 @@ impl Retainer {
         session: SessionId,
     ) -> Option<Branch> {
         let tree = self.tree(scope)?;
-        if !cx.sessions.takes_hints(session) {
+        if !knows_trees(cx, session) {
             return None;
         }
 
@@ -480,7 +499,7 @@ impl Retainer {
         }
 
         if take_due(&mut self.report_at, now) {
-            self.send_reports(cx, now);
+            self.report_to_all(cx, now);
         }
         if take_due(&mut self.tree_at, now) && !cx.has_left {
             for scope in cx.scopes {
@@ -497,12 +516,12 @@ impl Retainer {
     }
 
     /// Reports to all peers. Where a tree carries the rounds, it does so only once in [`REFRESH_INTERVAL`].
-    fn send_reports(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+    fn report_to_all(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let is_refresh = self.refresh_after <= now;
         for scope in cx.scopes {
             if is_refresh || self.needs_lists(cx.membership, cx.replica, scope, now) {
                 let peers = cx.holders(scope);
-                self.send_progress(cx, scope, &peers, now);
+                self.send_report(cx, scope, &peers, now);
             }
         }
 
@@ -553,7 +572,7 @@ impl Retainer {
         }
         self.schedule_tree_update(now);
 
-        self.send_progress(cx, &Scope::Global, &[(peer, session)], now);
+        self.send_report(cx, &Scope::Global, &[(peer, session)], now);
         self.unknown_zone.insert(peer);
     }
 
@@ -577,13 +596,13 @@ impl Retainer {
 
         match message {
             HistoryMessage::Progress { root, list, purged } => {
-                let progress =
+                let received =
                     ReceivedReport { root: Root { scope, sum: root }, list, purged, branch: Branch::default() };
-                self.on_progress(cx, repair, from, progress, now);
+                self.on_report(cx, repair, from, received, now);
             }
             HistoryMessage::TreeProgress { root, list, purged, branch } => {
-                let progress = ReceivedReport { root: Root { scope, sum: root }, list, purged, branch };
-                self.on_progress(cx, repair, from, progress, now);
+                let received = ReceivedReport { root: Root { scope, sum: root }, list, purged, branch };
+                self.on_report(cx, repair, from, received, now);
             }
             HistoryMessage::CompareAll { request, prefix, sums } => {
                 if !cx.is_congested(session) {
@@ -592,19 +611,13 @@ impl Retainer {
                 }
             }
 
-            HistoryMessage::Purged { ranges, documents } => self.on_purged(cx, scope, &ranges, documents),
+            HistoryMessage::Purged { ranges, documents } => self.purges.handle_purged(cx, scope, &ranges, documents),
             HistoryMessage::WantPurged { sums, after } => {
                 let Some(state) = cx.replica.scope_state(&scope) else { return };
                 let (ranges, next) = state.purged().missing_from(&sums, after);
                 send_history(cx, &[from], &scope, &HistoryMessage::PurgedPage { ranges, next });
             }
-            HistoryMessage::PurgedPage { ranges, next } => {
-                self.on_purged(cx, scope.clone(), &ranges, Vec::new());
-                let was_asked = cx.replica.end_comparing_purged(&scope, peer);
-                if was_asked && next.is_some() {
-                    want_purged(cx, from, &scope, next);
-                }
-            }
+            HistoryMessage::PurgedPage { ranges, next } => self.purges.handle_page(cx, from, &scope, &ranges, next),
 
             HistoryMessage::Retiring { attempt } => {
                 if !self.handover.is_retiring() && !cx.has_left {
@@ -613,36 +626,20 @@ impl Retainer {
             }
             HistoryMessage::Staying { attempt } => self.handover.on_agreed(peer, attempt),
 
-            HistoryMessage::Diverged { document, rank } => on_diverged(cx, repair, peer, document, rank, now),
+            HistoryMessage::Diverged { document, rank } => diverged::handle_rank(cx, repair, peer, document, rank, now),
         }
     }
 
-    /// Learns of a peer's purges, and passes on those that are new here.
-    fn on_purged(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        scope: Scope,
-        ranges: &[ActorRange],
-        documents: Vec<DocKey>,
-    ) {
-        let news = cx.replica.learn_purged(&scope, ranges, &documents);
-        if !news.is_empty() {
-            // In a full mesh, every peer already has the list.
-            let documents = if cx.membership.is_full_mesh() { Vec::new() } else { documents };
-            self.announce(None, scope, news, documents);
-        }
-    }
-
-    fn on_progress(
+    fn on_report(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
         from: PeerSession,
-        progress: ReceivedReport,
+        received: ReceivedReport,
         now: Instant,
     ) {
         let (peer, _) = from;
-        let ReceivedReport { root: Root { scope, sum }, mut list, purged, branch } = progress;
+        let ReceivedReport { root: Root { scope, sum }, mut list, purged, branch } = received;
 
         // The list ends with entries that describe its sender.
         let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
@@ -660,7 +657,7 @@ impl Retainer {
         }
         self.schedule_tree_update(now);
 
-        // The report counts at once if this node holds all that the peer held. Otherwise news needs a full sync.
+        // This node collects the report at once if it holds all that the peer held. Otherwise news needs a full sync.
         let report = Report { list, subtree: branch.subtree, all: branch.all };
         if repair.has_held(&scope, &sum, now) {
             self.collect(cx, &scope, peer, &report, now);
@@ -697,9 +694,10 @@ impl Retainer {
         if is_source && self.round.is_some_and(|round| round.interval > ROOTS_AWAITED_FOR) {
             known.awaits_roots_until = now + ROOTS_AWAITED_FOR;
         }
-        self.send_progress(cx, scope, &[from], now);
+        self.send_report(cx, scope, &[from], now);
     }
 
+    /// Remembers the roots of a new session, in the hope that ordinary repair makes a full sync needless.
     fn on_roots(&mut self, peer: NodeId, roots: Vec<Root>, now: Instant) {
         for Root { scope, sum } in roots {
             if let Some(known) = self.peers.get_mut(&(scope, peer))
@@ -710,7 +708,7 @@ impl Retainer {
         }
     }
 
-    /// Counts a report towards the round. This node must hold everything that the peer held when it sent the report.
+    /// Collects the rounds of a report. This node must hold everything that the peer held when it sent the report.
     fn collect(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -738,7 +736,7 @@ impl Retainer {
         let may_replay = !has_queued_rebuilds && self.replay_after <= now;
 
         for scope in cx.scopes {
-            let wanted = syncs_wanted(cx, scope).unwrap_or(0);
+            let wanted = pending_sync_request(cx, scope).unwrap_or(NO_REQUEST);
             let mut holders = cx.holders(scope);
             holders.sort_by_cached_key(|(node, _)| repair::distance(cx, *node));
             for (node, _) in holders {
@@ -748,7 +746,7 @@ impl Retainer {
 
             // A node that has not met its cluster cannot tell that no peer has its damaged documents.
             let is_unsure = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
-            if wanted > 0 && may_replay && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
+            if wanted != NO_REQUEST && may_replay && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
                 self.replay_after = now + REPLAY_INTERVAL;
                 let has_witness = self.witnesses.has_witness(cx, scope);
                 cx.replica.on_synced(scope, Synced { wanted, has_witness }, now, cx.stats);
@@ -756,7 +754,7 @@ impl Retainer {
         }
     }
 
-    /// Counts the peer's report without a full sync, if an ordinary repair has reached the peer's root since.
+    /// Collects the peer's report without a full sync, if an ordinary repair has reached the peer's root since.
     fn collect_if_reached(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -842,13 +840,7 @@ impl Retainer {
     }
 
     /// Sends this node's report on the scope to `peers`.
-    fn send_progress(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        scope: &Scope,
-        peers: &[PeerSession],
-        now: Instant,
-    ) {
+    fn send_report(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, peers: &[PeerSession], now: Instant) {
         if peers.is_empty() {
             return;
         }
@@ -872,6 +864,7 @@ impl Retainer {
             groups.entry(Audience { keeps_notes, has_never_fetched }).or_default().push((node, session));
         }
 
+        // In reverse order, the peers that get rounds come first.
         for (Audience { keeps_notes, has_never_fetched }, peers) in groups.into_iter().rev() {
             let mut list = if keeps_notes { rounds.clone() } else { RoundList::new() };
             SenderFlags { has_never_fetched, has_doubts: cx.replica.has_doubts(scope), lacks_zone }
@@ -900,8 +893,8 @@ impl Retainer {
                 if let Some(tree) = self.tree_mut(scope) {
                     tree.on_told(peer, branch);
                 }
-                let progress = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
-                send_history(cx, &[(peer, session)], scope, &progress);
+                let message = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
+                send_history(cx, &[(peer, session)], scope, &message);
             } else {
                 without_branch.push((peer, session));
             }
@@ -909,66 +902,11 @@ impl Retainer {
 
         send_history(cx, &without_branch, scope, &HistoryMessage::Progress { root, list, purged });
     }
-
-    fn announce(&mut self, to: Option<NodeId>, scope: Scope, ranges: Vec<ActorRange>, documents: Vec<DocKey>) {
-        let known = self.announcements.entry((to, scope)).or_default();
-        known.ranges.extend(ranges);
-        known.documents.extend(documents);
-    }
 }
 
-fn send_history(cx: &mut Context<'_, impl Document>, peers: &[PeerSession], scope: &Scope, message: &HistoryMessage) {
-    let bytes = message.encode(scope);
-    for (_, session) in peers {
-        if cx.is_congested(*session) {
-            cx.stats.dropped("history message without room");
-        } else {
-            cx.send_encoded(*session, HistoryMessage::NAME, bytes.clone());
-        }
-    }
-}
-
-/// Two nodes have different bases of a document. The one with the lower rank fetches the other's.
-fn on_diverged(
-    cx: &mut Context<'_, impl Document>,
-    repair: &mut Repair,
-    peer: NodeId,
-    document: DocumentId,
-    theirs: Rank,
-    now: Instant,
-) {
-    let ours = cx.replica.rank(&document);
-    if ours < theirs {
-        cx.replica.note_outranked(&document);
-        repair.handle(cx, repair::InEvent::Fetch { document, from: peer }, now);
-    } else if ours > theirs {
-        send_diverged(cx, document, peer);
-    }
-}
-
-fn send_diverged(cx: &mut Context<'_, impl Document>, document: DocumentId, peer: NodeId) {
-    let Some(session) = cx.sessions.of(peer) else { return };
-    let scope = document.scope().clone();
-    let rank = cx.replica.rank(&document);
-    send_history(cx, &[(peer, session)], &scope, &HistoryMessage::Diverged { document, rank });
-}
-
-/// Asks for the peer's purged actors if its digest differs from the local one. Zero means that it has none.
-fn compare_purged(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, digest: u64) {
-    let (peer, _) = from;
-    let may_lack_some =
-        digest != 0 && cx.replica.scope_state(scope).is_some_and(|state| state.purged().digest() != digest);
-    if may_lack_some {
-        want_purged(cx, from, scope, None);
-    } else {
-        cx.replica.end_comparing_purged(scope, peer);
-    }
-}
-
-fn want_purged(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, after: Option<u128>) {
-    let is_connected = |peer| cx.sessions.of(peer).is_some();
-    let Some(sums) = cx.replica.begin_comparing_purged(scope, from.0, is_connected) else { return };
-    send_history(cx, &[from], scope, &HistoryMessage::WantPurged { sums, after });
+/// Whether the peer's release takes part in trees. They need the same wire version as hints.
+fn knows_trees(cx: &Context<'_, impl Document>, session: SessionId) -> bool {
+    cx.sessions.takes_hints(session)
 }
 
 /// Whether this node may have lost data of the scope. It then reports no rounds, so that no peer counts it as a source.
@@ -976,8 +914,8 @@ fn has_losses(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
     cx.replica.is_healing() || cx.replica.has_doubts(scope) || cx.replica.has_lost_commits(scope)
 }
 
-/// The sync number that the replica waits for.
-fn syncs_wanted(cx: &Context<'_, impl Document>, scope: &Scope) -> Option<u64> {
+/// The number of the replica's request for full syncs, while it waits for them.
+fn pending_sync_request(cx: &Context<'_, impl Document>, scope: &Scope) -> Option<u64> {
     cx.replica.scope_state(scope)?.sync_wanted()
 }
 

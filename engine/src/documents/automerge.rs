@@ -88,7 +88,7 @@ pub use self::plan::Plan;
 use self::plan::Style;
 use self::retries::Receipt;
 use self::rows::Encoded;
-use self::source::{Applied, Decoded, Source};
+use self::source::{Decoded, HeldChange, Source};
 use self::state::{FullState, Invalid};
 use self::view::Object;
 use self::written::Written;
@@ -582,7 +582,7 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
     }
     let is_before = |header: &ChangeHeader| last_seqs.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
 
-    let later: Vec<&Applied> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
+    let later: Vec<&HeldChange> = whole.changes().iter().filter(|change| !is_before(&change.header)).collect();
     if legacy::forbids_cut(cut, &later) {
         return None;
     }

@@ -73,7 +73,7 @@ impl Built {
         for change in changes {
             let (chunk, header) = change?;
             let rules = flat.apply(&header, &chunk)?;
-            source.push_unapplied(chunk, header, rules);
+            source.push_flat(chunk, header, rules);
         }
         Some(Self { form: Form::Flat(Box::new(flat)), ..Self::new(source) })
     }
@@ -105,7 +105,7 @@ impl Built {
     /// Adds a creation to an empty document, or an empty change to an unbuilt one.
     pub(super) fn push_unbuilt(&mut self, Authored { chunk, header }: Authored) {
         self.form = Form::None;
-        self.source.push_unapplied(chunk, header, Rules::Either);
+        self.source.push_flat(chunk, header, Rules::Either);
     }
 
     /// Builds the flat form if nothing is built yet.
@@ -175,7 +175,7 @@ impl Built {
             self.full();
             return false;
         };
-        self.source.push_unapplied(chunk.clone(), header, rules);
+        self.source.push_flat(chunk.clone(), header, rules);
         true
     }
 

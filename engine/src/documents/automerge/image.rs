@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::flat::Flat;
-use super::source::{Applied, Source};
+use super::source::{HeldChange, Source};
 use super::state::Rules;
 use crate::documents::ChangeHeader;
 
@@ -17,7 +17,7 @@ use crate::documents::ChangeHeader;
 const VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 16;
 
-/// The `rules` and `only_increments` of an [`Applied`] change. The image keeps them, because a load does not decode the
+/// The `rules` and `only_increments` of a [`HeldChange`]. The image keeps them, because a load does not decode the
 /// changes that it covers.
 type Findings = (Rules, bool);
 
@@ -39,7 +39,7 @@ pub(super) fn decode(
     let (findings, flat): (Vec<Findings>, Flat) = postcard::from_bytes(body).ok()?;
     for (rules, only_increments) in findings {
         let (chunk, header) = changes.next()??;
-        source.push(Applied { chunk, header, rules, only_increments });
+        source.push(HeldChange { chunk, header, rules, only_increments });
     }
     // As many changes as the head has ancestors precede it, so they are its ancestors.
     source.changes().last().is_none_or(|last| flat.history().heads() == [last.header.hash]).then_some(flat)

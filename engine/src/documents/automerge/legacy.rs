@@ -26,7 +26,7 @@ use serde_json::{Map, Value};
 pub(super) use self::translation::Translation;
 use super::history::all_lives;
 use super::snapshot;
-use super::source::{Applied, Source};
+use super::source::{HeldChange, Source};
 use super::state::{FullState, Rules};
 use crate::documents::{Conflict, Cut};
 use crate::identity::ChangeHash;
@@ -67,28 +67,28 @@ pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
     }
 
     let earlier = graph.seen_by_all_except(&common);
-    let later: Vec<&Applied> =
+    let later: Vec<&HeldChange> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
     let base = source.build_state(|header| earlier.contains(&header.hash)).ok()?;
     join(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 
 /// Whether the changes outside `shared` include a legacy edit that does more than increment, and none with a note.
-fn needs_guesses(changes: &[Applied], shared: &BTreeSet<&ChangeHash>) -> bool {
+fn needs_guesses(changes: &[HeldChange], shared: &BTreeSet<&ChangeHash>) -> bool {
     let concurrent = || changes.iter().filter(|change| !shared.contains(&change.header.hash));
     concurrent().any(|change| change.rules == Rules::Legacy && !change.only_increments)
         && concurrent().all(|change| change.rules != Rules::Current)
 }
 
 /// Whether the changes outside `common` are few enough for 4847fd2 to compare.
-fn is_within_limits(changes: &[Applied], common: &BTreeSet<&ChangeHash>) -> bool {
+fn is_within_limits(changes: &[HeldChange], common: &BTreeSet<&ChangeHash>) -> bool {
     let compared = || changes.iter().filter(|change| !common.contains(&change.header.hash));
     let ops: u64 = compared().map(|change| change.header.ops).sum();
     compared().count() <= CHANGES_MAX && ops <= OPERATIONS_MAX
 }
 
 /// Whether a snapshot would hide part of the history that [`joined()`] needs.
-pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
+pub(super) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
     if !later.iter().any(|change| change.rules == Rules::Legacy) {
         return false;
     }
@@ -96,7 +96,7 @@ pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
     let heads: BTreeSet<&ChangeHash> = cut.heads().collect();
     // For each later change, the heads of the cut that it descends from.
     let mut seen: BTreeMap<&ChangeHash, BTreeSet<&ChangeHash>> = BTreeMap::new();
-    for Applied { header, rules, .. } in later {
+    for HeldChange { header, rules, .. } in later {
         let inherited = header.deps.iter().filter_map(|dep| seen.get(dep)).flatten().copied();
         let known: BTreeSet<_> = inherited.chain(header.deps.iter().filter(|dep| heads.contains(dep))).collect();
 
@@ -110,7 +110,7 @@ pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
 }
 
 /// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
-fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -> Option<Joined> {
+fn join(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<Joined> {
     let last = base.last()?.hash();
     let mut sequences: BTreeMap<ActorId, u64> =
         base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
@@ -120,7 +120,7 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
     let mut copies = BTreeMap::new();
     let mut originals = BTreeMap::new();
 
-    for Applied { chunk, header, .. } in later {
+    for HeldChange { chunk, header, .. } in later {
         let change = Change::try_from(&chunk[..]).ok()?.decode();
         let mut deps: Vec<_> = header.deps.iter().filter_map(|dep| copies.get(dep)).copied().collect();
         if deps.is_empty() {
@@ -148,7 +148,7 @@ fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -
 struct Graph<'a>(BTreeMap<&'a ChangeHash, &'a [ChangeHash]>);
 
 impl<'a> Graph<'a> {
-    fn new(changes: &'a [Applied]) -> Self {
+    fn new(changes: &'a [HeldChange]) -> Self {
         Self(changes.iter().map(|change| (&change.header.hash, &change.header.deps[..])).collect())
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::AutomergeDocument;
 use super::history::{History, Stamp};
 use super::op::Author;
-use super::source::Applied;
+use super::source::HeldChange;
 use crate::documents::{Actor, Correction, Document, Edit, Editor};
 
 /// Covers the changes since the snapshot, which include all that are concurrent with a head.
@@ -58,7 +58,7 @@ impl Revivals {
 /// Repeats one of the `changes`, a delete, in the name of its editor. An expired document expires again by itself.
 pub(super) fn repetition(
     delete: &Stamp,
-    changes: &[Applied],
+    changes: &[HeldChange],
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
     let find =

@@ -24,7 +24,7 @@ use super::legacy::Translation;
 use super::note::{pack, unpack};
 use super::op::{Atom, Author, Id, Op, OpAction, OpKey, Target};
 use super::retries::Receipts;
-use super::source::Applied;
+use super::source::HeldChange;
 use super::state::{Copies, FullState, apply_plain};
 use super::tree::{IncrementTally, Node, Position, Tree};
 use crate::documents::lineage::Replayed;
@@ -60,7 +60,7 @@ struct Pruned {
 }
 
 /// Encodes a snapshot. `state` holds exactly the changes before the cut, and `later` are the known changes after it.
-pub(super) fn encode(state: &FullState, later: &[&Applied]) -> Option<Bytes> {
+pub(super) fn encode(state: &FullState, later: &[&HeldChange]) -> Option<Bytes> {
     let history = &state.history;
     let is_settled = settled(history, later)?;
     let stamps = history.stamps_at_cut(&later.iter().flat_map(|change| &change.header.deps).copied().collect());
@@ -91,13 +91,13 @@ fn writable_by_earlier_releases(plain: &Pruned, copies: &Copies, is_settled: &dy
 }
 
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
-pub(super) fn plain_changes(state: &FullState, later: &[&Applied]) -> Option<Vec<Change>> {
+pub(super) fn plain_changes(state: &FullState, later: &[&HeldChange]) -> Option<Vec<Change>> {
     let plain = Pruning::plain(&state.plain, &settled(&state.history, later)?);
     changes(&plain.ops(), state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
 
 /// Returns the test of whether all `later` changes have seen an operation.
-fn settled<'a>(history: &'a History, later: &[&Applied]) -> Option<impl Fn(Id) -> bool + use<'a>> {
+fn settled<'a>(history: &'a History, later: &[&HeldChange]) -> Option<impl Fn(Id) -> bool + use<'a>> {
     // Each later change descends from one whose dependencies are all applied, so the clocks of those suffice.
     let deps = later.iter().map(|change| &change.header.deps);
     let first: BTreeSet<_> = deps.filter(|deps| deps.iter().all(|dep| history.contains(dep))).collect();

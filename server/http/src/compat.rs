@@ -1,4 +1,4 @@
-//! Released variants, which knot itself does not call.
+//! Constructors of the router that remain because a release has published them. knot itself does not call them.
 
 use axum::Router;
 

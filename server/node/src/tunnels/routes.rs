@@ -15,8 +15,10 @@ use super::tunnel::{Offer, Tunnel, TunnelOpener};
 use crate::handle::{Handle, ServerEngine};
 use crate::links::Links;
 
+/// How many accepted tunnels may wait for a task to take them.
 const ARRIVALS_MAX: usize = 256;
-const RELAYED_MAX: usize = 256;
+/// How many tunnels this server relays for others at a time.
+const RELAYED_TUNNELS_MAX: usize = 256;
 /// How many relays are asked for one tunnel, the nearest first.
 const RELAYS_MAX: usize = 8;
 /// The head start of each relay over the next. A relay of an earlier release never answers.
@@ -38,7 +40,7 @@ pub(crate) struct TunnelRouter {
 
 impl Default for TunnelRouter {
     fn default() -> Self {
-        Self { arrivals: Arc::default(), relayed: Arc::new(Semaphore::new(RELAYED_MAX)) }
+        Self { arrivals: Arc::default(), relayed: Arc::new(Semaphore::new(RELAYED_TUNNELS_MAX)) }
     }
 }
 

@@ -33,9 +33,9 @@ struct VersionsPage {
     from: String,
     to: String,
     /// A note if the document did not exist, or was deleted, in the version `from`.
-    was: Option<&'static str>,
+    from_note: Option<&'static str>,
     /// The same note for the version `to`.
-    is: Option<&'static str>,
+    to_note: Option<&'static str>,
     rows: Vec<DifferenceRow>,
     /// The number of differences beyond `rows`.
     more: usize,
@@ -70,8 +70,8 @@ pub(super) async fn compare(
         key,
         from: abbreviate(from),
         to: abbreviate(to),
-        was: old.note,
-        is: new.note,
+        from_note: old.note,
+        to_note: new.note,
         more: found.more,
         rows: found.shown.into_iter().map(row).collect(),
     }))

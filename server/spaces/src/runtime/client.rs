@@ -171,12 +171,12 @@ impl Client {
         })?;
 
         let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| connection_failure(&error))?;
         // Connection errors surface through the response. The task ends with an upgrade, or with the response.
         tokio::spawn(connection.with_upgrades());
 
-        let request = self.request(call).map_err(|error| unreachable(&error))?;
-        sender.send_request(request).await.map_err(|error| unreachable(&error))
+        let request = self.request(call).map_err(|error| connection_failure(&error))?;
+        sender.send_request(request).await.map_err(|error| connection_failure(&error))
     }
 
     fn request(&self, call: Call) -> Result<Request<UnsyncBoxBody<Bytes, io::Error>>, hyper::http::Error> {
@@ -216,7 +216,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, Failure> {
 }
 
 /// The failure of a connection, with the chain of its causes and without repetitions.
-pub(super) fn unreachable(error: &dyn std::error::Error) -> Failure {
+pub(super) fn connection_failure(error: &dyn std::error::Error) -> Failure {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::client::{Call, Failure, encoded, unreachable};
+use super::client::{Call, Failure, connection_failure, encoded};
 use super::error::shortened;
 use super::read::{Config, Image, Words};
 use super::{CALL_TIMEOUT, PULL_IDLE_TIMEOUT, PULL_TIMEOUT, Progress, Runtime, RuntimeError, optional};
@@ -152,7 +152,7 @@ async fn next_data(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>>
                     return Some(Ok(data));
                 }
             }
-            Err(error) => return Some(Err(unreachable(&error))),
+            Err(error) => return Some(Err(connection_failure(&error))),
         }
     }
 }

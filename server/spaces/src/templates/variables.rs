@@ -13,6 +13,8 @@ use crate::nearest::nearest;
 const OPEN: &str = "${{";
 const CLOSE: &str = "}}";
 const RESOLVED_BYTES_MAX: usize = 1 << 16;
+/// The span for callers that discard the diagnostics.
+const NO_SPAN: Range<usize> = 0..0;
 
 /// Built-in names. Unsupported ones resolve to an empty string.
 pub const NAMES: [&str; 18] = [
@@ -146,7 +148,7 @@ pub(super) fn has_references(text: &str) -> bool {
 /// Whether `text` has nothing but well-formed references.
 pub(super) fn is_only_references(text: &str) -> bool {
     let is_reference = |part: &Part<'_>| part.before.is_empty() && part.reference.as_ref().is_none_or(Result::is_ok);
-    parts(text, &(0..0)).iter().all(is_reference)
+    parts(text, &NO_SPAN).iter().all(is_reference)
 }
 
 /// Returns up to `diagnostics_max` diagnostics for malformed references and unknown names. Each gets the span `at`.
@@ -161,7 +163,7 @@ pub(super) fn check(text: &str, at: &Range<usize>, known: &Known, diagnostics_ma
 
 /// The names that `text` refers to, without their leading dots. Malformed references are skipped.
 pub fn names_in(text: &str) -> BTreeSet<&str> {
-    let references = parts(text, &(0..0)).into_iter().filter_map(|part| part.reference?.ok());
+    let references = parts(text, &NO_SPAN).into_iter().filter_map(|part| part.reference?.ok());
     references.map(|reference| reference.name).collect()
 }
 

@@ -15,13 +15,12 @@ use crate::leaves::wire::{PADDING, Request};
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum Sustained {
+    /// All bytes reached the origin and came back.
     BothWays,
     /// The origin's release sends nothing back.
     OnlyUp,
-    Stopped {
-        after_bytes: u64,
-        has_stalled: bool,
-    },
+    /// The transfer ended early: by a timeout if `has_stalled`, and otherwise by an error.
+    Stopped { after_bytes: u64, has_stalled: bool },
 }
 
 /// Tests an address and a token. Returns the user's name.
@@ -38,8 +37,8 @@ pub async fn sustain(dial: &Dial, server: &str, token: &Secret, bytes: u64) -> R
     for _ in (0..bytes).step_by(PADDING.len()) {
         let after_bytes = connection.link.bytes_sent + connection.link.bytes_received;
         match timeout(HEARTBEAT, connection.ping_padded()).await {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => outcome = Sustained::OnlyUp,
+            Ok(Ok(is_pong_padded)) if is_pong_padded => {}
+            Ok(Ok(_)) => outcome = Sustained::OnlyUp,
             Ok(Err(ended)) => return Ok(Sustained::Stopped { after_bytes, has_stalled: ended.problem == timed_out() }),
             Err(_) => return Ok(Sustained::Stopped { after_bytes, has_stalled: true }),
         }

@@ -29,7 +29,7 @@ pub(super) use self::edits::Preserve;
 use self::monitor::Monitor;
 use self::refused::RefusedList;
 use self::removal::{ERASE, Removal};
-use self::rows::{Rows, failed};
+use self::rows::{Rows, to_account_error};
 use self::saved::{Saved, SavedState};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
@@ -80,7 +80,7 @@ impl Store {
             let (count, last) = refused::count(storage)?;
             Ok((read_meta(storage, LEAF_STATE_KEY)?, read_meta(storage, ERASE)?, count, last))
         };
-        let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(failed)?;
+        let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(to_account_error)?;
 
         let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let mut saved: Saved = crate::records::read(&state);

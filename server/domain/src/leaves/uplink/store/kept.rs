@@ -11,7 +11,7 @@ use knot_engine::transfer::{Holding, Scan, StoredDocument};
 use knot_engine::{NodeId, Query, Table};
 use serde::{Deserialize, Serialize};
 
-use super::rows::{Rows, failed};
+use super::rows::{Rows, to_account_error};
 use crate::accounts::AccountError;
 
 /// The key of a row is this prefix, followed by the number of the refused change.
@@ -78,7 +78,7 @@ pub(crate) async fn forget(rows: &Rows, number: u64) -> Result<(), AccountError>
 /// The first row with one of these numbers, and its number.
 pub(crate) async fn first_of(rows: &Rows, numbers: Range<u64>) -> Result<Option<(u64, Bytes)>, AccountError> {
     let query = Query { table: Table::Meta, start: key(numbers.start), end: key(numbers.end), bytes_max: 1 };
-    let scan = rows.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
+    let scan = rows.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(to_account_error)?;
     Ok(scan.entries.into_iter().next().and_then(|(key, bytes)| Some((u64::from_be_bytes(*key.last_chunk()?), bytes))))
 }
 

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::edits::{DeadlineEdit, Edits, unplaced_fields};
 use super::kept;
 use super::monitor::Monitor;
-use super::rows::{Rows, failed};
+use super::rows::{Rows, to_account_error};
 use super::saved::{SavedState, Source};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
@@ -53,7 +53,12 @@ impl RefusedList {
         while entries.len() < limit {
             let start = refused_key(entries.last().map_or(after, |last| last.change.number).saturating_add(1));
             let query = Query { table: Table::Meta, start, end: refused_key(u64::MAX), bytes_max: WINDOW_BYTES };
-            let scan = self.rows.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
+            let scan = self
+                .rows
+                .handle()
+                .with_storage(move |storage| storage.scan(&query))
+                .await?
+                .map_err(to_account_error)?;
             for (_, bytes) in scan.entries.iter().take(limit - entries.len()) {
                 entries.push(serde_json::from_slice(bytes).map_err(|_| ReadError::Unreadable)?);
             }

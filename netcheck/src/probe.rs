@@ -9,6 +9,9 @@
 //! 5. If asked to, it *holds* the stream: it keeps it mostly idle, to see whether something cuts it.
 //!
 //! A step takes further measurements only after it has seen a symptom, or in a thorough check.
+//!
+//! Beside the observation, a probe gathers *clues*: details that tell similar faults apart. A *run* is the random id
+//! in its hello and pings, by which the responder counts the pings.
 
 mod echo;
 mod sustain;
@@ -62,6 +65,8 @@ const DOWNLOAD_BYTES: u16 = 1_500;
 const SEGMENT_BYTES_MAX: u16 = 16 << 10;
 /// The part of [`PROBE_TIMEOUT`] that is kept for a look at the surroundings.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The finding that one connection has failed before the hold, although another has worked.
+const CUT_BEFORE_HOLD: Cut = Cut { after_s: 0, when_idle: false };
 
 /// The asking side: its credentials, and how much it measures.
 #[derive(Clone)]
@@ -299,11 +304,11 @@ impl<'a> Probe<'a> {
             let result = timeout(STEP_TIMEOUT, self.prober.network.connect_exactly(address, segments)).await;
             let result = result.unwrap_or(Err((ConnectError::TimedOut, None)));
 
-            let (error, exact) = result.as_ref().err().cloned().unzip();
+            let (error, detail) = result.as_ref().err().cloned().unzip();
             self.seen.attempts.push(Attempt { address, elapsed_us: micros(started.elapsed()), error });
             // Only the decisive attempt keeps the detail of its error.
             if self.seen.dialed() == Some(address.ip()) {
-                self.clues.error = exact.flatten();
+                self.clues.error = detail.flatten();
             }
 
             if let Ok(stream) = result {
@@ -415,7 +420,7 @@ impl<'a> Probe<'a> {
             is_welcome || probe.seen.greeting == Some(Greeting::Busy)
         });
         if join_all(Vec::from_iter(greetings)).await.contains(&false) {
-            self.seen.cut = Some(Cut { after_s: 0, when_idle: false });
+            self.seen.cut = Some(CUT_BEFORE_HOLD);
         }
     }
 
@@ -436,7 +441,7 @@ impl<'a> Probe<'a> {
         {
             *channel = second;
             result = self.exchange(channel, upload, download).await;
-            self.seen.cut = result.is_ok().then_some(Cut { after_s: 0, when_idle: false });
+            self.seen.cut = result.is_ok().then_some(CUT_BEFORE_HOLD);
         }
 
         self.seen.transfer = Some(match result {

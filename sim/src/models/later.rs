@@ -35,9 +35,9 @@ impl LaterRelease {
             return None;
         }
 
-        let bytes = 1 + self.0.index(bytes_max - 1);
+        let length = 1 + self.0.index(bytes_max - 1);
         let drawn = self.0.bytes();
         let kind = KIND_MIN + drawn[0] % (u8::MAX - KIND_MIN);
-        Some(std::iter::once(kind).chain(drawn.into_iter().cycle()).take(bytes).collect())
+        Some(std::iter::once(kind).chain(drawn.into_iter().cycle()).take(length).collect())
     }
 }

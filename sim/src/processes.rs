@@ -152,12 +152,12 @@ async fn play_out<F: Future<Output = ()>>(
         broken = router.broken() => return Err(broken),
     }
 
-    let elapsed = routes.get().now().since(Instant::ZERO);
-    let recording = std::mem::take(&mut routes.get().recording);
+    let elapsed = routes.lock().now().since(Instant::ZERO);
+    let recording = std::mem::take(&mut routes.lock().recording);
     supervisor.stop_all().await?;
 
-    let mut report = findings.get().report(scenario, elapsed, recording);
-    routes.get().add_to_report(&mut report);
+    let mut report = findings.lock().report(scenario, elapsed, recording);
+    routes.lock().add_to_report(&mut report);
     report.counts.crashes = supervisor.crashes;
     Ok(report)
 }

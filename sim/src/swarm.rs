@@ -24,7 +24,6 @@
 //! |---|---|
 //! | machine | a server or a leaf; `node` is its index in the scenario |
 //! | plain scenario | one without the table `[swarm]`; its `operations` are one more workload |
-//! | stage | the machines, the network and the faults of a run |
 //! | step | one request of a client, or one action of the operator |
 //! | mark | the number of an edit, which the edit [leaves in its document](history::marks) |
 //! | attempt | one request for an edit; a retry is another attempt with the same mark |

@@ -9,7 +9,7 @@ use super::{Context, Invariant};
 /// Fault-free time after which a failure declaration is an error: enough for a suspicion and its refutation.
 pub const ACCURACY_GRACE: Duration = Duration::from_secs(6);
 /// The longest process pause that membership must tolerate. Applies to single pauses at least [`ACCURACY_GRACE`] apart,
-/// and not to `hasty` scenarios.
+/// and not to `hasty` scenarios, whose membership timers are faster.
 pub const PAUSE_ENVELOPE: Duration = Duration::from_secs(2);
 
 /// A transition that one server reports about another.

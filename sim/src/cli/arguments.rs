@@ -154,26 +154,26 @@ pub(super) fn planted_by_name(names: &str) -> Result<Faults, String> {
 pub(super) struct Bugs {
     pub(super) in_engine: Faults,
     /// The name of a bug outside the engine, as the key `mistake` of a swarm takes it.
-    pub(super) mistake: Option<String>,
+    pub(super) in_swarm: Option<String>,
 }
 
 /// Like [`planted_by_name`], but one of the names may be that of a bug outside the engine.
 pub(super) fn bugs_by_name(names: &str) -> Result<Bugs, String> {
     #[cfg(feature = "l2")]
-    let mistakes = super::swarm::mistake_names();
+    let swarm_bugs = super::swarm::bug_names();
     #[cfg(not(feature = "l2"))]
-    let mistakes: Vec<String> = Vec::new();
+    let swarm_bugs: Vec<String> = Vec::new();
 
     let mut bugs = Bugs::default();
     for name in names.split(',') {
         match planted_by_name(name) {
             Ok(bug) => bugs.in_engine = bugs.in_engine.union(bug),
-            Err(_) if mistakes.iter().any(|known| known == name) => {
-                if let Some(other) = bugs.mistake.replace(name.to_owned()) {
+            Err(_) if swarm_bugs.iter().any(|known| known == name) => {
+                if let Some(other) = bugs.in_swarm.replace(name.to_owned()) {
                     return Err(format!("{other} and {name} are both outside the engine; plant one at a time"));
                 }
             }
-            Err(expected) => return Err([vec![expected], mistakes].concat().join(", ")),
+            Err(expected) => return Err([vec![expected], swarm_bugs].concat().join(", ")),
         }
     }
     Ok(bugs)

@@ -1,4 +1,4 @@
-//! `knot-sim diff`.
+//! `knot-sim diff` compares two runs.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

@@ -1,4 +1,4 @@
-//! `knot-sim explain`.
+//! `knot-sim explain` describes a scenario without running it.
 
 use clap::Args;
 use comfy_table::Cell;

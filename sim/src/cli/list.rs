@@ -1,4 +1,4 @@
-//! `knot-sim list`.
+//! `knot-sim list` lists the built-in scenarios.
 
 use clap::Args;
 use serde_json::json;

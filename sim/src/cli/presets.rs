@@ -19,10 +19,10 @@ use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::Level;
-use crate::servers::swarm::report_of_preset;
+use crate::servers::swarm::{PresetBugs, run_preset};
 use crate::servers::{away, expiry, grants, leaves};
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::{Mistake, Swarm};
+use crate::swarm::scenario::Swarm;
 
 pub(super) const LEAVES_EXAMPLES: &str = "\
 EXAMPLES:
@@ -96,10 +96,12 @@ pub(super) fn expiry(args: &PresetArgs<expiry::Sabotage>) -> Result<Exit, CliErr
 
 pub(super) fn retries(args: &PresetArgs<RetryBug>) -> Result<Exit, CliError> {
     let planted = |bug| match bug {
-        RetryBug::RepeatsKept => (PromiseFault::RepeatsKept.into(), None),
-        RetryBug::ReplayUnkeyed => (PromiseFault::ReplayUnkeyed.into(), None),
+        RetryBug::RepeatsKept => PresetBugs::from_engine(PromiseFault::RepeatsKept),
+        RetryBug::ReplayUnkeyed => PresetBugs::from_engine(PromiseFault::ReplayUnkeyed),
     };
-    perform("retries", Preset::Retries, args, planted, |seed| json!(Preset::Retries.draw(seed).played().faults))
+    perform("retries", Preset::Retries, args, planted, |seed| {
+        json!(Preset::Retries.draw(seed).scenario_to_run().faults)
+    })
 }
 
 /// The results so far, which the worker threads share.
@@ -119,24 +121,24 @@ fn perform<S: ValueEnum + Copy + Send + Sync>(
     command: &str,
     preset: Preset,
     args: &PresetArgs<S>,
-    resolve_bug: fn(S) -> (Faults, Option<Mistake>),
+    resolve_bug: fn(S) -> PresetBugs,
     faults_json: fn(u64) -> Value,
 ) -> Result<Exit, CliError> {
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, command)).transpose()?;
-    let (planted, mistake) = args.plant.map(resolve_bug).unwrap_or_default();
+    let bugs = args.plant.map(resolve_bug).unwrap_or_default();
     let out = args.out.clone().unwrap_or_else(page::default_folder);
 
     let totals = Mutex::new(PresetTotals::default());
     each(args.seeds.0.clone(), jobs(args.jobs), |seed| {
         let mut swarm = preset.draw(seed);
-        swarm.settings.mistake = mistake;
-        let report = report_of_preset(swarm.clone(), (planted, mistake));
+        swarm.settings.planted_bug = bugs.in_swarm;
+        let report = run_preset(swarm.clone(), bugs);
 
         let has_failed = !report.violations.is_empty();
         let mut lines = text(&report);
         if has_failed {
             lines.push('\n');
-            lines.push_str(&save_failure(&format!("{command} seed {seed}"), swarm, planted, &report, &out));
+            lines.push_str(&save_failure(&format!("{command} seed {seed}"), swarm, bugs.in_engine, &report, &out));
         }
 
         let mut totals = lock(&totals);

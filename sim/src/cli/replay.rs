@@ -1,4 +1,4 @@
-//! `knot-sim replay`.
+//! `knot-sim replay` runs one seed or scenario, and prints its result.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `knot-sim run`.
+//! `knot-sim run` runs a campaign, and reports its failures.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! `knot-sim scenario`.
+//! `knot-sim scenario` prints the scenario of a run.
 
 use clap::Args;
 
@@ -23,7 +23,7 @@ pub(super) struct ScenarioArgs {
 pub(super) fn perform(args: &ScenarioArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
     if args.json && selection.is_swarm() {
-        // The selected scenario is only the swarm's outline, so convert its file instead.
+        // The selected scenario is only the swarm's shrinkable form, so convert its file instead.
         let file: toml::Table = selection.to_toml(&selection.scenario)?.parse().unwrap_or_default();
         print_json(&file)?;
     } else if args.json {

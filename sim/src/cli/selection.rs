@@ -54,7 +54,7 @@ impl SelectionArgs {
     /// Generates or loads the run that the arguments name.
     pub(super) fn pick(&self) -> Result<Selection, CliError> {
         let bugs = self.plant.clone().unwrap_or_default();
-        self.pick_with(bugs.in_engine)?.with_mistake(bugs.mistake.as_deref())
+        self.pick_with(bugs.in_engine)?.with_swarm_bug(bugs.in_swarm.as_deref())
     }
 
     fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {
@@ -79,7 +79,7 @@ impl SelectionArgs {
         let text = read_text(what)?;
         match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
             Some(mut swarm) => {
-                swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
+                swarm.scenario.seed = self.seed.unwrap_or(swarm.scenario.seed);
                 Selection::from_swarm(swarm, RunLabel::from_scenario(what, self.seed), run_options)
             }
             None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
@@ -115,8 +115,8 @@ pub(super) struct Selection {
     /// The arguments that select it again, without its [options](Self::options).
     arguments: String,
     /// The bug outside the engine that `--plant` has named.
-    mistake: Option<String>,
-    /// The swarm, if the run is one. `scenario` is then its outline, which shrinking can reduce.
+    swarm_bug: Option<String>,
+    /// The swarm, if the run is one. `scenario` is then its shrinkable form, with one operation for each step.
     #[cfg(feature = "l2")]
     swarm: Option<Swarm>,
 }
@@ -127,7 +127,7 @@ impl Selection {
         Self {
             name,
             about: None,
-            mistake: None,
+            swarm_bug: None,
             scenario,
             planted: run_options.planted,
             level: run_options.level,
@@ -170,12 +170,12 @@ impl Selection {
             });
         }
 
-        let selection = Self::new(swarm.outline(), label, RunOptions { level, ..run_options });
+        let selection = Self::new(swarm.to_shrinkable(), label, RunOptions { level, ..run_options });
         Ok(Self { swarm: Some(swarm), ..selection })
     }
 
     /// Plants the bug outside the engine that has this name, if there is a name.
-    pub(super) fn with_mistake(mut self, name: Option<&str>) -> Result<Self, CliError> {
+    pub(super) fn with_swarm_bug(mut self, name: Option<&str>) -> Result<Self, CliError> {
         let Some(name) = name else { return Ok(self) };
         if !self.is_swarm() || self.level != Level::Servers {
             return Err(CliError::Usage(format!("--plant {name} needs a swarm at level 2")));
@@ -183,16 +183,16 @@ impl Selection {
 
         #[cfg(feature = "l2")]
         if let Some(swarm) = &mut self.swarm {
-            swarm.settings.mistake = clap::ValueEnum::from_str(name, false).ok();
+            swarm.settings.planted_bug = clap::ValueEnum::from_str(name, false).ok();
         }
-        self.mistake = Some(name.to_owned());
+        self.swarm_bug = Some(name.to_owned());
         Ok(self)
     }
 
-    /// Runs the part of the swarm that `scenario` outlines. Returns `None` if the selected run is not a swarm.
+    /// Runs the part of the swarm that remains in `scenario`. Returns `None` if the selected run is not a swarm.
     #[cfg(feature = "l2")]
     pub(super) fn run_swarm(&self, scenario: Scenario) -> Option<Result<Outcome, NotRun>> {
-        let swarm = self.swarm.as_ref()?.cut_to(scenario);
+        let swarm = self.swarm.as_ref()?.with_shrunk(scenario);
         Some(super::swarm::run(&swarm, self.level, self.planted))
     }
 
@@ -216,7 +216,7 @@ impl Selection {
     pub(super) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
         #[cfg(feature = "l2")]
         if let Some(swarm) = &self.swarm {
-            return swarm.cut_to(scenario.clone()).to_toml();
+            return swarm.with_shrunk(scenario.clone()).to_toml();
         }
         scenario.to_toml()
     }
@@ -239,9 +239,9 @@ impl Selection {
 
     /// What a file of this run needs on the command line. A swarm implies its level.
     pub(super) fn options(&self) -> String {
-        if let Some(mistake) = &self.mistake {
+        if let Some(swarm_bug) = &self.swarm_bug {
             let mut names: Vec<&str> = planted_names(self.planted);
-            names.push(mistake);
+            names.push(swarm_bug);
             return format!(" --plant {}", names.join(","));
         }
 

@@ -1,4 +1,4 @@
-//! `knot-sim shrink`.
+//! `knot-sim shrink` removes parts of a failing scenario while it still fails.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! `knot-sim swarm`.
+//! `knot-sim swarm` runs whole servers under a random mix of workloads and faults for each seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{Mistake, Swarm, Verb};
+use crate::swarm::scenario::{PlantedBug, Swarm, Verb};
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -143,8 +143,8 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 
 /// Runs one seed, and reports its failure at once.
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
-    let mistake = args.plant.as_ref().and_then(|bugs| bugs.mistake.as_deref());
-    let selection = Selection::from_swarm_seed(seed, run_options)?.with_mistake(mistake)?;
+    let swarm_bug = args.plant.as_ref().and_then(|bugs| bugs.in_swarm.as_deref());
+    let selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
     let Outcome { report, cases, pairs, .. } =
         selection.run_swarm(selection.scenario.clone()).expect("a swarm was picked")?;
     let failure = if report.violations.is_empty() { None } else { Some(report_failure(args, &selection, report)) };
@@ -168,8 +168,8 @@ fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report) -
 }
 
 /// The names of the bugs outside the engine.
-pub(super) fn mistake_names() -> Vec<String> {
-    let values = Mistake::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+pub(super) fn bug_names() -> Vec<String> {
+    let values = PlantedBug::value_variants().iter().filter_map(ValueEnum::to_possible_value);
     values.map(|value| value.get_name().to_owned()).collect()
 }
 
@@ -186,9 +186,9 @@ pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
 /// The swarm's settings and fault kinds that the level does not support.
 pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
     // Level 3 rejects all other bounds, but supports these two in a swarm.
-    let mut stage = swarm.stage.clone();
-    stage.bounds.history_ms = None;
-    stage.bounds.force_leave_after_ms = None;
+    let mut scenario = swarm.scenario.clone();
+    scenario.bounds.history_ms = None;
+    scenario.bounds.force_leave_after_ms = None;
 
     let at_level_3 = level == Level::Processes;
     let settings = [
@@ -202,10 +202,10 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("all_prepared", at_level_3 && swarm.settings.all_prepared),
         ("sign_on", at_level_3 && swarm.has_step(|verb| verb == Verb::SignOn)),
         ("spaces", at_level_3 && swarm.has_spaces()),
-        ("mistake", at_level_3 && swarm.settings.mistake.is_some()),
+        ("mistake", at_level_3 && swarm.settings.planted_bug.is_some()),
     ];
     let settings = settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name);
-    level.cannot_play(&stage).into_iter().chain(settings).collect()
+    level.cannot_play(&scenario).into_iter().chain(settings).collect()
 }
 
 /// Runs a swarm at level 3 if asked to, and otherwise at level 2.

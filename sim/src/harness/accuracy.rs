@@ -48,7 +48,7 @@ async fn check_period(site: &SharedSite, nodes: usize, from: Instant, until: Ins
         let Some((before, after)) = before.zip(after) else { continue };
         for failure in after.difference(&before) {
             let detail = format!("declared {failure}, with no fault since {from}");
-            findings.get().violation(Invariant::MembershipAccurate, site.now(), node, detail);
+            findings.lock().violation(Invariant::MembershipAccurate, site.now(), node, detail);
         }
     }
 }

@@ -83,7 +83,7 @@ impl FenceMonitor {
     /// Begins or extends the server's interval. It is certain only from the first response to the last request.
     fn on_fenced(&mut self, node: usize, asked: Instant, answered: Instant) {
         // A restart removes the server from `fenced_now`, which ends the previous interval.
-        let mut findings = self.findings.get();
+        let mut findings = self.findings.lock();
         if findings.fenced_now.insert(node) {
             findings.fenced.extend(self.fenced.remove(&node));
         }
@@ -94,7 +94,7 @@ impl FenceMonitor {
 
     /// Ends the server's interval, if it has one.
     fn on_not_fenced(&mut self, node: usize) {
-        let mut findings = self.findings.get();
+        let mut findings = self.findings.lock();
         findings.fenced_now.remove(&node);
         findings.fenced.extend(self.fenced.remove(&node));
     }
@@ -147,7 +147,7 @@ impl FenceMonitor {
     }
 
     fn violation(&self, invariant: Invariant, node: usize, detail: String) {
-        let mut findings = self.findings.get();
+        let mut findings = self.findings.lock();
         if !findings.is_over {
             findings.end_with(invariant, self.site.now(), node, detail);
         }

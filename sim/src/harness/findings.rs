@@ -65,6 +65,7 @@ impl Findings {
     pub(crate) fn report(&self, scenario: &Scenario, elapsed: Duration, recording: Recording) -> Report {
         let at_us = (Instant::ZERO + elapsed).as_micros();
         let mut violations = self.violations.clone();
+        // A canary is a run that fails on purpose, to test the reporting of failures.
         if scenario.canary {
             let detail = "this run was to fail".to_owned();
             violations.push(Violation { invariant: Invariant::Canary, at_us, node: 0, detail });
@@ -105,9 +106,9 @@ impl Findings {
     }
 }
 
-/// Adds the violation that a server has sent the text `canary` unencrypted.
-pub(crate) fn report_leak(report: &mut Report, node: usize, canary: &str) {
-    let detail = format!("sent {canary:?} in plaintext");
+/// Adds the violation that a server has sent this text unencrypted.
+pub(crate) fn report_leak(report: &mut Report, node: usize, plaintext: &str) {
+    let detail = format!("sent {plaintext:?} in plaintext");
     let at_us = report.simulated_us;
     report.violations.push(Violation { invariant: Invariant::NoPlaintext, at_us, node, detail });
 }

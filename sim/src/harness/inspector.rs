@@ -56,7 +56,7 @@ impl Inspector {
                 let status = tokio::time::timeout(TIMEOUT, self.status(node)).await.ok().flatten();
                 let zone = &self.scenario.nodes[node].zone;
                 if let Some((invariant, detail)) = status.and_then(|status| violation_in(zone, &status)) {
-                    self.findings.get().end_with(invariant, self.site.now(), node, detail);
+                    self.findings.lock().end_with(invariant, self.site.now(), node, detail);
                 }
             }
             tokio::time::sleep(STATUS_INTERVAL).await;
@@ -75,7 +75,7 @@ impl Inspector {
     }
 
     fn violation(&self, invariant: Invariant, node: usize, detail: String) {
-        self.findings.get().violation(invariant, self.site.now(), node, detail);
+        self.findings.lock().violation(invariant, self.site.now(), node, detail);
     }
 
     async fn status(&self, node: usize) -> Option<Value> {

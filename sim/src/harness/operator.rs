@@ -205,11 +205,11 @@ impl Evictor {
     }
 
     fn losses(&self) -> usize {
-        self.findings.get().losses().len()
+        self.findings.lock().losses().len()
     }
 
     fn violation(&self, node: usize, detail: String) {
-        let mut findings = self.findings.get();
+        let mut findings = self.findings.lock();
         if !findings.is_over {
             findings.end_with(Invariant::ShutOut, self.site.now(), node, detail);
         }

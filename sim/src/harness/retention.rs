@@ -27,7 +27,7 @@ pub(super) async fn force_leave_overdue(
             let Ok(Some(status)) = status else { continue };
             if status["history"]["held_back_s"].as_u64() >= Some(after_ms.div_ceil(1_000)) {
                 let count = force_leave(&site, node, &status["history"]).await;
-                findings.get().force_leaves += count;
+                findings.lock().force_leaves += count;
             }
             break;
         }

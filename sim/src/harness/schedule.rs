@@ -123,8 +123,8 @@ impl Schedule {
         loop {
             match self.queue.pop_front() {
                 Some(Queued::Run(command)) => return Some(command),
-                Some(Queued::Lose(node, since)) => self.findings.get().lose(Loss { node, since, until: now }),
-                Some(Queued::RollBack(node)) => self.findings.get().lose(Loss { node, since: now, until: now }),
+                Some(Queued::Lose(node, since)) => self.findings.lock().lose(Loss { node, since, until: now }),
+                Some(Queued::RollBack(node)) => self.findings.lock().lose(Loss { node, since: now, until: now }),
                 Some(Queued::ReleaseAfter(node, delay)) => self.release_at(now + delay, node),
                 None => match self.pop_due(now)? {
                     Due::Begin(_) | Due::End(_) if self.is_healed => {}
@@ -143,7 +143,13 @@ impl Schedule {
     /// Fenced processes that no longer have a duplicate. They need a restart.
     pub(crate) fn left_fenced(&self) -> Vec<usize> {
         let duplicates = || self.copied.keys().filter_map(|index| clone_pair(&self.scenario.faults[*index])).flatten();
-        self.findings.get().fenced_now.iter().copied().filter(|node| duplicates().all(|other| other != *node)).collect()
+        self.findings
+            .lock()
+            .fenced_now
+            .iter()
+            .copied()
+            .filter(|node| duplicates().all(|other| other != *node))
+            .collect()
     }
 
     fn add(&mut self, at: Instant, due: Due) {

@@ -214,8 +214,8 @@ pub(crate) struct Node<D: Document> {
     pub(crate) storage_crashes: u32,
     /// Whether datagrams are encrypted.
     sealed: bool,
-    /// Whether membership uses the fast timers of [`hasty`].
-    hasty: bool,
+    /// Whether membership uses the fast timers of [`fast_membership`].
+    has_fast_timers: bool,
     /// Whether documents get a snapshot after only a few changes.
     compacts: bool,
     pub(crate) values: ValueUse,
@@ -262,7 +262,7 @@ impl<D: Document> Node<D> {
             pending_crash: None,
             storage_crashes: 0,
             sealed: scenario.sealed,
-            hasty: scenario.hasty,
+            has_fast_timers: scenario.hasty,
             compacts: scenario.compacts_early(),
             values: ValueUse::from_seed(seed),
             mixes_versions: Draw::new(seed, "versions").chance(MIXED_VERSIONS_PER_MILLE),
@@ -405,7 +405,7 @@ impl<D: Document> Node<D> {
     }
 
     pub(crate) fn membership(&self) -> membership::Config {
-        let defaults = if self.hasty { hasty() } else { membership::Config::default() };
+        let defaults = if self.has_fast_timers { fast_membership() } else { membership::Config::default() };
         membership::Config { records: self.records.clone(), ..self.bounds.membership(defaults) }
     }
 
@@ -445,7 +445,7 @@ fn edge_key(number: usize) -> NodeKey {
 }
 
 /// Membership timers at about a fifth of their defaults. Round-trip timeouts are unchanged.
-pub(crate) fn hasty() -> membership::Config {
+pub(crate) fn fast_membership() -> membership::Config {
     let defaults = membership::Config::default();
     membership::Config {
         probe_interval: defaults.probe_interval / 5,

@@ -18,7 +18,7 @@ impl<T> Shared<T> {
     }
 
     /// Locks the value, even if a task has panicked while holding it.
-    pub(crate) fn get(&self) -> MutexGuard<'_, T> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -89,7 +89,7 @@ impl Supervisor {
     }
 
     fn now(&self) -> Instant {
-        self.routes.get().now()
+        self.routes.lock().now()
     }
 
     /// Records each process that has exited. An unexpected exit is a violation, and a restart follows.
@@ -99,16 +99,16 @@ impl Supervisor {
             match machine.supervise()? {
                 None => {}
                 Some(Ended::Requested) => {
-                    self.routes.get().observe(Observed::Ends { node, how: End::Clean });
+                    self.routes.lock().observe(Observed::Ends { node, how: End::Clean });
                     if machine.is_running() {
-                        self.routes.get().observe(Observed::Starts { node });
+                        self.routes.lock().observe(Observed::Starts { node });
                     }
                 }
                 Some(Ended::Unexpected(how)) => {
-                    self.routes.get().observe(Observed::Ends { node, how: End::Killed });
+                    self.routes.lock().observe(Observed::Ends { node, how: End::Killed });
                     // No fault at this level makes a server exit.
                     let detail = format!("the process exited unexpectedly: {how}");
-                    self.findings.get().violation(Invariant::NoPanic, now, node, detail);
+                    self.findings.lock().violation(Invariant::NoPanic, now, node, detail);
                     machine.hold_down();
                     self.schedule.release_at(now + RESTART_AFTER, node);
                 }
@@ -121,7 +121,7 @@ impl Supervisor {
         let was_running = self.machines[node].is_running();
         self.machines[node].release()?;
         if !was_running && self.machines[node].is_running() {
-            self.routes.get().observe(Observed::Starts { node });
+            self.routes.lock().observe(Observed::Starts { node });
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Supervisor {
 
     /// Begins the fault with this index if `on` is true, and ends it otherwise.
     fn on_fault(&mut self, index: usize, on: bool) {
-        let mut routes = self.routes.get();
+        let mut routes = self.routes.lock();
         routes.observe(if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) });
 
         let kind = &self.scenario.faults[index].kind;
@@ -189,10 +189,10 @@ impl Supervisor {
     async fn kill(&mut self, node: usize, how: End) -> Result<(), Unready> {
         self.crashes += 1;
         if self.machines[node].is_running() {
-            self.routes.get().observe(Observed::Ends { node, how });
+            self.routes.lock().observe(Observed::Ends { node, how });
         }
         self.machines[node].kill().await?;
-        self.findings.get().fenced_now.remove(&node);
+        self.findings.lock().fenced_now.remove(&node);
         Ok(())
     }
 }

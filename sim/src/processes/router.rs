@@ -112,8 +112,8 @@ impl Routes {
 
     /// Adds what the router has seen: a leak of plaintext, and the counts.
     pub(super) fn add_to_report(&self, report: &mut Report) {
-        if let Some((node, canary)) = self.leak {
-            report_leak(report, node, canary);
+        if let Some((node, plaintext)) = self.leak {
+            report_leak(report, node, plaintext);
         }
         report.counts.datagrams = self.packets;
         report.counts.datagrams_lost = self.lost;
@@ -228,7 +228,7 @@ impl Routes {
 
     fn scan_for_leak(&mut self, from: usize, bytes: &[u8]) {
         if self.leak.is_none() {
-            self.leak = leak_in(bytes).map(|canary| (from, canary));
+            self.leak = leak_in(bytes).map(|plaintext| (from, plaintext));
         }
     }
 }
@@ -292,10 +292,10 @@ async fn read_device(
         };
 
         let packet = Bytes::copy_from_slice(&buffer[..length]);
-        let arrivals = routes.get().route(&packet);
+        let arrivals = routes.lock().route(&packet);
         for arrival in arrivals {
             if sender.try_send(arrival).is_err() {
-                routes.get().count_drop(NO_ROOM);
+                routes.lock().count_drop(NO_ROOM);
             }
         }
     }
@@ -303,7 +303,7 @@ async fn read_device(
 
 /// Holds each routed packet until its time, and then writes it to its device. It never returns.
 async fn deliver(devices: Arc<[AsyncDevice]>, routes: SharedRoutes, mut arrivals: mpsc::Receiver<Arrival>) -> Unready {
-    let begun = routes.get().begun;
+    let begun = routes.lock().begun;
     let mut in_flight: BinaryHeap<std::cmp::Reverse<InFlight>> = BinaryHeap::new();
     let mut number = 0;
     loop {
@@ -321,7 +321,7 @@ async fn deliver(devices: Arc<[AsyncDevice]>, routes: SharedRoutes, mut arrivals
                 if let Some(std::cmp::Reverse(packet)) = in_flight.pop()
                     && devices[packet.to].send(&packet.bytes).await.is_err()
                 {
-                    routes.get().count_drop(NOT_TAKEN);
+                    routes.lock().count_drop(NOT_TAKEN);
                 }
             }
             arrival = arrivals.recv() => {
@@ -331,7 +331,7 @@ async fn deliver(devices: Arc<[AsyncDevice]>, routes: SharedRoutes, mut arrivals
                 if in_flight.len() < IN_FLIGHT_MAX {
                     in_flight.push(std::cmp::Reverse(InFlight { at, number, to, bytes }));
                 } else {
-                    routes.get().count_drop(NO_ROOM);
+                    routes.lock().count_drop(NO_ROOM);
                 }
             }
         }

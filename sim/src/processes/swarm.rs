@@ -39,32 +39,32 @@ struct ProcessSite {
 /// If the host fails, or the scenario needs an earlier binary that is not there.
 pub(crate) fn run(swarm: &Swarm, binary: &Path) -> Result<Outcome, Unready> {
     let setup = machine_setup(swarm, binary)?;
-    let mut stage = swarm.played();
-    stage.bounds = Bounds { force_leave_after_ms: stage.bounds.force_leave_after_ms, ..Bounds::default() };
+    let mut scenario = swarm.scenario_to_run();
+    scenario.bounds = Bounds { force_leave_after_ms: scenario.bounds.force_leave_after_ms, ..Bounds::default() };
 
     let history = Shared::new(History::default());
-    let FinishedRun { report, folder } = run_clients(stage, &setup, |routes, findings, tasks| {
+    let FinishedRun { report, folder } = run_clients(scenario, &setup, |routes, findings, tasks| {
         let site = Arc::new(ProcessSite { routes, tasks });
         let history = history.clone();
         async move {
             clients::run(site, Arc::new(swarm.clone()), history.clone(), findings.clone(), Vec::new()).await;
-            history.get().copy_findings(&findings.get());
+            history.lock().copy_findings(&findings.lock());
         }
     })?;
 
-    let mut outcome = Outcome::new(swarm, &history.get(), report, Vec::new());
+    let mut outcome = Outcome::new(swarm, &history.lock(), report, Vec::new());
     clean_up(&mut outcome.report, folder)?;
     Ok(outcome)
 }
 
 fn machine_setup(swarm: &Swarm, binary: &Path) -> Result<MachineSetup, Unready> {
     let mut binaries = Vec::new();
-    for node in &swarm.stage.nodes {
+    for node in &swarm.scenario.nodes {
         binaries.push(if swarm.settings.earlier.contains(&node.name) { earlier_binary()? } else { binary.to_owned() });
     }
 
     // Of the bounds, only the retention is a setting of the real server.
-    let settings = swarm.stage.bounds.history_ms.map(|ms| format!("history = '{}s'\n", ms.div_ceil(1_000)));
+    let settings = swarm.scenario.bounds.history_ms.map(|ms| format!("history = '{}s'\n", ms.div_ceil(1_000)));
     Ok(MachineSetup { binaries, settings: settings.unwrap_or_default(), leaves: swarm.leaves().collect() })
 }
 
@@ -88,7 +88,7 @@ fn earlier_binary() -> Result<PathBuf, Unready> {
 
 impl Site for ProcessSite {
     fn now(&self) -> Instant {
-        self.routes.get().now()
+        self.routes.lock().now()
     }
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {

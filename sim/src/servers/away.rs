@@ -2,16 +2,16 @@
 //!
 //! The retention is so short that the cluster trims and purges during each.
 
-use knot_engine::{Faults, ReturnFault};
+use knot_engine::ReturnFault;
 
-use super::swarm::report_of_preset;
+use super::swarm::{PresetBugs, run_preset};
 use crate::results::report::Report;
 use crate::swarm::draw::Preset;
 pub use crate::swarm::draw::absences::Absence;
 pub use crate::swarm::draw::presets::absences;
-use crate::swarm::scenario::Mistake;
+use crate::swarm::scenario::PlantedBug;
 
-/// A mistake that a checker must find.
+/// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -30,18 +30,18 @@ pub enum Sabotage {
 
 /// Runs one seed. In the report, `counts.refused` counts the unplaced and refused edits.
 #[must_use]
-pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
-    report_of_preset(Preset::Away.draw(seed), sabotage.map(Sabotage::planted).unwrap_or_default())
+pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
+    run_preset(Preset::Away.draw(seed), bug.map(Sabotage::planted).unwrap_or_default())
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> (Faults, Option<Mistake>) {
+    pub(crate) fn planted(self) -> PresetBugs {
         match self {
-            Self::JoinerTrims => (ReturnFault::JoinerTrims.into(), None),
-            Self::ReplayUnawaited => (ReturnFault::ReplayUnawaited.into(), None),
-            Self::ReplayUnrecorded => (ReturnFault::ReplayUnrecorded.into(), None),
-            Self::CreatorKept => (ReturnFault::CreatorKept.into(), None),
-            Self::LeafErases => (Faults::default(), Some(Mistake::LeafErases)),
+            Self::JoinerTrims => PresetBugs::from_engine(ReturnFault::JoinerTrims),
+            Self::ReplayUnawaited => PresetBugs::from_engine(ReturnFault::ReplayUnawaited),
+            Self::ReplayUnrecorded => PresetBugs::from_engine(ReturnFault::ReplayUnrecorded),
+            Self::CreatorKept => PresetBugs::from_engine(ReturnFault::CreatorKept),
+            Self::LeafErases => PresetBugs::from_swarm(PlantedBug::LeafErases),
         }
     }
 }

@@ -33,21 +33,21 @@ pub(super) struct SimContainers {
 
 impl SimContainers {
     async fn delay(&self, most_ms: u64) {
-        let delay_ms = self.draw.get().between(0, most_ms);
+        let delay_ms = self.draw.lock().between(0, most_ms);
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
 
     fn record_start(&self, start: &Start<'_>) {
         let space_id = start.space_id.to_owned();
         let event = ContainerEvent { at: now(), node: self.node, space_id, generation: start.generation };
-        self.findings.get().starts.push(event);
+        self.findings.lock().starts.push(event);
     }
 
     /// Rarely lets a running container fail.
     fn maybe_exit_one(&self) {
-        let mut draw = self.draw.get();
+        let mut draw = self.draw.lock();
         if draw.chance(ENDS_PERMILLE) {
-            self.runtimes.get().exit_one(self.node, draw.index(usize::MAX), 1);
+            self.runtimes.lock().exit_one(self.node, draw.index(usize::MAX), 1);
         }
     }
 }
@@ -65,7 +65,7 @@ impl Containers for SimContainers {
         Box::pin(async move {
             self.delay(CALL_MAX_MS).await;
             self.maybe_exit_one();
-            let here = self.runtimes.get().list(self.node);
+            let here = self.runtimes.lock().list(self.node);
             Ok(here)
         })
     }
@@ -77,7 +77,7 @@ impl Containers for SimContainers {
     ) -> Doing<'a, ()> {
         Box::pin(async move {
             self.delay(PULL_MAX_MS).await;
-            if self.draw.get().chance(NO_IMAGE_PERMILLE) {
+            if self.draw.lock().chance(NO_IMAGE_PERMILLE) {
                 let image = spec.image.clone();
                 let message = "registry unavailable".to_owned();
                 return Err(RuntimeError::NoImage { image, message });
@@ -90,7 +90,7 @@ impl Containers for SimContainers {
         Box::pin(async move {
             self.record_start(&start);
             let now_ms = i64::try_from(now().as_micros() / 1_000).unwrap_or(i64::MAX);
-            let started = self.runtimes.get().start(self.node, start.space_id, start.generation, now_ms);
+            let started = self.runtimes.lock().start(self.node, start.space_id, start.generation, now_ms);
             self.delay(CALL_MAX_MS).await;
             started
         })
@@ -99,7 +99,7 @@ impl Containers for SimContainers {
     fn stop<'a>(&'a self, space_id: &'a str) -> Doing<'a, ()> {
         Box::pin(async move {
             self.delay(CALL_MAX_MS).await;
-            self.runtimes.get().stop(self.node, space_id);
+            self.runtimes.lock().stop(self.node, space_id);
             Ok(())
         })
     }
@@ -107,7 +107,7 @@ impl Containers for SimContainers {
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()> {
         Box::pin(async move {
             self.delay(CALL_MAX_MS).await;
-            self.runtimes.get().remove(self.node, space_id, with_volumes);
+            self.runtimes.lock().remove(self.node, space_id, with_volumes);
             Ok(())
         })
     }

@@ -1,14 +1,14 @@
-//! A preset of the swarm: leases, while one server after another has a fault.
+//! A preset of the swarm: documents that clients renew until they expire (*leases*), while
+//! one server after another has a fault.
 
-use knot_engine::{ExpiryFault, Faults, PromiseFault};
+use knot_engine::{ExpiryFault, PromiseFault};
 
-use super::swarm::report_of_preset;
+use super::swarm::{PresetBugs, run_preset};
 use crate::results::report::Report;
 use crate::scenario::Scenario;
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::Mistake;
 
-/// A mistake that the checker must find.
+/// A planted bug that the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -26,22 +26,22 @@ pub enum Sabotage {
 /// The machines and faults of a seed.
 #[must_use]
 pub fn scenario(seed: u64) -> Scenario {
-    Preset::Expiry.draw(seed).played()
+    Preset::Expiry.draw(seed).scenario_to_run()
 }
 
 /// Runs one seed.
 #[must_use]
-pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
-    report_of_preset(Preset::Expiry.draw(seed), sabotage.map(Sabotage::planted).unwrap_or_default())
+pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
+    run_preset(Preset::Expiry.draw(seed), bug.map(Sabotage::planted).unwrap_or_default())
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> (Faults, Option<Mistake>) {
+    pub(crate) fn planted(self) -> PresetBugs {
         match self {
-            Self::ExpiryUnchecked => (ExpiryFault::ExpiryUnchecked.into(), None),
-            Self::OwnClockTrusted => (ExpiryFault::OwnClockTrusted.into(), None),
-            Self::MinorityExpires => (ExpiryFault::MinorityExpires.into(), None),
-            Self::LeafHistoryTrimmed => (PromiseFault::LeafHistoryTrimmed.into(), None),
+            Self::ExpiryUnchecked => PresetBugs::from_engine(ExpiryFault::ExpiryUnchecked),
+            Self::OwnClockTrusted => PresetBugs::from_engine(ExpiryFault::OwnClockTrusted),
+            Self::MinorityExpires => PresetBugs::from_engine(ExpiryFault::MinorityExpires),
+            Self::LeafHistoryTrimmed => PresetBugs::from_engine(PromiseFault::LeafHistoryTrimmed),
         }
     }
 }

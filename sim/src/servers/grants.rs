@@ -1,14 +1,12 @@
 //! A preset of the swarm: the machines and faults of [`leaves`](super::leaves), with grants that change twice.
 
-use knot_engine::Faults;
-
 pub use super::leaves::scenario;
-use super::swarm::report_of_preset;
+use super::swarm::{PresetBugs, run_preset};
 use crate::results::report::Report;
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::Mistake;
+use crate::swarm::scenario::PlantedBug;
 
-/// A mistake that the oracle must find.
+/// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -25,17 +23,17 @@ pub enum Sabotage {
 
 /// Runs one seed. In the report, `counts.acknowledged` counts the documents that the cluster holds at the end.
 #[must_use]
-pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
-    report_of_preset(Preset::Grants.draw(seed), sabotage.map(Sabotage::planted).unwrap_or_default())
+pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
+    run_preset(Preset::Grants.draw(seed), bug.map(Sabotage::planted).unwrap_or_default())
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> (Faults, Option<Mistake>) {
+    pub(crate) fn planted(self) -> PresetBugs {
         match self {
-            Self::UserIdIgnored => (Faults::default(), Some(Mistake::UserIdIgnored)),
-            Self::TokenGrantsIgnored => (Faults::default(), Some(Mistake::TokenGrantsIgnored)),
-            Self::AllAnnounced => (Faults::default(), Some(Mistake::AllAnnounced)),
-            Self::LostDocumentsKept => (Faults::default(), Some(Mistake::LostDocumentsKept)),
+            Self::UserIdIgnored => PresetBugs::from_swarm(PlantedBug::UserIdIgnored),
+            Self::TokenGrantsIgnored => PresetBugs::from_swarm(PlantedBug::TokenGrantsIgnored),
+            Self::AllAnnounced => PresetBugs::from_swarm(PlantedBug::AllAnnounced),
+            Self::LostDocumentsKept => PresetBugs::from_swarm(PlantedBug::LostDocumentsKept),
         }
     }
 }

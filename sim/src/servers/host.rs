@@ -27,7 +27,7 @@ use crate::draw::Draw;
 use crate::harness::{Findings, Loss, TOKEN, config};
 use crate::models::later::LaterRelease;
 use crate::models::network::Process;
-use crate::models::node::hasty;
+use crate::models::node::fast_membership;
 use crate::observation::watch::End;
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, LEAF_ZONE, RESTART_AFTER, Scenario};
@@ -138,7 +138,7 @@ impl Host {
 
     /// Stops the process gracefully, without a restart.
     pub(super) fn stop(&self) {
-        let mut machine = self.machine.get();
+        let mut machine = self.machine.lock();
         machine.stays_down = true;
         if let Some(stop) = machine.stop.take() {
             // It may have stopped already.
@@ -147,64 +147,64 @@ impl Host {
     }
 
     pub(super) fn allow_start(&self) {
-        self.machine.get().stays_down = false;
+        self.machine.lock().stays_down = false;
     }
 
     /// Replaces the machine: same name, new key, empty disk.
     pub(super) fn replace(&self) {
-        self.machine.get().replaced += 1;
+        self.machine.lock().replaced += 1;
         self.restore(Vec::new());
-        self.containers.runtimes.get().replace(self.node);
+        self.containers.runtimes.lock().replace(self.node);
         self.disk.lose();
     }
 
     /// The store of the running process, or `None` while the process is down.
     pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
-        self.machine.get().storage.as_ref()?.upgrade()
+        self.machine.lock().storage.as_ref()?.upgrade()
     }
 
     /// Fills the disk of a replaced machine, as `knot backup restore` does.
     pub(super) fn restore(&self, rows: Vec<Write>) {
-        self.machine.get().restored = rows;
+        self.machine.lock().restored = rows;
     }
 
     /// Takes effect at the next start.
     pub(super) fn rename_cluster(&self, name: &str) {
-        self.machine.get().cluster_name = Some(name.to_owned());
+        self.machine.lock().cluster_name = Some(name.to_owned());
     }
 
     /// Mounts a copy of another machine's data and key.
     pub(super) fn mount_copy(&self, other: &Self) {
         let key = other.key();
-        self.machine.get().copied_key = Some(key);
+        self.machine.lock().copied_key = Some(key);
         self.disk.mount_copy(&other.disk);
     }
 
     pub(super) fn unmount_copy(&self) {
-        self.machine.get().copied_key = None;
+        self.machine.lock().copied_key = None;
         self.disk.unmount_copy();
     }
 
     /// The name of the random stream for the node key.
     fn key(&self) -> String {
-        let machine = self.machine.get();
+        let machine = self.machine.lock();
         machine.copied_key.clone().unwrap_or_else(|| format!("key {} of {}", self.node, machine.replaced))
     }
 
     pub(super) fn clear_fenced(&self) {
-        self.findings.get().fenced_now.remove(&self.node);
+        self.findings.lock().fenced_now.remove(&self.node);
     }
 
     pub(super) fn lose_power(&self) {
-        self.containers.runtimes.get().power_lost(self.node);
+        self.containers.runtimes.lock().power_lost(self.node);
     }
 
     pub(super) fn set_slow(&self, by: Duration) {
-        self.machine.get().slow = by;
+        self.machine.lock().slow = by;
     }
 
     pub(super) fn shift_clock(&self, by_s: i64) {
-        self.machine.get().offset_s += by_s;
+        self.machine.lock().offset_s += by_s;
     }
 
     /// Runs the server, and restarts it whenever it ends, as systemd would.
@@ -219,7 +219,7 @@ impl Host {
                 // The error may be transient.
                 Err(_) => {}
             }
-            if self.machine.get().stays_down {
+            if self.machine.lock().stays_down {
                 return Ok(());
             }
             tokio::time::sleep(RESTART_AFTER).await;
@@ -248,7 +248,7 @@ impl Host {
 
         // A real folder gets its name only once it holds the whole backup, so an interrupted restore starts again.
         if !self.disk.is_installed() {
-            let restored = self.machine.get().restored.clone();
+            let restored = self.machine.lock().restored.clone();
             storage.commit(&[&restored])?;
             self.disk.mark_installed();
         }
@@ -257,13 +257,13 @@ impl Host {
 
     /// Runs one process until it ends.
     async fn serve(&self, storage: JournaledStorage) {
-        let process = self.wires.get().process_started(self.node);
+        let process = self.wires.lock().process_started(self.node);
         let (ready, _) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
-        self.machine.get().stop = Some(stop);
+        self.machine.lock().stop = Some(stop);
 
         let ended = run_server(self.settings(), self.platform(process, storage), ready, stopped).await;
-        self.wires.get().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
+        self.wires.lock().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
 
         match ended {
             Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
@@ -303,11 +303,11 @@ impl Host {
     }
 
     pub(super) fn record_loss(&self, since: Instant, until: Instant) {
-        self.findings.get().lose(Loss { node: self.node, since, until });
+        self.findings.lock().lose(Loss { node: self.node, since, until });
     }
 
     fn violation(&self, invariant: Invariant, detail: String) {
-        self.findings.get().violation(invariant, now(), self.node, detail);
+        self.findings.lock().violation(invariant, now(), self.node, detail);
     }
 
     /// The settings of the next process: those of its file, with the scenario's retention.
@@ -327,16 +327,16 @@ impl Host {
 
     /// The text of `knot.toml`.
     fn config_file(&self) -> String {
-        if let Some(text) = self.leaf_state.as_ref().and_then(|leaf_state| leaf_state.get().config.clone()) {
+        if let Some(text) = self.leaf_state.as_ref().and_then(|leaf_state| leaf_state.lock().config.clone()) {
             return text;
         }
 
-        let address = self.wires.get().address(self.node).to_string();
+        let address = self.wires.lock().address(self.node).to_string();
         let mut text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
 
         // The text ends with the table `[server.cluster]`.
         text.push_str(&self.cluster_settings);
-        if let Some(name) = &self.machine.get().cluster_name {
+        if let Some(name) = &self.machine.lock().cluster_name {
             text.push_str(&format!("name = '{name}'\n"));
         }
 
@@ -348,7 +348,7 @@ impl Host {
 
     /// What the server gets in place of the operating system.
     fn platform(&self, process: Process, storage: JournaledStorage) -> Platform<SimNetwork> {
-        let seed = self.machine.get().randomness.bytes();
+        let seed = self.machine.lock().randomness.bytes();
         let mut key = Draw::new(self.scenario.seed, &self.key());
         let machine = self.machine.clone();
 
@@ -363,7 +363,7 @@ impl Host {
             wall: Arc::new(move || {
                 let elapsed = turmoil::sim_elapsed().unwrap_or_default().as_millis();
                 let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
-                Wall(WALL_ORIGIN_MS + elapsed + machine.get().offset_s * 1_000)
+                Wall(WALL_ORIGIN_MS + elapsed + machine.lock().offset_s * 1_000)
             }),
             reload: None,
             simulated: Some(self.simulated()),
@@ -377,17 +377,17 @@ impl Host {
         let on_commit = move |writes: &[Write]| {
             if let Some(leaf_state) = &leaf_state {
                 for value in writes.iter().flat_map(|write| &write.value) {
-                    leaf_state.get().committed.extend_from_slice(value);
+                    leaf_state.lock().committed.extend_from_slice(value);
                 }
             } else if let Some(findings) = &findings {
-                findings.get().archive.get_or_insert_default().on_commit(writes);
+                findings.lock().archive.get_or_insert_default().on_commit(writes);
             }
         };
 
         let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
-        self.machine.get().storage = Some(Arc::downgrade(&storage));
+        self.machine.lock().storage = Some(Arc::downgrade(&storage));
         if let Some(leaf_state) = &self.leaf_state {
-            leaf_state.get().storage = Some(Arc::downgrade(&storage));
+            leaf_state.lock().storage = Some(Arc::downgrade(&storage));
         }
         storage
     }
@@ -397,17 +397,18 @@ impl Host {
         let machine = self.machine.clone();
         let disk = self.scenario.disk.clone();
         let bounds = self.scenario.bounds.clone();
-        let is_hasty = self.scenario.hasty;
+        let has_fast_timers = self.scenario.hasty;
 
         Simulated {
             commit_takes: Arc::new(move || {
-                let mut machine = machine.get();
+                let mut machine = machine.lock();
                 let usual = machine.commits.between(disk.commit_min_us, disk.commit_max_us + 1);
                 Duration::from_micros(usual) + machine.slow
             }),
             tune: Arc::new(move |config| {
                 config.limits = bounds.limits();
-                config.membership = bounds.membership(if is_hasty { hasty() } else { membership::Config::default() });
+                config.membership =
+                    bounds.membership(if has_fast_timers { fast_membership() } else { membership::Config::default() });
             }),
             faults: self.planted.faults,
             defect: self.planted.defect,
@@ -421,7 +422,7 @@ impl Host {
         let quiet_at = self.scenario.quiet_at();
         let machine = self.machine.clone();
         Arc::new(move || {
-            let mut machine = machine.get();
+            let mut machine = machine.lock();
             if now() >= quiet_at {
                 return simulated::Later::default();
             }

@@ -2,15 +2,15 @@
 //!
 //! The servers have a calm period in the middle, in which they must trim history while one leaf is away.
 
-use knot_engine::{Fault, Faults};
+use knot_engine::Fault;
 
-use super::swarm::report_of_preset;
+use super::swarm::{PresetBugs, run_preset};
 use crate::results::report::Report;
 use crate::scenario::Scenario;
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::Mistake;
+use crate::swarm::scenario::PlantedBug;
 
-/// A mistake that a checker must find.
+/// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -30,23 +30,23 @@ pub enum Sabotage {
 /// The network and faults of a seed. Its last three nodes are the leaves.
 #[must_use]
 pub fn scenario(seed: u64) -> Scenario {
-    Preset::Leaves.draw(seed).played()
+    Preset::Leaves.draw(seed).scenario_to_run()
 }
 
 /// Runs one seed. In the report, `counts.refused` counts the unplaced and refused edits.
 #[must_use]
-pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
-    report_of_preset(Preset::Leaves.draw(seed), sabotage.map(Sabotage::planted).unwrap_or_default())
+pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
+    run_preset(Preset::Leaves.draw(seed), bug.map(Sabotage::planted).unwrap_or_default())
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> (Faults, Option<Mistake>) {
+    pub(crate) fn planted(self) -> PresetBugs {
         match self {
-            Self::RightsKept => (Faults::default(), Some(Mistake::RightsKept)),
-            Self::RefusalsHidden => (Faults::default(), Some(Mistake::RefusalsHidden)),
-            Self::PurgeForgotten => (Fault::PurgeForgotten.into(), None),
-            Self::CollectionIgnored => (Faults::default(), Some(Mistake::CollectionIgnored)),
-            Self::LeafIsMember => (Faults::default(), Some(Mistake::LeafIsMember)),
+            Self::RightsKept => PresetBugs::from_swarm(PlantedBug::RightsKept),
+            Self::RefusalsHidden => PresetBugs::from_swarm(PlantedBug::RefusalsHidden),
+            Self::PurgeForgotten => PresetBugs::from_engine(Fault::PurgeForgotten),
+            Self::CollectionIgnored => PresetBugs::from_swarm(PlantedBug::CollectionIgnored),
+            Self::LeafIsMember => PresetBugs::from_swarm(PlantedBug::LeafIsMember),
         }
     }
 }

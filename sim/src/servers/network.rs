@@ -50,7 +50,7 @@ pub(super) struct Wire {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        self.wires.get().close(self.end);
+        self.wires.lock().close(self.end);
     }
 }
 
@@ -66,7 +66,7 @@ impl std::fmt::Debug for SimStream {
 
 impl SimNetwork {
     async fn accept(&self, port: u16) -> (SimStream, SocketAddr) {
-        let (end, from) = poll_fn(|context| self.wires.get().poll_accept(self.process, port, context)).await;
+        let (end, from) = poll_fn(|context| self.wires.lock().poll_accept(self.process, port, context)).await;
         (SimStream::Cluster(Wire { end, wires: self.wires.clone() }), from)
     }
 }
@@ -93,10 +93,10 @@ impl Network for SimNetwork {
             return Ok(SimStream::Provider(provider::connect()));
         }
 
-        let end = self.wires.get().connect(self.process, to);
+        let end = self.wires.lock().connect(self.process, to);
         // The guard exists before the wait, so that a cancellation closes the socket.
         let wire = Wire { end, wires: self.wires.clone() };
-        poll_fn(|context| self.wires.get().poll_connected(end, context)).await?;
+        poll_fn(|context| self.wires.lock().poll_connected(end, context)).await?;
         Ok(SimStream::Cluster(wire))
     }
 
@@ -107,17 +107,17 @@ impl Network for SimNetwork {
         }
 
         let node = self.names.iter().position(|name| name == host).ok_or(io::ErrorKind::NotFound)?;
-        Ok(vec![SocketAddr::new(self.wires.get().address(node).ip(), port.parse().unwrap_or(CLUSTER_PORT))])
+        Ok(vec![SocketAddr::new(self.wires.lock().address(node).ip(), port.parse().unwrap_or(CLUSTER_PORT))])
     }
 }
 
 impl Datagrams for SimDatagrams {
     fn send(&self, bytes: &[u8], to: SocketAddr) {
-        self.0.wires.get().send_datagram(self.0.process, bytes, to);
+        self.0.wires.lock().send_datagram(self.0.process, bytes, to);
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let len = poll_fn(|context| self.0.wires.get().poll_datagram(self.0.process, buffer, context)).await;
+        let len = poll_fn(|context| self.0.wires.lock().poll_datagram(self.0.process, buffer, context)).await;
         // The server identifies senders by the seal, not the address.
         Ok((len, SocketAddr::from(([0, 0, 0, 0], 0))))
     }
@@ -151,7 +151,7 @@ impl AsyncRead for SimStream {
             Self::Http(stream) => Pin::new(stream).poll_read(context, into),
             Self::Provider(stream) => Pin::new(stream).poll_read(context, into),
             Self::Cluster(wire) => {
-                let bytes = ready!(wire.wires.get().poll_read(wire.end, into.remaining(), context))?;
+                let bytes = ready!(wire.wires.lock().poll_read(wire.end, into.remaining(), context))?;
                 into.put_slice(&bytes);
                 Poll::Ready(Ok(()))
             }
@@ -164,7 +164,7 @@ impl AsyncWrite for SimStream {
         match self.get_mut() {
             Self::Http(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Provider(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Cluster(wire) => wire.wires.get().poll_write(wire.end, bytes, context),
+            Self::Cluster(wire) => wire.wires.lock().poll_write(wire.end, bytes, context),
         }
     }
 
@@ -181,7 +181,7 @@ impl AsyncWrite for SimStream {
             Self::Http(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Provider(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Cluster(wire) => {
-                wire.wires.get().close(wire.end);
+                wire.wires.lock().close(wire.end);
                 Poll::Ready(Ok(()))
             }
         }

@@ -50,7 +50,7 @@ impl<'a> SimulatedMachines<'a> {
     ) -> Result<(), String> {
         loop {
             self.apply_due(sim, orders);
-            self.wires.get().advance(sim.elapsed());
+            self.wires.lock().advance(sim.elapsed());
             let stepped = sim.step();
 
             if is_over() {
@@ -69,7 +69,7 @@ impl<'a> SimulatedMachines<'a> {
         while let Some(command) = self.schedule.poll_command(now(sim)) {
             self.execute(sim, command);
         }
-        let ordered = std::mem::take(&mut *orders.get());
+        let ordered = std::mem::take(&mut *orders.lock());
         for command in ordered {
             self.execute(sim, command);
         }
@@ -105,15 +105,15 @@ impl<'a> SimulatedMachines<'a> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are network faults")]
     fn on_fault(&mut self, sim: &mut Sim<'_>, index: usize, on: bool) {
         let event = if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) };
-        self.wires.get().recording.observe(now(sim), event);
+        self.wires.lock().recording.observe(now(sim), event);
 
         let kind = &self.scenario.faults[index].kind;
         match *kind {
-            FaultKind::Reset { node } if on => self.wires.get().reset(node),
-            FaultKind::HalfOpen { node } if on => self.wires.get().make_half_open(node),
+            FaultKind::Reset { node } if on => self.wires.lock().reset(node),
+            FaultKind::HalfOpen { node } if on => self.wires.lock().make_half_open(node),
             FaultKind::Crash { node, moves, .. } | FaultKind::Stop { node, moves } => {
                 if !on && moves && !sim.is_host_running(self.name(node)) {
-                    self.wires.get().change_address(node);
+                    self.wires.lock().change_address(node);
                 }
             }
             FaultKind::CrashAtStorage { node, operation, power } if on => {
@@ -154,7 +154,7 @@ impl<'a> SimulatedMachines<'a> {
             | FaultKind::Restore { .. }
             | FaultKind::DiskLost { .. }
             | FaultKind::Clone { .. } => {}
-            _ => self.wires.get().set_fault(kind, on),
+            _ => self.wires.lock().set_fault(kind, on),
         }
     }
 
@@ -172,7 +172,7 @@ impl<'a> SimulatedMachines<'a> {
 
     /// Ends all faults of the scenario's core, and starts its servers. Faults outside the core remain.
     fn heal(&mut self, sim: &mut Sim<'_>) {
-        self.wires.get().heal(&self.scenario.core);
+        self.wires.lock().heal(&self.scenario.core);
         for &node in &self.scenario.core {
             self.fuses.retain(|_, fuse| fuse.node != node);
             self.hosts[node].disk.clear_faults();
@@ -199,7 +199,7 @@ impl<'a> SimulatedMachines<'a> {
         if power {
             self.hosts[node].lose_power();
         }
-        self.wires.get().process_died(node, how);
+        self.wires.lock().process_died(node, how);
 
         self.hosts[node].clear_fenced();
         sim.crash(self.name(node));

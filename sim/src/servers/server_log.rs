@@ -25,14 +25,14 @@ pub(super) fn collect<T>(run: impl FnOnce() -> T) -> (T, Vec<Line>) {
     let subscriber = format.with_env_filter(EnvFilter::new(FILTER)).with_writer(move || writer.clone()).finish();
 
     let result = tracing::subscriber::with_default(subscriber, run);
-    (result, std::mem::take(&mut *lines.0.get()))
+    (result, std::mem::take(&mut *lines.0.lock()))
 }
 
 impl io::Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         let named = text.strip_prefix("node{name=\"").and_then(|rest| rest.split_once("\"}:"));
-        let mut lines = self.0.get();
+        let mut lines = self.0.lock();
         if let Some((name, message)) = named
             && lines.len() < LINES_MAX
         {

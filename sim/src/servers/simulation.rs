@@ -61,22 +61,22 @@ impl Simulation {
         let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
         let panics = PanicWatch::begin(has_damage);
         let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
-        let ended = machines.play(&mut sim, &orders, || panics.recorded().is_some() || findings.get().is_over);
+        let ended = machines.play(&mut sim, &orders, || panics.recorded().is_some() || findings.lock().is_over);
         let crashes = machines.crashes;
         let elapsed = sim.elapsed();
 
         // This drops the servers, whose destructors can still panic.
         drop(sim);
         if let Some(panic) = panics.recorded() {
-            findings.get().violation(Invariant::NoPanic, Instant::ZERO + elapsed, 0, panic);
+            findings.lock().violation(Invariant::NoPanic, Instant::ZERO + elapsed, 0, panic);
         }
         if let Err(why) = ended {
-            findings.get().violation(Invariant::Progress, Instant::ZERO + elapsed, 0, why);
+            findings.lock().violation(Invariant::Progress, Instant::ZERO + elapsed, 0, why);
         }
 
-        let recording = std::mem::take(&mut wires.get().recording);
-        let mut report = findings.get().report(&scenario, elapsed, recording);
-        add_network(&mut report, &wires.get());
+        let recording = std::mem::take(&mut wires.lock().recording);
+        let mut report = findings.lock().report(&scenario, elapsed, recording);
+        add_network(&mut report, &wires.lock());
         report.counts.crashes = crashes;
         report
     }
@@ -98,8 +98,8 @@ fn new_turmoil<'a>(scenario: &Scenario) -> turmoil::Sim<'a> {
 
 /// Adds what the network has seen: a leak of plaintext, the trace and the counts.
 fn add_network(report: &mut Report, network: &Network) {
-    if let Some((node, canary)) = network.leak() {
-        harness::report_leak(report, node, canary);
+    if let Some((node, plaintext)) = network.leak() {
+        harness::report_leak(report, node, plaintext);
     }
 
     let counts = network.counts();

@@ -25,21 +25,39 @@ use crate::swarm::clients::{self, DynWorkload};
 pub use crate::swarm::clients::{Cluster, Response, Workload};
 use crate::swarm::history::History;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{Mistake, Settings, Swarm};
+use crate::swarm::scenario::{PlantedBug, Settings, Swarm};
 use crate::swarm::{checkers, draw};
 
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The planted bugs of one run of a preset. The default has none.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PresetBugs {
+    pub(crate) in_engine: Faults,
+    /// A bug outside the engine, which becomes one of the swarm's settings.
+    pub(crate) in_swarm: Option<PlantedBug>,
+}
+
+impl PresetBugs {
+    pub(crate) fn from_engine(bug: impl Into<Faults>) -> Self {
+        Self { in_engine: bug.into(), in_swarm: None }
+    }
+
+    pub(crate) fn from_swarm(bug: PlantedBug) -> Self {
+        Self { in_engine: Faults::default(), in_swarm: Some(bug) }
+    }
+}
 
 /// Runs a swarm with these bugs planted in every engine.
 pub(crate) fn run(swarm: &Swarm, faults: Faults) -> Outcome {
     run_with(swarm, faults, Vec::new())
 }
 
-/// Runs a preset with its planted bugs. In the report, `counts.refused` counts the listed edits, and
-/// `counts.acknowledged` includes the notes that the cluster holds at the end.
-pub(crate) fn report_of_preset(mut swarm: Swarm, (faults, mistake): (Faults, Option<Mistake>)) -> Report {
-    swarm.settings.mistake = mistake;
-    let Outcome { mut report, listed, notes, .. } = run(&swarm, faults);
+/// Runs a preset with its planted bugs. In the report, `counts.refused` counts unplaced and refused edits, and
+/// `counts.acknowledged` includes the documents with secrets that the cluster holds at the end.
+pub(crate) fn run_preset(mut swarm: Swarm, bugs: PresetBugs) -> Report {
+    swarm.settings.planted_bug = bugs.in_swarm;
+    let Outcome { mut report, listed, notes, .. } = run(&swarm, bugs.in_engine);
     report.counts.acknowledged += notes as u64;
     report.counts.refused = listed as u64;
     report
@@ -48,16 +66,18 @@ pub(crate) fn report_of_preset(mut swarm: Swarm, (faults, mistake): (Faults, Opt
 fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>) -> Outcome {
     let swarm = Arc::new(swarm.clone());
     let history = Shared::new(History::default());
-    let defect = swarm.settings.mistake.and_then(server_defect);
+    let defect = swarm.settings.planted_bug.and_then(server_defect);
     let planted = Planted { faults: with_settings(faults, &swarm.settings), defect };
 
-    GrantDefect::choose(swarm.settings.mistake.and_then(grant_defect));
+    GrantDefect::choose(swarm.settings.planted_bug.and_then(grant_defect));
     let (report, lines) = server_log::collect(|| {
-        caught(swarm.played(), |stage| simulate(Simulation::new(stage, planted), &swarm, &history, workloads))
+        caught(swarm.scenario_to_run(), |scenario| {
+            simulate(Simulation::new(scenario, planted), &swarm, &history, workloads)
+        })
     });
     GrantDefect::choose(None);
 
-    let history = history.get();
+    let history = history.lock();
     Outcome::new(&swarm, &history, report, lines)
 }
 
@@ -65,8 +85,8 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
 pub(super) fn run_plain(scenario: Scenario, planted: Planted) -> Report {
     let swarm = Arc::new(draw::plain(scenario));
     let history = Shared::new(History::default());
-    let report = simulate(Simulation::new(swarm.played(), planted), &swarm, &history, Vec::new());
-    Outcome::new(&swarm, &history.get(), report, Vec::new()).report
+    let report = simulate(Simulation::new(swarm.scenario_to_run(), planted), &swarm, &history, Vec::new());
+    Outcome::new(&swarm, &history.lock(), report, Vec::new()).report
 }
 
 /// Runs the clients on the simulated machines, and fills the history. The report lacks the checkers' verdicts.
@@ -88,8 +108,8 @@ fn simulate(
         }
     });
 
-    history.get().copy_findings(&findings.get());
-    history.get().archive = findings.get().archive.take();
+    history.lock().copy_findings(&findings.lock());
+    history.lock().archive = findings.lock().archive.take();
     report
 }
 
@@ -101,8 +121,8 @@ async fn until_illegal_start(swarm: Arc<Swarm>, history: Shared<History>, findin
 
     loop {
         tokio::time::sleep(START_POLL_INTERVAL).await;
-        history.get().copy_findings(&findings.get());
-        if checkers::spaces::has_illegal_start(&swarm, &history.get()) {
+        history.lock().copy_findings(&findings.lock());
+        if checkers::spaces::has_illegal_start(&swarm, &history.lock()) {
             return;
         }
     }
@@ -118,48 +138,48 @@ fn with_settings(faults: Faults, settings: &Settings) -> Faults {
         .with_mixed_versions(settings.mixed_versions)
 }
 
-/// The bug that a mistake plants in the servers' rules of access, if any.
-const fn grant_defect(mistake: Mistake) -> Option<GrantDefect> {
-    match mistake {
-        Mistake::UserIdIgnored => Some(GrantDefect::UserIdIgnored),
-        Mistake::TokenGrantsIgnored => Some(GrantDefect::TokenGrantsIgnored),
-        Mistake::ShareOutlivesGrant => Some(GrantDefect::ShareOutlivesGrant),
-        Mistake::UsageForgotten => Some(GrantDefect::UsageForgotten),
-        Mistake::OldValueChecked => Some(GrantDefect::OldValueChecked),
-        Mistake::PasswordDropsFactor => Some(GrantDefect::PasswordDropsFactor),
-        Mistake::CodeReused => Some(GrantDefect::CodeReused),
-        Mistake::SessionRevived => Some(GrantDefect::SessionRevived),
-        Mistake::ClaimsKept => Some(GrantDefect::ClaimsKept),
-        Mistake::BlockIgnored => Some(GrantDefect::BlockIgnored),
-        Mistake::AllAnnounced => Some(GrantDefect::AllAnnounced),
-        Mistake::LostDocumentsKept => Some(GrantDefect::LostDocumentsKept),
-        Mistake::RightsKept
-        | Mistake::NamesByArrival
-        | Mistake::DeletedUserReturns
-        | Mistake::UseUnrevokes
-        | Mistake::LastAdministratorGoes
-        | Mistake::DeletedSpaceReturns
-        | Mistake::SilentIsTakenOver
-        | Mistake::StartIsRepeated
-        | Mistake::RefusalsHidden
-        | Mistake::CollectionIgnored
-        | Mistake::LeafIsMember
-        | Mistake::NotesIgnored
-        | Mistake::LeafErases => None,
+/// The switch for this bug in the servers' rules of access, if any.
+const fn grant_defect(bug: PlantedBug) -> Option<GrantDefect> {
+    match bug {
+        PlantedBug::UserIdIgnored => Some(GrantDefect::UserIdIgnored),
+        PlantedBug::TokenGrantsIgnored => Some(GrantDefect::TokenGrantsIgnored),
+        PlantedBug::ShareOutlivesGrant => Some(GrantDefect::ShareOutlivesGrant),
+        PlantedBug::UsageForgotten => Some(GrantDefect::UsageForgotten),
+        PlantedBug::OldValueChecked => Some(GrantDefect::OldValueChecked),
+        PlantedBug::PasswordDropsFactor => Some(GrantDefect::PasswordDropsFactor),
+        PlantedBug::CodeReused => Some(GrantDefect::CodeReused),
+        PlantedBug::SessionRevived => Some(GrantDefect::SessionRevived),
+        PlantedBug::ClaimsKept => Some(GrantDefect::ClaimsKept),
+        PlantedBug::BlockIgnored => Some(GrantDefect::BlockIgnored),
+        PlantedBug::AllAnnounced => Some(GrantDefect::AllAnnounced),
+        PlantedBug::LostDocumentsKept => Some(GrantDefect::LostDocumentsKept),
+        PlantedBug::RightsKept
+        | PlantedBug::NamesByArrival
+        | PlantedBug::DeletedUserReturns
+        | PlantedBug::UseUnrevokes
+        | PlantedBug::LastAdministratorGoes
+        | PlantedBug::DeletedSpaceReturns
+        | PlantedBug::SilentIsTakenOver
+        | PlantedBug::StartIsRepeated
+        | PlantedBug::RefusalsHidden
+        | PlantedBug::CollectionIgnored
+        | PlantedBug::LeafIsMember
+        | PlantedBug::NotesIgnored
+        | PlantedBug::LeafErases => None,
     }
 }
 
-/// The bug that a mistake plants in the servers' accounts or spaces, if any.
+/// The switch for this bug in the servers' accounts or spaces, if any.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest concern access, or the swarm's clients act them out")]
-const fn server_defect(mistake: Mistake) -> Option<Defect> {
-    match mistake {
-        Mistake::NamesByArrival => Some(Defect::NamesByArrival),
-        Mistake::DeletedUserReturns => Some(Defect::DeletedUserReturns),
-        Mistake::UseUnrevokes => Some(Defect::UseUnrevokes),
-        Mistake::LastAdministratorGoes => Some(Defect::LastAdministratorGoes),
-        Mistake::DeletedSpaceReturns => Some(Defect::DeletedSpaceReturns),
-        Mistake::SilentIsTakenOver => Some(Defect::SilentIsTakenOver),
-        Mistake::StartIsRepeated => Some(Defect::StartIsRepeated),
+const fn server_defect(bug: PlantedBug) -> Option<Defect> {
+    match bug {
+        PlantedBug::NamesByArrival => Some(Defect::NamesByArrival),
+        PlantedBug::DeletedUserReturns => Some(Defect::DeletedUserReturns),
+        PlantedBug::UseUnrevokes => Some(Defect::UseUnrevokes),
+        PlantedBug::LastAdministratorGoes => Some(Defect::LastAdministratorGoes),
+        PlantedBug::DeletedSpaceReturns => Some(Defect::DeletedSpaceReturns),
+        PlantedBug::SilentIsTakenOver => Some(Defect::SilentIsTakenOver),
+        PlantedBug::StartIsRepeated => Some(Defect::StartIsRepeated),
         _ => None,
     }
 }

@@ -356,7 +356,7 @@ impl Network {
         self.trace.update(&(from as u64).to_le_bytes());
         self.trace.update(bytes);
         if self.leak.is_none() {
-            self.leak = leak_in(bytes).map(|canary| (from, canary));
+            self.leak = leak_in(bytes).map(|plaintext| (from, plaintext));
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Each case ends in one of three ways. The promise *holds*, it is *broken*, or it would be broken but the manual names
 //! an *excuse*, such as a lost disk. Excuses are counted, so that a checker cannot quietly excuse everything.
+//!
+//! The documents called *shelves* have a schema and a quota.
 
 mod accounts;
 mod administration;
@@ -230,7 +232,7 @@ fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> boo
 
     // The leaf must have had a chance to send the edit to a server that then lost its disk.
     let mut server_losses = history.losses.iter().filter(|loss| !swarm.is_leaf(loss.node) && write.sent <= loss.until);
-    if server_losses.all(|loss| swarm.stage.faults.iter().any(|fault| blocks_until_loss(fault, write, loss))) {
+    if server_losses.all(|loss| swarm.scenario.faults.iter().any(|fault| blocks_until_loss(fault, write, loss))) {
         return false;
     }
 

@@ -4,6 +4,9 @@
 //! of its own. The clients judge nothing; a step that cannot get what it needs is skipped.
 //!
 //! A *plain* scenario, which has no table `[swarm]`, needs no setup. Its [operations] run beside its steps.
+//!
+//! Each workload has its own documents: *notes* hold secrets that rights protect; *shelves* have a schema and a quota.
+//! The step `stock` writes to a shelf. The step `brief` writes a secret into a group's template.
 
 mod accounts;
 mod administration;
@@ -81,11 +84,11 @@ pub(crate) async fn run(
         users: Shared::default(),
         quota_session: Shared::default(),
     };
-    let stage = Arc::new(client.swarm.played().expanded());
+    let scenario = Arc::new(client.swarm.scenario_to_run().expanded());
 
     let work = async {
         if client.swarm.is_plain {
-            Box::pin(play_plain(&client, &stage)).await;
+            Box::pin(play_plain(&client, &scenario)).await;
             Ok(())
         } else {
             Box::pin(play(&client, &workloads)).await
@@ -93,12 +96,12 @@ pub(crate) async fn run(
     };
     let ended = tokio::select! {
         biased;
-        never = harness::operate(client.site.clone(), stage.clone(), client.findings.clone()) => match never {},
+        never = harness::operate(client.site.clone(), scenario.clone(), client.findings.clone()) => match never {},
         ended = work => ended,
     };
 
     if let Err(why) = ended {
-        client.findings.get().violation(Invariant::Progress, client.now(), 0, format!("cannot set up: {why}"));
+        client.findings.lock().violation(Invariant::Progress, client.now(), 0, format!("cannot set up: {why}"));
     }
 }
 
@@ -129,21 +132,21 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
         done = work => done,
     };
 
-    let history = &mut *client.history.get();
+    let history = &mut *client.history.lock();
     history.end = Some(end);
     history.own = results;
     Ok(())
 }
 
 /// Runs a plain scenario, while monitors poll the servers' queues and their lists of members.
-async fn play_plain(client: &Client, stage: &Arc<Scenario>) {
+async fn play_plain(client: &Client, scenario: &Arc<Scenario>) {
     // Writes held only by permanently dead servers are lost.
-    let living = living(stage);
+    let living = living(scenario);
     for node in client.swarm.machines().filter(|node| !living.contains(node)) {
-        client.findings.get().lose(Loss { node, since: Instant::ZERO, until: Instant::from_micros(u64::MAX) });
+        client.findings.lock().lose(Loss { node, since: Instant::ZERO, until: Instant::from_micros(u64::MAX) });
     }
 
-    let inspector = Inspector::new(&client.site, stage, &client.findings);
+    let inspector = Inspector::new(&client.site, scenario, &client.findings);
     let work = async {
         tokio::join!(biased; send_steps(client), operations::send_all(client));
         if operations::audit(client, &inspector).await {
@@ -153,7 +156,7 @@ async fn play_plain(client: &Client, stage: &Arc<Scenario>) {
     tokio::select! {
         biased;
         never = inspector.work() => match never {},
-        never = accuracy::watch(client.site.clone(), stage.clone(), client.findings.clone()) => match never {},
+        never = accuracy::watch(client.site.clone(), scenario.clone(), client.findings.clone()) => match never {},
         () = work => {}
     }
 }
@@ -161,7 +164,7 @@ async fn play_plain(client: &Client, stage: &Arc<Scenario>) {
 /// Returns once all steps and all faults have ended.
 async fn send_all(client: &Client) {
     send_steps(client).await;
-    client.sleep_until_ms(client.swarm.stage.quiet_at_ms).await;
+    client.sleep_until_ms(client.swarm.scenario.quiet_at_ms).await;
 }
 
 /// Starts each step at its time. Returns once all have ended.
@@ -204,7 +207,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
 async fn follow(client: &Client, followed: &Followed, step: &Step) {
     // Each view of a collection has one reader, whose sessions must not overlap.
     let reader = (step.collection.clone(), step.view);
-    let is_idle = followed.get().insert(reader.clone());
+    let is_idle = followed.lock().insert(reader.clone());
     if !is_idle {
         return;
     }
@@ -215,7 +218,7 @@ async fn follow(client: &Client, followed: &Followed, step: &Step) {
         }
     };
     tokio::join!(feed::follow(client, step.node, &step.collection, step.view), window);
-    followed.get().remove(&reader);
+    followed.lock().remove(&reader);
 }
 
 /// Samples which members each server counts as live, because the promises of expiry depend on that.
@@ -236,7 +239,7 @@ async fn watch_members(client: &Client) -> Infallible {
 async fn poll_members(client: Client, node: usize) -> Infallible {
     loop {
         if let Ok(members) = client.get(node, "/api/cluster").await {
-            client.history.get().views.push(parse_members(&members, client.now()));
+            client.history.lock().views.push(parse_members(&members, client.now()));
         }
         sleep(VIEW_INTERVAL).await;
     }
@@ -315,7 +318,7 @@ impl Client {
     }
 
     fn user(&self, user: usize) -> User {
-        self.users.get()[user].clone()
+        self.users.lock()[user].clone()
     }
 
     fn with_credential(&self, step: &Step, request: Request) -> Request {
@@ -331,7 +334,7 @@ impl Client {
     fn with_options(&self, step: &Step, request: Request) -> (Request, Option<usize>) {
         let request = self.with_credential(step, request);
 
-        let history = self.history.get();
+        let history = self.history.lock();
         for (index, write) in history.writes.iter().enumerate().rev() {
             if self.wants_token_of(step, &write.step)
                 && let Some(reply) = write.acknowledged()

@@ -1,7 +1,12 @@
-//! Turns a seed into a scenario. Machines, faults, absences and requests come from separate random streams.
+//! Turns a seed into a [`Swarm`]: a scenario with machines and faults, settings, and the *steps* that clients and the
+//! operator take. Machines, faults, absences and requests come from separate random streams.
 //!
 //! The order of the draws within a stream decides what each seed means. Chances are per mille, and an entry that a list
 //! repeats has more weight.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *boards* get
+//! concurrent edits of an array and a title; *leases* expire unless a client renews them; *notes* hold secrets that
+//! rights protect; *shelves* have a schema and a quota.
 
 pub(crate) mod absences;
 mod administration;
@@ -22,6 +27,7 @@ use super::scenario::{SET_UP_MS, Settings, Step, Swarm};
 use crate::draw::Draw;
 use crate::scenario::{DocumentKind, FORMAT, LEAF_ZONE, NodeSpec, Scenario};
 
+/// When the requests and the faults end.
 const QUIET_AT_MS: u64 = SET_UP_MS + 30_000;
 const ZONES: [&str; 3] = ["gb", "us", "au"];
 /// More servers than this use the broadcast tree.
@@ -32,10 +38,15 @@ const SMALL_MESH: usize = 4;
 pub(crate) enum Preset {
     /// Each seed draws its own subset of all features and faults.
     Mixed,
+    /// Users with leaves lose and regain permissions.
     Leaves,
+    /// The grants of users with leaves change twice.
     Grants,
+    /// Machines stay away for longer than the retention.
     Away,
+    /// Documents expire while one server after another has a fault.
     Expiry,
+    /// Clients retry edits with idempotency keys across partitions.
     Retries,
 }
 
@@ -54,16 +65,12 @@ impl Preset {
             Self::Retries => presets::retries(seed),
         };
 
-        swarm.settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
-        let mut paths = Draw::new(seed, "swarm paths");
-        swarm.settings.mixed_forms = paths.chance(500);
-        swarm.settings.all_prepared = paths.chance(300);
-        swarm.settings.mixed_versions = paths.chance(300);
+        vary_engine_paths(&mut swarm.settings, seed);
         rights::add_shares(&mut swarm);
 
-        swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
+        swarm.steps.retain(|step| step.at_ms <= swarm.scenario.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
-        swarm.stage.faults.sort_by_key(|fault| fault.at_ms);
+        swarm.scenario.faults.sort_by_key(|fault| fault.at_ms);
         swarm
     }
 }
@@ -71,19 +78,36 @@ impl Preset {
 /// Wraps a scenario without the table `[swarm]`, and draws the steps that `administrators` and `tenants` ask for.
 pub(crate) fn plain(scenario: Scenario) -> Swarm {
     let mut swarm =
-        Swarm { stage: scenario.expanded(), settings: Settings::default(), steps: Vec::new(), is_plain: true };
-    if swarm.stage.administrators {
-        administration::add_accounts(&mut swarm, 0);
+        Swarm { scenario: scenario.expanded(), settings: Settings::default(), steps: Vec::new(), is_plain: true };
+
+    // Such a scenario has no setup to wait for.
+    let from_ms = 0;
+    if swarm.scenario.administrators {
+        administration::add_accounts(&mut swarm, from_ms);
     }
-    if swarm.stage.tenants {
-        administration::add_spaces(&mut swarm, 0);
+    if swarm.scenario.tenants {
+        administration::add_spaces(&mut swarm, from_ms);
     }
 
     swarm.steps.sort_by_key(|step| step.at_ms);
     swarm
 }
 
-/// Draws the scenario of [`Preset::Mixed`].
+/// Makes some seeds take the paths of the engine that small documents on equal servers would miss.
+fn vary_engine_paths(settings: &mut Settings, seed: u64) {
+    // The replay of late edits pauses after each increment.
+    settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
+
+    let mut paths = Draw::new(seed, "swarm paths");
+    // Some machines never use the flat form of documents.
+    settings.mixed_forms = paths.chance(500);
+    // The engine prepares every edit and read in the background, as for large documents.
+    settings.all_prepared = paths.chance(300);
+    // Some servers speak the wire version of earlier releases.
+    settings.mixed_versions = paths.chance(300);
+}
+
+/// Draws the swarm of [`Preset::Mixed`].
 fn mixed(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "swarm stage");
     let servers = *draw.pick(&[2, 2, 3, 3, 3, 3, 4, 5, 8]);
@@ -97,7 +121,7 @@ fn mixed(seed: u64) -> Swarm {
         swarm.settings.grants = draw.chance(500);
     }
 
-    swarm.stage.faults = faults::faults(&swarm);
+    swarm.scenario.faults = faults::faults(&swarm);
     if draw.chance(250) {
         absences::add_one(&mut swarm, draw);
     }
@@ -106,7 +130,7 @@ fn mixed(seed: u64) -> Swarm {
     swarm.steps.extend(steps);
     swarm.settings.indexed = draw.chance(500);
 
-    distance::add(&mut swarm);
+    distance::add_zone_settings_and_faults(&mut swarm);
     shelves::add(&mut swarm);
     logins::add(&mut swarm);
     administration::add(&mut swarm);
@@ -117,11 +141,11 @@ fn mixed(seed: u64) -> Swarm {
 fn lower_limits(swarm: &mut Swarm, draw: &mut Draw) {
     if draw.chance(650) {
         shorten_retention(swarm, draw);
-        swarm.stage.bounds.force_leave_after_ms = draw.chance(750).then_some(1_000);
+        swarm.scenario.bounds.force_leave_after_ms = draw.chance(750).then_some(1_000);
     }
 
     let servers = swarm.servers().count();
-    let bounds = &mut swarm.stage.bounds;
+    let bounds = &mut swarm.scenario.bounds;
     if servers > SMALL_MESH && draw.chance(750) {
         bounds.full_mesh = SMALL_MESH;
     }
@@ -133,6 +157,7 @@ fn lower_limits(swarm: &mut Swarm, draw: &mut Draw) {
         bounds.log_cache_bytes = 20_000;
     }
 
+    // These nodes are a document's fields and elements.
     swarm.settings.nodes_max = draw.chance(150).then(|| *draw.pick(&[8, 8, 40]));
 }
 
@@ -175,18 +200,21 @@ struct Topology<'a> {
     zones: &'a [&'a str],
 }
 
-/// A scenario without faults or steps. The servers have the lowest numbers, and the leaves follow.
+/// A swarm without faults or steps. The servers have the lowest numbers, and the leaves follow.
 fn machines(seed: u64, topology: Topology<'_>, quiet_at_ms: u64) -> Swarm {
     let Topology { servers, leaves, zones } = topology;
     let zone = |node: usize| if node < servers { zones[node % zones.len()] } else { LEAF_ZONE };
 
-    let stage = Scenario {
+    let scenario = Scenario {
         format: FORMAT,
         seed,
         document: DocumentKind::Automerge,
+        // Datagrams are encrypted.
         sealed: true,
+        // Membership timers run five times faster.
         hasty: true,
         loss_allowed: false,
+        // A canary run would fail on purpose.
         canary: false,
         quiet_at_ms,
         core: Vec::new(),
@@ -201,12 +229,12 @@ fn machines(seed: u64, topology: Topology<'_>, quiet_at_ms: u64) -> Swarm {
         faults: Vec::new(),
         operations: Vec::new(),
     };
-    Swarm { stage, settings: Settings::default(), steps: Vec::new(), is_plain: false }
+    Swarm { scenario, settings: Settings::default(), steps: Vec::new(), is_plain: false }
 }
 
 /// Lets the cluster trim and purge within the run.
 fn shorten_retention(swarm: &mut Swarm, draw: &mut Draw) {
-    let bounds = &mut swarm.stage.bounds;
+    let bounds = &mut swarm.scenario.bounds;
     bounds.history_ms = Some(*draw.pick(&[1_000, 2_000]));
     bounds.versions = Some(*draw.pick(&[1, 2, 5]));
 }

@@ -2,6 +2,9 @@
 //!
 //! Two features *meet* if both apply to one document. A setting and a fault apply to every document that was
 //! written.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *leases* expire unless a client renews them; *shelves*
+//! have a schema and a quota. The step `stock` writes to a shelf.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +71,7 @@ fn request_features(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static
 
 /// The settings, the operator's actions and the faults, which apply to every document.
 fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
-    let bounds = &swarm.stage.bounds;
+    let bounds = &swarm.scenario.bounds;
     let settings = [
         ("trimming", bounds.history_ms.is_some()),
         ("force-leave", bounds.force_leave_after_ms.is_some()),
@@ -87,7 +90,7 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
     let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);
 
     let operations = history.operator_actions.iter().filter_map(|operation| operation_feature(operation.step.action));
-    let faults = swarm.stage.faults.iter().map(|fault| fault_feature(&fault.kind));
+    let faults = swarm.scenario.faults.iter().map(|fault| fault_feature(&fault.kind));
     settings.chain(operations).chain(faults).collect()
 }
 

@@ -4,6 +4,9 @@
 //! The clients fill the [`History`], and the checkers read it. A *mark* is the number of an edit, which the edit leaves
 //! in its document, and an *attempt* is one request for that edit. An edit is *listed* if a server reports it as
 //! unplaced, or a leaf as refused. A *loss* is an interval whose writes a machine may have lost with its disk.
+//!
+//! Each workload has its own documents: *boards* get concurrent edits of an array and a title; *notes* hold secrets
+//! that rights protect; *shelves* have a schema and a quota.
 
 pub(crate) mod administration;
 pub(crate) mod logins;

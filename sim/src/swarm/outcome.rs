@@ -1,4 +1,7 @@
 //! Judges a run at any level.
+//!
+//! The documents called *notes* hold secrets that rights protect. An edit is *listed* if a server reports it as
+//! unplaced, or a leaf as refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,14 +32,14 @@ impl Outcome {
         let ended = Instant::from_micros(report.simulated_us);
         let verdicts = checkers::check(swarm, history, ended);
         report.violations.extend(verdicts.violations);
-        timeline::add_operations(&swarm.stage, history, ended, &mut report.recording);
+        timeline::add_operations(&swarm.scenario, history, ended, &mut report.recording);
         if swarm.is_plain {
-            checkers::operations::check(&swarm.stage, history, &mut report);
+            checkers::operations::check(&swarm.scenario, history, &mut report);
             return Self { report, cases: verdicts.cases, pairs: BTreeSet::new(), listed: 0, notes: 0 };
         }
 
         let end = history.settled();
-        report.settled_us = end.map(|end| end.at.as_micros().saturating_sub(swarm.stage.quiet_at().as_micros()));
+        report.settled_us = end.map(|end| end.at.as_micros().saturating_sub(swarm.scenario.quiet_at().as_micros()));
         count_steps(&mut report, history);
         timeline::add(&mut report.recording, swarm, history, lines);
 

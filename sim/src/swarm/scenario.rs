@@ -54,7 +54,7 @@ const TABLE: &str = "swarm";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Swarm {
     /// The machines, the network and the faults. Only a plain scenario has operations here.
-    pub(crate) stage: Scenario,
+    pub(crate) scenario: Scenario,
     pub(crate) settings: Settings,
     /// The requests and the operator's actions, in time order.
     pub(crate) steps: Vec<Step>,
@@ -105,15 +105,15 @@ pub(crate) struct Settings {
     /// The collections of a program's own workloads.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) collections: Vec<String>,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) mistake: Option<Mistake>,
+    #[serde(rename = "mistake", skip_serializing_if = "is_default")]
+    pub(crate) planted_bug: Option<PlantedBug>,
 }
 
 /// A planted bug outside the engine. `docs/simulate/swarm.md` names the promise that each one breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
-pub(crate) enum Mistake {
+pub(crate) enum PlantedBug {
     RightsKept,
     RefusalsHidden,
     CollectionIgnored,
@@ -154,7 +154,7 @@ impl Swarm {
         struct File {
             swarm: Option<Table>,
             #[serde(flatten)]
-            stage: toml::Table,
+            scenario: toml::Table,
         }
         #[derive(Deserialize)]
         struct Table {
@@ -167,20 +167,20 @@ impl Swarm {
         let file: File = toml::from_str(text).map_err(Box::new)?;
         let Some(Table { requests: mut steps, settings }) = file.swarm else { return Ok(None) };
         steps.sort_by_key(|step| step.at_ms);
-        let stage = Scenario::parse(&file.stage.to_string())?;
+        let scenario = Scenario::parse(&file.scenario.to_string())?;
         let settings: Settings = settings.try_into().map_err(Box::new)?;
 
-        let swarm = Self { stage, settings, steps, is_plain: false };
+        let swarm = Self { scenario, settings, steps, is_plain: false };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))
     }
 
     /// Writes the scenario file, with one line for each step.
     pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let stage = self.stage.to_toml()?;
+        let scenario = self.scenario.to_toml()?;
         let settings = toml::to_string(&self.settings)?;
 
-        let mut text = format!("{stage}\n[{TABLE}]\n{settings}requests = [\n");
+        let mut text = format!("{scenario}\n[{TABLE}]\n{settings}requests = [\n");
         for step in &self.steps {
             let fields = toml::to_string(step)?;
             text.push_str(&format!("  {{ {} }},\n", fields.lines().collect::<Vec<_>>().join(", ")));
@@ -188,36 +188,36 @@ impl Swarm {
         Ok(text + "]\n")
     }
 
-    /// The stage with one operation for each step. The shrinker works on this form.
-    pub(crate) fn outline(&self) -> Scenario {
+    /// The scenario with one operation for each step. The shrinker works on this form.
+    pub(crate) fn to_shrinkable(&self) -> Scenario {
         let operations = self.steps.iter().enumerate().map(|(id, step)| step.operation(id)).collect();
-        Scenario { operations, ..self.stage.clone() }
+        Scenario { operations, ..self.scenario.clone() }
     }
 
-    /// Turns a shrunk [outline](Self::outline) back into a swarm, with only the steps whose operations remain.
-    pub(crate) fn cut_to(&self, mut outline: Scenario) -> Self {
+    /// Turns a shrunk result of [`Self::to_shrinkable`] back into a swarm, with only the steps whose operations remain.
+    pub(crate) fn with_shrunk(&self, mut shrunk: Scenario) -> Self {
         let mut steps = Vec::new();
-        for Operation { id, node, replicas, .. } in std::mem::take(&mut outline.operations) {
+        for Operation { id, node, replicas, .. } in std::mem::take(&mut shrunk.operations) {
             steps.push(Step { node, w: replicas, ..self.steps[id as usize].clone() });
         }
-        Self { stage: outline, settings: self.settings.clone(), steps, is_plain: false }
+        Self { scenario: shrunk, settings: self.settings.clone(), steps, is_plain: false }
     }
 
-    /// The stage as a level runs it: the leaves start only once their tokens exist.
-    pub(crate) fn played(&self) -> Scenario {
-        let mut stage = self.stage.clone();
+    /// The scenario as a level runs it: the leaves start only once their tokens exist.
+    pub(crate) fn scenario_to_run(&self) -> Scenario {
+        let mut scenario = self.scenario.clone();
         for leaf in self.leaves() {
-            stage.nodes[leaf].start_at_ms = LEAVES_START_MS;
+            scenario.nodes[leaf].start_at_ms = LEAVES_START_MS;
         }
-        stage
+        scenario
     }
 
     pub(crate) fn is_leaf(&self, node: usize) -> bool {
-        !self.is_plain && self.stage.nodes[node].zone == LEAF_ZONE
+        !self.is_plain && self.scenario.nodes[node].zone == LEAF_ZONE
     }
 
     pub(crate) fn machines(&self) -> std::ops::Range<usize> {
-        0..self.stage.nodes.len()
+        0..self.scenario.nodes.len()
     }
 
     pub(crate) fn servers(&self) -> impl Iterator<Item = usize> {
@@ -244,7 +244,7 @@ impl Swarm {
 
     /// The servers that replicate the document.
     pub(crate) fn holders(&self, target: &Target) -> Vec<usize> {
-        self.servers().filter(|node| target.is_held_in(&self.stage.nodes[*node].zone)).collect()
+        self.servers().filter(|node| target.is_held_in(&self.scenario.nodes[*node].zone)).collect()
     }
 
     pub(crate) fn users(&self) -> std::ops::RangeInclusive<usize> {
@@ -280,12 +280,12 @@ impl Swarm {
 
     /// Whether a fault starts a second process on a copy of a server's data.
     pub(crate) fn has_clone(&self) -> bool {
-        self.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. }))
+        self.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { .. }))
     }
 
     /// The servers that must be in sync at the end. Only a plain scenario can have others.
     pub(crate) fn living_servers(&self) -> Vec<usize> {
-        living(&self.stage).into_iter().filter(|node| !self.is_leaf(*node)).collect()
+        living(&self.scenario).into_iter().filter(|node| !self.is_leaf(*node)).collect()
     }
 
     /// Whether a fault or the operator gives the machine an empty disk and a new identity.
@@ -293,18 +293,18 @@ impl Swarm {
         let lost = FaultKind::DiskLost { node };
         let is_replacement =
             |step: &Step| step.node == node && matches!(step.action, Verb::Replace | Verb::RestoreServer);
-        self.stage.faults.iter().any(|fault| fault.kind == lost)
+        self.scenario.faults.iter().any(|fault| fault.kind == lost)
             || self.steps.iter().any(is_replacement)
             || self.has_step(|verb| verb == Verb::RestoreCluster)
     }
 
-    pub(crate) fn has_mistake(&self, mistake: Mistake) -> bool {
-        self.settings.mistake == Some(mistake)
+    pub(crate) fn has_planted_bug(&self, bug: PlantedBug) -> bool {
+        self.settings.planted_bug == Some(bug)
     }
 
     /// Whether the cluster can drop history during the run.
     pub(crate) const fn trims(&self) -> bool {
-        self.stage.bounds.history_ms.is_some()
+        self.scenario.bounds.history_ms.is_some()
     }
 }
 
@@ -326,7 +326,7 @@ mod tests {
     fn drawn_scenarios_are_valid_and_round_trip() {
         for swarm in (0..knot_measure::sampled(30)).flat_map(|seed| Preset::ALL.map(|preset| preset.draw(seed))) {
             assert_eq!(Swarm::from_toml(&swarm.to_toml().unwrap()).unwrap().as_ref(), Some(&swarm));
-            assert_eq!(swarm.cut_to(swarm.outline()), swarm);
+            assert_eq!(swarm.with_shrunk(swarm.to_shrinkable()), swarm);
         }
     }
 

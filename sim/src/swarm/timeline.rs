@@ -1,4 +1,6 @@
 //! Adds a history to a run's recording, from which the log and the page are made.
+//!
+//! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
 
 use knot_engine::Instant;
 
@@ -82,7 +84,7 @@ fn record_replies(recording: &mut Recording, history: &History) {
 
 fn log_faults(lines: &mut Vec<Line>, recording: &Recording, swarm: &Swarm) {
     for fault in &recording.faults {
-        let what = words::fault(&swarm.stage.faults[fault.fault], &swarm.stage.nodes);
+        let what = words::fault(&swarm.scenario.faults[fault.fault], &swarm.scenario.nodes);
         lines.push((fault.begins, format!("fault begins: {what}")));
         if let Some(at) = fault.ends {
             lines.push((at, format!("fault ends: {what}")));

@@ -98,8 +98,8 @@ impl Campaign {
         swarm.steps.retain(|step| self.keeps(step));
 
         if !self.has_losses {
-            let bounds = &mut swarm.stage.bounds;
-            let faults = &mut swarm.stage.faults;
+            let bounds = &mut swarm.scenario.bounds;
+            let faults = &mut swarm.scenario.faults;
             bounds.history_ms = None;
             bounds.versions = None;
             bounds.force_leave_after_ms = None;
@@ -132,7 +132,7 @@ impl Campaign {
         }
 
         Err(Failure {
-            seed: swarm.stage.seed,
+            seed: swarm.scenario.seed,
             violations: report.violations.iter().map(ToString::to_string).collect(),
             log: report.recording.lines.into(),
             scenario: swarm.to_toml().unwrap_or_else(|error| format!("# {error}\n")),

@@ -78,13 +78,13 @@ impl SimulatedSite {
         Backup::of(serde_json::from_value(manifest).expect("a status has these fields"), snapshot)
             .write(&mut file, None)
             .ok()?;
-        *self.backup_file.get() = file;
+        *self.backup_file.lock() = file;
         Some(())
     }
 
     /// Does what `knot backup restore` does with `--same-cluster` or `--new-cluster`.
     fn restore(&self, node: usize, new_cluster: Option<&str>) -> Option<()> {
-        let file = self.backup_file.get().clone();
+        let file = self.backup_file.lock().clone();
         let mut reader = BackupReader::open(Box::new(&file[..]), &mut || None).ok()?;
         let mut entries = std::iter::from_fn(|| reader.next_entry().transpose()).collect::<Result<Vec<_>, _>>().ok()?;
 
@@ -123,18 +123,18 @@ impl Site for SimulatedSite {
         Box::pin(async move {
             match order {
                 Order::Machine(command) => {
-                    self.commands.get().push_back(command);
+                    self.commands.lock().push_back(command);
                     tokio::time::sleep(COMMAND_TAKES).await;
                 }
                 Order::Connect { leaf, origin, token, collections } => {
                     let [own, origin] = [leaf, origin].map(|node| self.scenario.nodes[node].name.as_str());
                     let config = harness::leaf_config(own, origin, &token, &collections, "");
                     if let Some(leaf_state) = &self.hosts[leaf].leaf_state {
-                        leaf_state.get().config = Some(config);
+                        leaf_state.lock().config = Some(config);
                     }
                 }
                 Order::RemoveContainer { node, space_id, generation } => {
-                    return self.runtimes.get().remove_externally(&space_id, node, generation);
+                    return self.runtimes.lock().remove_externally(&space_id, node, generation);
                 }
                 Order::Rename { node, cluster } => self.hosts[node].rename_cluster(&cluster),
                 Order::BackUp(node, status) => return self.back_up(node, &status).is_some(),
@@ -147,16 +147,16 @@ impl Site for SimulatedSite {
     }
 
     fn resources(&self, node: usize, space_id: &str) -> SpaceResources {
-        let runtimes = self.runtimes.get();
+        let runtimes = self.runtimes.lock();
         SpaceResources { running: runtimes.running(node, space_id), has_any: runtimes.has(node, space_id) }
     }
 
     fn search(&self, leaf: usize, location: Location) -> Vec<u8> {
         let Some(leaf_state) = &self.hosts[leaf].leaf_state else { return Vec::new() };
         match location {
-            Location::Received => self.wires.get().take_received(leaf),
-            Location::Committed => std::mem::take(&mut leaf_state.get().committed),
-            Location::Disk => leaf_state.get().rows().unwrap_or_default(),
+            Location::Received => self.wires.lock().take_received(leaf),
+            Location::Committed => std::mem::take(&mut leaf_state.lock().committed),
+            Location::Disk => leaf_state.lock().rows().unwrap_or_default(),
             Location::Response | Location::Lists | Location::Memory => Vec::new(),
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn may_be_late(swarm: &Swarm, history: &History) -> Excuse {
     let has_outsider = history.force_leaves > 0
         || swarm.settings.retires
         || swarm.has_step(|verb| verb == Verb::ForceLeave)
-        || swarm.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }))
+        || swarm.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }))
         || has_any_server_lost_disk(swarm, history, Instant::ZERO);
     (swarm.trims() && has_outsider).then_some(LATE)
 }

@@ -3,6 +3,8 @@
 //!
 //! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
 //! *covered* until 15 s, and no server may show it as deleted before then.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *leases* expire unless a client renews them.
 
 use std::time::Duration;
 
@@ -90,7 +92,7 @@ fn excuse_for_lost_deadline(swarm: &Swarm, history: &History, end: &FinalState, 
 
     // The faults of its server also partition a leaf.
     let may_be_late =
-        swarm.stage.faults.iter().any(|fault| swarm.is_leaf(step.node) || fault.kind.nodes().contains(&step.node));
+        swarm.scenario.faults.iter().any(|fault| swarm.is_leaf(step.node) || fault.kind.nodes().contains(&step.node));
     may_be_late.then_some("the edit can have been late")
 }
 
@@ -147,15 +149,15 @@ fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) ->
     let is_near = |from: Instant, to: Instant| renewal.sent <= to + VIEW_MARGIN && from <= until + VIEW_MARGIN;
 
     // A server can fail and be back between two samples.
-    let is_away = swarm.stage.faults.iter().any(|fault| {
+    let is_away = swarm.scenario.faults.iter().any(|fault| {
         makes_unreachable(swarm, &fault.kind, node)
-            && is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.stage.quiet_at_ms)))
+            && is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.scenario.quiet_at_ms)))
     });
     if is_away {
         return false;
     }
 
-    let server = &swarm.stage.nodes[node].name;
+    let server = &swarm.scenario.nodes[node].name;
     !history.views.iter().any(|view| is_near(view.at, view.at) && may_delete_without(view, server))
 }
 
@@ -191,7 +193,7 @@ fn check_not_late(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Wr
 
     if !state.exists() {
         verdicts.hold(Promise::ExpiresInTime);
-    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= lookup.answered)
+    } else if swarm.scenario.faults.iter().any(|fault| at_ms(fault.at_ms) <= lookup.answered)
         || history.losses.iter().any(|loss| loss.until <= lookup.answered)
     {
         verdicts.excuse(Promise::ExpiresInTime, "a fault had begun");

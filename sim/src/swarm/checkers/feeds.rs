@@ -1,5 +1,7 @@
 //! A reader that applies every event of the feed, and resumes from the last id, ends with the documents that it asked
 //! for. The feed tells an expiry from a delete.
+//!
+//! The documents called *leases* expire unless a client renews them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

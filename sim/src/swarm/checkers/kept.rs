@@ -3,6 +3,9 @@
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 //! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *leases* expire
+//! unless a client renews them.
 
 use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
 use crate::swarm::history::{FinalState, History, Write};
@@ -64,9 +67,9 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
 
     // A server on an old disk can outrank the cluster if it force-leaves the others. Damage and a restore of the
     // cluster take data from all servers.
-    let stage = &swarm.stage;
+    let scenario = &swarm.scenario;
     let may_spread_loss =
-        stage.bounds.force_leave_after_ms.is_some() || stage.faults.iter().any(|fault| fault.may_lose_data());
+        scenario.bounds.force_leave_after_ms.is_some() || scenario.faults.iter().any(|fault| fault.may_lose_data());
     if (may_spread_loss && !history.losses.is_empty()) || history.has_restored_cluster_since(write.sent) {
         return false;
     }

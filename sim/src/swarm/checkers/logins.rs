@@ -223,7 +223,7 @@ impl<'a> Case<'a> {
             Some(LATE)
         } else {
             // A response does not promise that the server has stored the changes of other servers.
-            self.swarm.stage.faults.iter().any(hits).then_some("the server had a fault")
+            self.swarm.scenario.faults.iter().any(hits).then_some("the server had a fault")
         }
     }
 

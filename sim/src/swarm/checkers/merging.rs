@@ -3,6 +3,8 @@
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 //! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
+//!
+//! The documents called *boards* get concurrent edits of an array and a title.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +130,7 @@ fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &W
 /// Whether a retried PUT has had the removed mark in its body, and the merge may take it for a new value.
 fn may_be_put_back(swarm: &Swarm, history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
     // Only the clocks tell which attempt was the first. An element with a conflict is left to the user.
-    let has_wrong_clock = swarm.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }));
+    let has_wrong_clock = swarm.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }));
     let has_conflict = state.in_conflicts.contains(&mark);
     let any_retry_counts = removal.step.action == Verb::Title || has_conflict || has_wrong_clock;
 

@@ -4,6 +4,9 @@
 //! Only ledgers keep every edit, so their reads are judged. So are those of a job that exists and was created once.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again. An edit is *listed*
+//! if a server reports it as unplaced, or a leaf as refused.
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, name};
 use crate::scenario::{Fault, FaultKind};
@@ -109,7 +112,7 @@ fn is_replay_refused(swarm: &Swarm, step: &Step, lookup: &Lookup) -> bool {
             && at_ms(fault.at_ms) <= lookup.answered
             && fault.ends_at_ms().is_none_or(|end_ms| lookup.sent <= at_ms(end_ms + BACKOFF_MS))
     };
-    lookup.lists(step) && swarm.stage.faults.iter().any(fills_disk)
+    lookup.lists(step) && swarm.scenario.faults.iter().any(fills_disk)
 }
 
 /// An increment returns a total that has its digit, and a rate limit never fails because its last window has ended.

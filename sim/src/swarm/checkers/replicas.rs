@@ -3,6 +3,9 @@
 //! Right after such a write, the client reads the document on all other servers. These reads are its *witnesses*.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! The documents called *leases* expire unless a client renews them. An edit is *listed* if a server reports it as
+//! unplaced, or a leaf as refused.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,8 @@
 //! and in the end have all that they may read.
 //!
 //! This file compares what the clients have seen with the answers of the [`Oracle`].
+//!
+//! The documents called *notes* hold secrets that rights protect.
 
 mod oracle;
 

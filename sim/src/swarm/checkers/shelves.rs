@@ -1,5 +1,7 @@
 //! A machine refuses exactly the writes that add a violation of the schema, and names the field. A server refuses
 //! exactly those that raise a number above its quota. Each goes by what it holds, whatever merges have done.
+//!
+//! The documents called *shelves* have a schema and a quota.
 
 use std::collections::BTreeSet;
 

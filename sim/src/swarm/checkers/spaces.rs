@@ -49,7 +49,7 @@ fn check_starts(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for start in &history.administration.starts {
         let &ContainerEvent { at, node, ref space_id, generation } = start;
         let requests = history.administration.calls_about(Verb::StartSpace, space_id);
-        let name = swarm.stage.nodes[node].name.as_str();
+        let name = swarm.scenario.nodes[node].name.as_str();
 
         if !requests.iter().any(|call| call.request["node"] == name && call.sent <= at) {
             verdicts.breach(Promise::Spaces, at, node, &format!("it started the space {space_id} without a request"));

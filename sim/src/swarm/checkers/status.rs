@@ -59,6 +59,6 @@ fn check_trimmed(swarm: &Swarm, history: &History, count: &TrimCount, verdicts: 
 /// Whether no server has had a fault in the [`TRIMMED_WITHIN`] before `until_ms`.
 fn were_servers_healthy(swarm: &Swarm, until_ms: u64) -> bool {
     let from_ms = until_ms.saturating_sub(u64::try_from(TRIMMED_WITHIN.as_millis()).unwrap_or_default());
-    let mut begun = swarm.stage.faults.iter().filter(|fault| fault.at_ms <= until_ms);
+    let mut begun = swarm.scenario.faults.iter().filter(|fault| fault.at_ms <= until_ms);
     begun.all(|fault| fault.ends_at_ms().is_some_and(|ends_ms| ends_ms < from_ms) || swarm.spares_servers(fault))
 }

@@ -2,6 +2,8 @@
 //! equals the matches in a list.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! The documents called *ledgers* only grow.
 
 use std::collections::BTreeMap;
 

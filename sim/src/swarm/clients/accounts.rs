@@ -49,7 +49,7 @@ pub(super) async fn act(client: &Client, step: &Step) {
 /// Retries until the faults end, because the tokens and the demotions need this user.
 async fn create_administrator(client: &Client, step: &Step) {
     let user = json!({ "username": step.key, "password": PASSWORD, "roles": [ADMIN_ROLE] });
-    while client.now() < client.swarm.stage.quiet_at() {
+    while client.now() < client.swarm.scenario.quiet_at() {
         if create(client, step, "user", TOKEN, user.clone()).await || find_lost_id(client, step).await {
             return;
         }
@@ -62,7 +62,7 @@ async fn find_lost_id(client: &Client, step: &Step) -> bool {
     let Ok(list) = client.get(step.node, "/api/users").await else { return false };
     let Some(user) = rows(&list["users"]).find(|user| user["username"] == step.key) else { return false };
 
-    let calls = &mut client.history.get().administration.calls;
+    let calls = &mut client.history.lock().administration.calls;
     if let Some(lost) = calls.iter_mut().rfind(|call| call.step == *step && call.answered.is_none()) {
         lost.id = text(&user["user_id"]);
     }
@@ -113,7 +113,7 @@ async fn read_view(client: &Client, node: usize) -> Result<AccountsView, String>
 }
 
 fn revoked_tokens(client: &Client) -> Vec<Call> {
-    let administration = &client.history.get().administration;
+    let administration = &client.history.lock().administration;
     let tokens = administration.calls_to(Verb::CreateToken);
     tokens.filter(|token| administration.first_accepted(Verb::RevokeToken, &token.id).is_some()).cloned().collect()
 }

@@ -27,7 +27,7 @@ pub(super) async fn create(client: &Client, step: &Step, kind: &str, token: &str
     let request = Request::json("POST", &format!("/api/{kind}s"), &body).by(token);
     let index = record(client, step, "", &request, body).await;
 
-    let call = &mut client.history.get().administration.calls[index];
+    let call = &mut client.history.lock().administration.calls[index];
     if call.is_accepted() {
         call.id = text(&call.response[format!("{kind}_id")]);
     }
@@ -40,7 +40,7 @@ pub(super) async fn record(client: &Client, step: &Step, id: &str, request: &Req
     let call =
         Call { step: step.clone(), id: id.to_owned(), request: body, sent, answered: None, response: Value::Null };
     let index = {
-        let calls = &mut client.history.get().administration.calls;
+        let calls = &mut client.history.lock().administration.calls;
         calls.push(call);
         calls.len() - 1
     };
@@ -48,7 +48,7 @@ pub(super) async fn record(client: &Client, step: &Step, id: &str, request: &Req
     if let Ok(answer) = client.ask(step.node, request).await {
         // A crash can cut the body short, which is then a string. A creation is useless without its id.
         let is_cut_short = answer.status == 201 && !answer.body.is_object();
-        let call = &mut client.history.get().administration.calls[index];
+        let call = &mut client.history.lock().administration.calls[index];
         if answer.status < 500 && !is_cut_short {
             call.answered = Some((client.now(), answer.status));
         }
@@ -59,7 +59,7 @@ pub(super) async fn record(client: &Client, step: &Step, id: &str, request: &Req
 
 /// One of the calls in which `verb` has created something under the step's key. The step's mark selects it.
 pub(super) fn creation(client: &Client, step: &Step, verb: Verb) -> Option<Call> {
-    let history = client.history.get();
+    let history = client.history.lock();
     let calls = history.administration.calls_to(verb);
     let created: Vec<&Call> = calls.filter(|call| call.step.key == step.key && !call.id.is_empty()).collect();
     if created.is_empty() { None } else { Some(select(step.mark, &created).clone()) }
@@ -85,7 +85,7 @@ pub(super) async fn audit(client: &Client) {
     let mut awaits_accounts = swarm.steps.iter().any(|step| step.collection == ACCOUNTS);
     let mut awaited_spaces: Vec<Call> = client
         .history
-        .get()
+        .lock()
         .administration
         .calls_to(Verb::CreateSpace)
         .filter(|call| call.is_accepted())
@@ -114,7 +114,7 @@ pub(super) async fn audit(client: &Client) {
             }
         }
     }
-    client.history.get().administration.end = Some(end);
+    client.history.lock().administration.end = Some(end);
 }
 
 /// Adds the documents with unplaced edits to `listed`. Returns whether all servers have finished their replays.

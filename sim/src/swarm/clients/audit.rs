@@ -2,6 +2,9 @@
 //!
 //! The machines *agree* if none has work left, and each lists the same etags as the others that hold its documents. The
 //! audit needs the same agreement in two polls, and once more after it has read the final state.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *boards* get concurrent edits of an array and a title;
+//! *leases* expire unless a client renews them; *notes* hold secrets that rights protect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,7 +112,8 @@ fn groups_held_by(client: &Client, node: usize) -> Vec<CollectionGroup<'_>> {
 
     // A leaf holds no documents of a zone, and only the notes that its grants allow.
     if !swarm.is_leaf(node) {
-        groups.push(CollectionGroup { zone: Some(swarm.stage.nodes[node].zone.as_str()), collections: vec![LEDGERS] });
+        groups
+            .push(CollectionGroup { zone: Some(swarm.scenario.nodes[node].zone.as_str()), collections: vec![LEDGERS] });
         if swarm.has_step(|verb| verb == Verb::Note) {
             groups.push(CollectionGroup { zone: None, collections: NOTES.to_vec() });
         }
@@ -141,7 +145,7 @@ enum FinalRights {
 /// A server has no user, and may read everything.
 fn final_rights(client: &Client, node: usize) -> FinalRights {
     let Some(user) = client.swarm.owner(node) else { return FinalRights::MayRead };
-    let history = client.history.get();
+    let history = client.history.lock();
     let is_last = |setting: Setting| history.last_setting(user, &setting) == Some(&setting);
 
     if is_last(Setting::Active(false)) {
@@ -231,7 +235,7 @@ async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) 
         return Err(still_changing());
     }
 
-    client.history.get().sightings.extend(sightings);
+    client.history.lock().sightings.extend(sightings);
     let notes = etags.keys().filter(|target| NOTES.contains(&target.collection.as_str()));
     let notes = notes.flat_map(|note| secrets::in_key(&note.key)).collect();
     Ok(FinalState { at, documents, listed, conflicted, notes, token_reads })
@@ -256,7 +260,7 @@ async fn read_documents(client: &Client, etags: &Etags) -> Result<BTreeMap<Targe
 /// Compares the tombstones of the servers. Lists omit deleted documents, so servers that each lack the other's delete
 /// have equal lists.
 async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), NotInSync> {
-    let written: BTreeSet<Target> = client.history.get().writes.iter().map(|write| write.step.target()).collect();
+    let written: BTreeSet<Target> = client.history.lock().writes.iter().map(|write| write.step.target()).collect();
     for target in written.iter().filter(|target| !live.contains_key(target)) {
         let request = reads::request_for(target);
         let mut first = None;
@@ -287,7 +291,7 @@ async fn conflicted(client: &Client) -> Result<Option<BTreeMap<String, Value>>, 
 /// Lets each reader of a feed catch up. It stays with its last machine, if that may still read.
 async fn finish_feeds(client: &Client) -> Result<(), NotInSync> {
     let mut last_machines: BTreeMap<(String, View), usize> = BTreeMap::new();
-    for session in &client.history.get().feeds {
+    for session in &client.history.lock().feeds {
         last_machines.insert((session.collection.clone(), session.view), session.node);
     }
 
@@ -312,7 +316,7 @@ async fn finish_feed(client: &Client, node: usize, collection: &str, view: View)
 async fn read_with_tokens(client: &Client) -> Vec<(usize, Lookup)> {
     let mut requests = JoinSet::new();
     let mut tried = BTreeSet::new();
-    for (index, write) in client.history.get().writes.iter().enumerate().rev() {
+    for (index, write) in client.history.lock().writes.iter().enumerate().rev() {
         let Some(token) = write.acknowledged().and_then(|reply| reply.token.as_ref()) else { continue };
         if client.swarm.is_leaf(write.step.node) {
             continue;

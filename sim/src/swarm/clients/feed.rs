@@ -18,14 +18,14 @@ pub(super) async fn follow(client: &Client, node: usize, collection: &str, view:
         View::All | View::Feed | View::One => "",
     };
     let mut request = Request::get(&format!("/api/changes?collection={collection}{selection}"));
-    if let Some(id) = last_event_id(&client.history.get(), collection, view) {
+    if let Some(id) = last_event_id(&client.history.lock(), collection, view) {
         request = request.with("last-event-id", id);
     }
 
     let at = client.now();
     let events = parse(&request.listen(&client.site, node, FOLLOWS_FOR).await.unwrap_or_default());
     let is_complete = events.iter().any(|event| event.name == "snapshot-end");
-    client.history.get().feeds.push(FeedSession { collection: collection.to_owned(), view, node, at, events });
+    client.history.lock().feeds.push(FeedSession { collection: collection.to_owned(), view, node, at, events });
     is_complete
 }
 

@@ -39,13 +39,13 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
             user["roles"] = json!([role]);
         }
         let id = create(client, "user", user).await?;
-        client.history.get().logins.ids.insert(account, id);
+        client.history.lock().logins.ids.insert(account, id);
     }
 
     if client.swarm.has_step(|verb| verb == Verb::SignOn) {
         for (kind, name) in CLAIMS {
             let id = create(client, kind, json!({ "name": name })).await?;
-            client.history.get().logins.names.insert(id, name.to_owned());
+            client.history.lock().logins.names.insert(id, name.to_owned());
         }
     }
     Ok(())
@@ -100,7 +100,7 @@ async fn resume(client: &Client, step: &Step) {
 /// Sends a manager's request. A user of the provider has no account before its first login.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are logins, or belong to other workloads")]
 async fn change_account(client: &Client, step: &Step) {
-    let path = client.history.get().logins.ids.get(&account(step)).map(|id| format!("/api/users/{id}"));
+    let path = client.history.lock().logins.ids.get(&account(step)).map(|id| format!("/api/users/{id}"));
     let Some(path) = path else { return };
 
     let request = match step.action {
@@ -128,7 +128,7 @@ pub(super) async fn compare(client: &Client) -> Result<(), NotInSync> {
             let why = format!("the user {} is {here}, and {} on n{other}", user.key, known[user]);
             return Err(NotInSync { node, why });
         }
-        client.history.get().logins.agreed = shown;
+        client.history.lock().logins.agreed = shown;
     }
     Ok(())
 }
@@ -136,16 +136,16 @@ pub(super) async fn compare(client: &Client) -> Result<(), NotInSync> {
 /// Logs each user of the provider in once more. Servers can show the same user while an earlier login is still on its
 /// way, so only a role that outlasts several logins counts.
 pub(super) async fn sign_on_at_end(client: &Client) {
-    let agreed = client.history.get().logins.agreed.clone();
+    let agreed = client.history.lock().logins.agreed.clone();
     let node = client.swarm.first_server();
 
     for Account { collection, key } in agreed.into_keys().filter(|user| user.collection == SIGN_ONS) {
         let step = Step { collection, key, mark: 1, ..Step::new(0, node, Verb::SignOn) };
         for turn in 1..=LAST_TRIES {
             let Some(index) = sign_on(client, &step).await else { break };
-            let held = client.history.get().logins.attempts[index].memberships.clone();
+            let held = client.history.lock().logins.attempts[index].memberships.clone();
             if turn == LAST_TRIES || held.is_none_or(|(_, held)| held.is_subset(&claims(&step))) {
-                client.history.get().logins.last.push(index);
+                client.history.lock().logins.last.push(index);
                 break;
             }
             tokio::time::sleep(LAST_INTERVAL).await;
@@ -155,7 +155,7 @@ pub(super) async fn sign_on_at_end(client: &Client) {
 
 /// What one server shows of each user: its factor, or the whole record of a user of the provider.
 async fn read_users(client: &Client, node: usize) -> Result<BTreeMap<Account, Value>, String> {
-    let ids = client.history.get().logins.ids.clone();
+    let ids = client.history.lock().logins.ids.clone();
     let mut shown = BTreeMap::new();
     for (user, id) in ids {
         let path = format!("/api/users/{id}{}", if user.collection == FACTORS { "/factor" } else { "" });
@@ -183,13 +183,13 @@ async fn sign_on(client: &Client, step: &Step) -> Option<usize> {
     let finish = begin_sign_on(client, step).await?;
     let index = record(client, step, &finish, None).await;
 
-    let body = client.history.get().logins.attempts[index].body.clone();
+    let body = client.history.lock().logins.attempts[index].body.clone();
     let Some(session) = body["token"].as_str() else { return Some(index) };
-    client.history.get().logins.ids.entry(account(step)).or_insert_with(|| text(&body["user_id"]));
+    client.history.lock().logins.ids.entry(account(step)).or_insert_with(|| text(&body["user_id"]));
 
     if let Ok(caller) = client.send(step.node, &Request::get(WHO_AM_I).by(session)).await {
-        let held = client.history.get().logins.memberships(&caller["user"]);
-        client.history.get().logins.attempts[index].memberships = Some((client.now(), held));
+        let held = client.history.lock().logins.memberships(&caller["user"]);
+        client.history.lock().logins.attempts[index].memberships = Some((client.now(), held));
     }
     Some(index)
 }
@@ -218,13 +218,13 @@ async fn record(client: &Client, step: &Step, request: &Request, proof: Option<S
     let attempt =
         Attempt { step: step.clone(), sent: client.now(), proof, answered: None, body: Value::Null, memberships: None };
     let index = {
-        let attempts = &mut client.history.get().logins.attempts;
+        let attempts = &mut client.history.lock().logins.attempts;
         attempts.push(attempt);
         attempts.len() - 1
     };
 
     if let Ok(answer) = client.ask(step.node, request).await {
-        let attempt = &mut client.history.get().logins.attempts[index];
+        let attempt = &mut client.history.lock().logins.attempts[index];
         attempt.answered = (answer.status < 500).then(|| (client.now(), answer.status));
         attempt.body = answer.body;
     }
@@ -233,7 +233,7 @@ async fn record(client: &Client, step: &Step, request: &Request, proof: Option<S
 
 /// A recovery code of the user's latest enrolment. For one mark in five, it is from the enrolment before that.
 fn recovery_code(client: &Client, step: &Step, number: usize) -> Option<String> {
-    let history = client.history.get();
+    let history = client.history.lock();
     let codes: Vec<&str> = history
         .logins
         .attempts_for(step)
@@ -245,7 +245,7 @@ fn recovery_code(client: &Client, step: &Step, number: usize) -> Option<String> 
 
 /// One of the user's earlier sessions, which the mark selects.
 fn session(client: &Client, step: &Step) -> Option<String> {
-    let history = client.history.get();
+    let history = client.history.lock();
     let sessions: Vec<&str> = history.logins.attempts_for(step).filter_map(Attempt::session).collect();
     let index = (step.mark as usize).checked_rem(sessions.len())?;
     Some(sessions[index].to_owned())
@@ -253,7 +253,7 @@ fn session(client: &Client, step: &Step) -> Option<String> {
 
 /// The sessions that the user's enrolments have started.
 fn enrolled_sessions(client: &Client, user: &Account) -> Vec<String> {
-    let history = client.history.get();
+    let history = client.history.lock();
     let enrolments = history
         .logins
         .attempts

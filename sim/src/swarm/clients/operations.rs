@@ -15,7 +15,7 @@ use crate::scenario::Action;
 /// Starts each operation at its time. Returns once all have ended.
 pub(super) async fn send_all(client: &Client) {
     let mut requests = JoinSet::new();
-    for (index, operation) in client.swarm.stage.operations.iter().enumerate() {
+    for (index, operation) in client.swarm.scenario.operations.iter().enumerate() {
         sleep(Instant::from_micros(operation.at_us).since(client.now())).await;
 
         let client = client.clone();
@@ -26,10 +26,10 @@ pub(super) async fn send_all(client: &Client) {
 
         let node = operation.node;
         let request = Request::from_operation(operation);
-        client.history.get().operations.record_request(index, client.now());
+        client.history.lock().operations.record_request(index, client.now());
         requests.spawn(async move {
             if let Ok(answer) = client.ask(node, &request).await {
-                client.history.get().operations.record_reply(index, client.now(), answer);
+                client.history.lock().operations.record_reply(index, client.now(), answer);
             }
         });
     }
@@ -41,16 +41,16 @@ pub(super) async fn send_all(client: &Client) {
 
 /// Waits for the servers after the faults, and reads the final state. Returns whether they have converged.
 pub(super) async fn audit(client: &Client, inspector: &Inspector) -> bool {
-    let quiet = client.swarm.stage.quiet_at();
+    let quiet = client.swarm.scenario.quiet_at();
     sleep((quiet + STARTS_WITHIN).since(client.now())).await;
     let settled = convergence::settle(client, quiet).await;
     let is_settled = settled.is_ok();
-    client.history.get().operations.settled = Some(settled);
+    client.history.lock().operations.settled = Some(settled);
 
     if is_settled {
         inspector.audit().await;
         let seen = audit::read_replicas(client).await;
-        client.history.get().operations.seen = seen;
+        client.history.lock().operations.seen = seen;
     }
     is_settled
 }

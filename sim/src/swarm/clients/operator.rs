@@ -11,7 +11,7 @@ use crate::harness::site::Order;
 use crate::harness::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
 use crate::swarm::history::OperatorAction;
-use crate::swarm::scenario::{Mistake, Step, Verb};
+use crate::swarm::scenario::{PlantedBug, Step, Verb};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -41,7 +41,7 @@ impl Operator {
             Verb::Replace | Verb::RestoreServer => self.replace(client, &step).await,
             Verb::RestoreCluster => self.restore_cluster(client, node).await,
             Verb::CopyDisk => {
-                self.0.get().copies.insert(node, began);
+                self.0.lock().copies.insert(node, began);
                 command(client, Command::BackUp(node)).await;
                 true
             }
@@ -52,7 +52,7 @@ impl Operator {
         };
 
         if is_done {
-            client.history.get().operator_actions.push(OperatorAction { step, at: began });
+            client.history.lock().operator_actions.push(OperatorAction { step, at: began });
         }
     }
 
@@ -60,15 +60,15 @@ impl Operator {
         let Ok(status) = client.get(node, "/api/cluster/status").await else { return false };
         let is_written = client.carry_out(Order::BackUp(node, status)).await;
         if is_written {
-            self.0.get().backup_of = Some(node);
+            self.0.lock().backup_of = Some(node);
         }
         is_written
     }
 
     /// Whether the backup file suits this server. A backup holds the documents of its own zone.
     fn has_backup_for(&self, client: &Client, node: usize) -> bool {
-        let nodes = &client.swarm.stage.nodes;
-        self.0.get().backup_of.is_some_and(|source| nodes[source].zone == nodes[node].zone)
+        let nodes = &client.swarm.scenario.nodes;
+        self.0.lock().backup_of.is_some_and(|source| nodes[source].zone == nodes[node].zone)
     }
 
     /// Replaces a server with a new member, which starts empty or from the backup file.
@@ -111,7 +111,7 @@ impl Operator {
 
     /// Returns a name for a new cluster. Forgets the backups of servers, because they belong to the old cluster.
     fn begin_cluster(&self, client: &Client) -> String {
-        let mut backups = self.0.get();
+        let mut backups = self.0.lock();
         backups.backup_of = None;
         backups.copies.retain(|machine, _| client.swarm.is_leaf(*machine));
         backups.clusters += 1;
@@ -119,12 +119,12 @@ impl Operator {
     }
 
     async fn restore_disk(&self, client: &Client, node: usize) -> bool {
-        let copied_at = self.0.get().copies.get(&node).copied();
+        let copied_at = self.0.lock().copies.get(&node).copied();
         let Some(since) = copied_at else { return false };
 
         command(client, Command::Halt(node)).await;
         command(client, Command::Restore(node)).await;
-        client.findings.get().lose(Loss { node, since, until: client.now() });
+        client.findings.lock().lose(Loss { node, since, until: client.now() });
         command(client, Command::Release(node)).await;
         true
     }
@@ -133,7 +133,7 @@ impl Operator {
 /// After the faults: force-leaves the members that were replaced, and reconnects the leaves whose tokens were lost.
 /// Returns whether it has done any of that.
 pub(super) async fn tidy_up(client: &Client) -> bool {
-    if client.findings.get().losses().is_empty() {
+    if client.findings.lock().losses().is_empty() {
         return false;
     }
 
@@ -175,7 +175,7 @@ fn needs_new_token(leaf_status: &Value) -> bool {
 async fn wipe(client: &Client, node: usize) {
     command(client, Command::Halt(node)).await;
     command(client, Command::ReplaceDisk(node)).await;
-    client.findings.get().lose(Loss { node, since: Instant::ZERO, until: client.now() });
+    client.findings.lock().lose(Loss { node, since: Instant::ZERO, until: client.now() });
 }
 
 /// Asks the other servers in turn to force-leave the member `id`, until one does so or the faults end.
@@ -185,7 +185,7 @@ async fn force_leave(client: &Client, node: usize, id: Option<Value>) -> bool {
 
     let others: Vec<usize> = client.swarm.servers().filter(|other| *other != node).collect();
     for other in others.into_iter().cycle() {
-        if client.now() >= client.swarm.stage.quiet_at() {
+        if client.now() >= client.swarm.scenario.quiet_at() {
             break;
         }
         if client.send(other, &request).await.is_ok() {
@@ -201,8 +201,8 @@ async fn reconnect(client: &Client, node: usize) -> bool {
     if set_up::connect(client, node).await.is_err() {
         return false;
     }
-    let erases =
-        client.swarm.has_mistake(Mistake::LeafErases) && client.history.get().has_restored_cluster_since(Instant::ZERO);
+    let erases = client.swarm.has_planted_bug(PlantedBug::LeafErases)
+        && client.history.lock().has_restored_cluster_since(Instant::ZERO);
 
     command(client, Command::Crash { node, power: false }).await;
     if erases {

@@ -92,13 +92,13 @@ impl Cluster {
     /// Whether the faults have ended.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        self.client.now() >= self.client.swarm.stage.quiet_at()
+        self.client.now() >= self.client.swarm.scenario.quiet_at()
     }
 
     /// A number below `count`, which must not be 0. It depends only on the seed.
     #[must_use]
     pub fn random(&self, count: usize) -> usize {
-        self.draw.get().index(count)
+        self.draw.lock().index(count)
     }
 
     /// Waits in simulated time.
@@ -109,7 +109,7 @@ impl Cluster {
     /// Whether a fault has taken from the machine what it stored at this time.
     #[must_use]
     pub fn has_lost(&self, machine: usize, stored_at: Duration) -> bool {
-        let findings = self.client.findings.get();
+        let findings = self.client.findings.lock();
         findings.losses().iter().any(|loss| loss.covers(machine, Instant::ZERO + stored_at))
     }
 
@@ -153,7 +153,7 @@ impl Cluster {
 
     /// `stream` names the random stream of [`Cluster::random`].
     fn new(client: &Client, stream: &str) -> Self {
-        Self { client: client.clone(), draw: Shared::new(Draw::new(client.swarm.stage.seed, stream)) }
+        Self { client: client.clone(), draw: Shared::new(Draw::new(client.swarm.scenario.seed, stream)) }
     }
 }
 

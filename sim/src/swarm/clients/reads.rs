@@ -1,6 +1,8 @@
 //! Reads of documents, queries, and the lists of unplaced and refused edits.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *leases* expire unless a client renews them.
 
 use serde_json::Value;
 
@@ -9,7 +11,7 @@ use crate::harness::{Answer, Request, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{DocumentState, ListedEdit, Lookup, Query, Read};
-use crate::swarm::scenario::{LEASES, LEDGERS, Mistake, Step};
+use crate::swarm::scenario::{LEASES, LEDGERS, PlantedBug, Step};
 
 /// Reads the step's document, and records the result. `id` is the step's index in the scenario.
 pub(super) async fn read(client: &Client, id: usize, step: Step) {
@@ -20,7 +22,7 @@ pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let (request, token_of) = client.with_options(&step, request);
 
     let lookup = lookup(client, step.node, &target, &request).await;
-    client.history.get().reads.push(Read { id, step, token_of, lookup });
+    client.history.lock().reads.push(Read { id, step, token_of, lookup });
 }
 
 /// Queries for the last element of the document's array. Records nothing if a request fails, or the array is empty.
@@ -35,7 +37,7 @@ pub(super) async fn query(client: &Client, step: Step) {
 
     let Ok(after) = state(client, step.node, &request).await else { return };
     let query = Query { step, at, element, etag_before: before.etag, etag_after: after.etag, rows };
-    client.history.get().queries.push(query);
+    client.history.lock().queries.push(query);
 }
 
 /// A GET of the document with its conflicts.
@@ -97,7 +99,7 @@ pub(super) fn marks_in_conflict(conflict: &Value) -> Vec<u32> {
 /// The machine's listed edits of one document, or of all documents if `target` is `None`.
 pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>) -> Result<Vec<ListedEdit>, String> {
     let is_leaf = client.swarm.is_leaf(node);
-    if is_leaf && client.swarm.has_mistake(Mistake::RefusalsHidden) {
+    if is_leaf && client.swarm.has_planted_bug(PlantedBug::RefusalsHidden) {
         return Ok(Vec::new());
     }
 
@@ -135,7 +137,7 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
 /// The rows of a server's list of unplaced edits.
 pub(super) async fn unplaced(client: &Client, server: usize) -> Result<Vec<Value>, String> {
     // The first release trims nothing, so it has no such list.
-    let is_earlier = client.swarm.settings.earlier.contains(&client.swarm.stage.nodes[server].name);
+    let is_earlier = client.swarm.settings.earlier.contains(&client.swarm.scenario.nodes[server].name);
     if is_earlier && client.ask(server, &Request::get("/api/cluster/unplaced")).await?.status == 404 {
         return Ok(Vec::new());
     }

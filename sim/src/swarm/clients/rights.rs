@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Client, text};
 use crate::harness::{Request, rows};
 use crate::swarm::history::secrets::{RightsChange, Setting};
-use crate::swarm::scenario::{COLLECTIONS, Grant, Mistake, Right, Step, Verb};
+use crate::swarm::scenario::{COLLECTIONS, Grant, PlantedBug, Right, Step, Verb};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -18,9 +18,9 @@ pub(super) async fn change(client: &Client, step: &Step) {
     let setting = requested_setting(step);
     let index = send(client, step.node, step.user, &setting).await;
 
-    while client.now() < client.swarm.stage.quiet_at() {
+    while client.now() < client.swarm.scenario.quiet_at() {
         if is_everywhere(client, step.user, &setting).await {
-            client.history.get().rights[index].known = Some(client.now());
+            client.history.lock().rights[index].known = Some(client.now());
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,7 +43,7 @@ fn requested_setting(step: &Step) -> Setting {
 /// Sends each user's last setting of each kind again if a server does not show it. Returns whether it has sent any.
 pub(super) async fn repeat_lost(client: &Client) -> bool {
     let mut last: Vec<(usize, Setting)> = Vec::new();
-    for RightsChange { user, setting, .. } in &client.history.get().rights {
+    for RightsChange { user, setting, .. } in &client.history.lock().rights {
         last.retain(|(other, earlier)| other != user || !earlier.is_same_kind(setting));
         last.push((*user, setting.clone()));
     }
@@ -92,19 +92,19 @@ fn grant(grant: &Grant) -> Value {
 async fn send(client: &Client, node: usize, user: usize, setting: &Setting) -> usize {
     let change = RightsChange { user, setting: setting.clone(), sent: client.now(), ended: None, known: None };
     let index = {
-        let rights = &mut client.history.get().rights;
+        let rights = &mut client.history.lock().rights;
         rights.push(change);
         rights.len() - 1
     };
 
-    if !client.swarm.has_mistake(Mistake::RightsKept) {
+    if !client.swarm.has_planted_bug(PlantedBug::RightsKept) {
         for request in requests_for(client, node, user, setting).await {
             // Only the servers' answers to reads tell whether it has taken effect.
             drop(client.ask(node, &request).await);
         }
     }
 
-    client.history.get().rights[index].ended = Some(client.now());
+    client.history.lock().rights[index].ended = Some(client.now());
     index
 }
 
@@ -147,7 +147,7 @@ fn share_requests(client: &Client, user: usize, current: &Value, wanted: &Value)
 /// Whether all servers show the setting.
 async fn is_everywhere(client: &Client, user: usize, setting: &Setting) -> bool {
     // This planted bug sends no change, and lets the checker believe that it has taken effect.
-    if client.swarm.has_mistake(Mistake::RightsKept) {
+    if client.swarm.has_planted_bug(PlantedBug::RightsKept) {
         return true;
     }
 

@@ -1,6 +1,8 @@
 //! Writes secrets, and looks for them in everything that users and leaves get.
 //!
 //! A step's *mark* is the number of the secret that it writes.
+//!
+//! The documents called *notes* hold secrets that rights protect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,9 +38,9 @@ pub(super) async fn write(client: &Client, step: &Step) {
 }
 
 async fn send_secret(client: &Client, step: &Step, request: &Request, audience: Audience, author: Option<Principal>) {
-    client.history.get().secrets.insert(step.mark, Secret { audience, since: client.now(), answered: None, author });
+    client.history.lock().secrets.insert(step.mark, Secret { audience, since: client.now(), answered: None, author });
     let answered = client.ask(step.node, request).await.ok().map(|answer| (client.now(), answer.status));
-    client.history.get().secrets.entry(step.mark).and_modify(|secret| secret.answered = answered);
+    client.history.lock().secrets.entry(step.mark).and_modify(|secret| secret.answered = answered);
 }
 
 /// Tries to read notes as a user, and records the secrets in the response.
@@ -67,7 +69,7 @@ pub(super) async fn peek(client: &Client, step: &Step) {
     let secrets = secrets::find(received.unwrap_or_default().as_bytes());
     let sighting =
         Sighting { principal, node: step.node, location: Location::Response, from, until: client.now(), secrets };
-    client.history.get().sightings.push(sighting);
+    client.history.lock().sightings.push(sighting);
 }
 
 /// Searches the leaves regularly. It records a secret only the first time that it appears in a location of a leaf.
@@ -83,7 +85,7 @@ pub(super) async fn watch_leaves(client: &Client) -> Infallible {
             for location in [Location::Memory, Location::Received, Location::Committed] {
                 let mut sighting = search(client, node, principal, location).await;
                 sighting.secrets.retain(|secret| known.entry((principal, location)).or_default().insert(*secret));
-                client.history.get().sightings.push(sighting);
+                client.history.lock().sightings.push(sighting);
             }
         }
     }

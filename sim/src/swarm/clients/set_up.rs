@@ -1,4 +1,7 @@
 //! What an operator does before the first step: users, their tokens, an index, the empty ledgers and some secrets.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *shelves* have a
+//! schema and a quota. The step `stock` writes to a shelf.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,7 @@ use crate::harness::{Request, path};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::secrets::{self, Audience, PASSWORD_HASH, Secret};
-use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, Mistake, NEW_LEDGER, Verb};
+use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, NEW_LEDGER, PlantedBug, Verb};
 
 pub(super) const PASSWORD: &str = "correct horse battery";
 
@@ -39,9 +42,9 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
 
     for number in swarm.users() {
         let user = create_user(client, number).await?;
-        client.users.get().push(user);
+        client.users.lock().push(user);
         let token = create_token(client, number, &[]).await?;
-        client.users.get()[number].token = token;
+        client.users.lock()[number].token = token;
     }
     for leaf in swarm.leaves() {
         connect(client, leaf).await?;
@@ -94,16 +97,16 @@ pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> 
 
     // Without a leaf's configuration, the machine starts as a member.
     let is_first = swarm.leaves().next() == Some(leaf);
-    if is_first && swarm.has_mistake(Mistake::LeafIsMember) {
+    if is_first && swarm.has_planted_bug(PlantedBug::LeafIsMember) {
         return Ok(());
     }
 
     let mut collections: Vec<String> = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned).collect();
     collections.extend_from_slice(&swarm.settings.collections);
-    if !is_first && swarm.has_mistake(Mistake::CollectionIgnored) {
+    if !is_first && swarm.has_planted_bug(PlantedBug::CollectionIgnored) {
         collections.retain(|name| name != JOBS);
     }
-    if swarm.has_mistake(Mistake::NotesIgnored) {
+    if swarm.has_planted_bug(PlantedBug::NotesIgnored) {
         collections.retain(|name| name != "todos");
     }
 
@@ -155,7 +158,7 @@ async fn create_token(client: &Client, user: usize, scopes: &[&str]) -> Result<S
     let request = Request::json("POST", "/api/tokens", &token).by(&session);
     let created = client.send_with_retries(client.swarm.first_server(), &request).await?;
 
-    let user = &mut client.users.get()[user];
+    let user = &mut client.users.lock()[user];
     user.session = session;
     user.token_ids.push(text(&created["token_id"]));
     Ok(text(&created["token"]))
@@ -167,18 +170,18 @@ async fn create_secrets(client: &Client) -> Result<(), String> {
     create(client, "templatevar", json!({ "name": "key", "value": hidden(), "protected": true })).await?;
     create(client, "template", json!({ "name": hidden(), "job": "image: a", "zones": ["!leaf"] })).await?;
 
-    let zone = &client.swarm.stage.nodes[client.swarm.first_server()].zone;
+    let zone = &client.swarm.scenario.nodes[client.swarm.first_server()].zone;
     for path in [format!("/api/zones/{zone}/documents/{JOBS}/zoned"), "/api/documents/unselected/one".to_owned()] {
         send(client, "PUT", &path, json!({ "text": hidden() })).await?;
     }
 
-    client.history.get().secrets.insert(PASSWORD_HASH, initial_secret(Audience::Nobody));
+    client.history.lock().secrets.insert(PASSWORD_HASH, initial_secret(Audience::Nobody));
     Ok(())
 }
 
 /// Records a new secret of the setup, and returns its text.
 fn secret(client: &Client, audience: Audience) -> String {
-    let secrets = &mut client.history.get().secrets;
+    let secrets = &mut client.history.lock().secrets;
     let number = secrets.keys().next_back().copied().unwrap_or(PASSWORD_HASH) + 1;
     secrets.insert(number, initial_secret(audience));
     secrets::text(number)

@@ -1,4 +1,6 @@
 //! A user with a quota writes to a collection with a schema, without regard to either.
+//!
+//! The documents called *shelves* have a schema and a quota. The step `stock` writes to a shelf.
 
 use serde_json::{Value, json};
 
@@ -25,7 +27,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     create(client, "user", user).await?;
 
     let session = send(client, "POST", "/api/auth", login).await?;
-    *client.quota_session.get() = text(&session["token"]);
+    *client.quota_session.lock() = text(&session["token"]);
     Ok(())
 }
 
@@ -40,11 +42,11 @@ pub(super) async fn stock(client: &Client, step: Step) {
         Some((etag, _)) => request.with("if-match", &format!("\"{etag}\"")),
         None => request.with("if-none-match", "*"),
     };
-    let request = if client.swarm.is_leaf(step.node) { request } else { request.by(&client.quota_session.get()) };
+    let request = if client.swarm.is_leaf(step.node) { request } else { request.by(&client.quota_session.lock()) };
     let Ok(Answer { status, body, .. }) = client.ask(step.node, &request).await else { return };
 
     let Ok(after) = read_shelves(client, step.node).await else { return };
-    client.history.get().shelf_writes.push(ShelfWrite { step, at: client.now(), before, wanted, status, body, after });
+    client.history.lock().shelf_writes.push(ShelfWrite { step, at: client.now(), before, wanted, status, body, after });
 }
 
 /// Returns the step's request and the value that it asks for, which is `None` for a delete.

@@ -46,7 +46,7 @@ async fn prepare(client: &Client, step: &Step) {
 /// Retries until the faults end. Each attempt has a new name, because only the response may have been lost.
 async fn create_with_retries(client: &Client, step: &Step, kind: &str, name_field: &str, mut body: Value) {
     let mut attempt = 0_u32;
-    while client.now() < client.swarm.stage.quiet_at() {
+    while client.now() < client.swarm.scenario.quiet_at() {
         body[name_field] = format!("{}{attempt}", step.key).into();
         if create(client, step, kind, TOKEN, body.clone()).await {
             return;
@@ -58,7 +58,7 @@ async fn create_with_retries(client: &Client, step: &Step, kind: &str, name_fiel
 
 /// The id that [`prepare`] has received in this field of a response.
 fn prepared_id(client: &Client, field: &str) -> Option<String> {
-    let history = client.history.get();
+    let history = client.history.lock();
     history
         .administration
         .calls_to(Verb::PrepareSpaces)
@@ -70,7 +70,7 @@ async fn create_space(client: &Client, step: &Step) {
     let Some(template) = prepared_id(client, "template_id") else { return };
 
     let servers: Vec<usize> = client.swarm.servers().collect();
-    let zone = &client.swarm.stage.nodes[select(step.mark, &servers)].zone;
+    let zone = &client.swarm.scenario.nodes[select(step.mark, &servers)].zone;
     let resident = select(step.mark / 10, &RESIDENT);
     let space =
         json!({ "name": step.key, "template_id": template, "user_id": owner, "zone": zone, "resident": resident });
@@ -96,7 +96,7 @@ async fn change(client: &Client, step: &Step, creation: &Call) {
 
 /// The server that the step asks to run the space.
 fn host_name<'a>(client: &'a Client, step: &Step, creation: &Call) -> &'a str {
-    let in_zone = client.swarm.stage.nodes.iter().filter(|node| creation.request["zone"] == node.zone);
+    let in_zone = client.swarm.scenario.nodes.iter().filter(|node| creation.request["zone"] == node.zone);
     let names: Vec<&str> = in_zone.map(|node| node.name.as_str()).collect();
     select(step.mark, &names)
 }
@@ -104,13 +104,13 @@ fn host_name<'a>(client: &'a Client, step: &Step, creation: &Call) -> &'a str {
 /// Removes the space's container if this server reports that it runs it. The server must not create it again.
 async fn remove_container(client: &Client, node: usize, id: &str) {
     let Ok(Some(SpaceView { state, host, generation, .. })) = read_view(client, node, id).await else { return };
-    if state != "running" || host != client.swarm.stage.nodes[node].name {
+    if state != "running" || host != client.swarm.scenario.nodes[node].name {
         return;
     }
 
     if client.carry_out(Order::RemoveContainer { node, space_id: id.to_owned(), generation }).await {
         let removal = ContainerEvent { at: client.now(), node, space_id: id.to_owned(), generation };
-        client.history.get().administration.removals.push(removal);
+        client.history.lock().administration.removals.push(removal);
     }
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn read(client: &Client, creation: &Call) -> FinalSpace {
     let servers = client.swarm.living_servers();
     let mut space = FinalSpace::default();
     for &node in &servers {
-        if request["resident"] == false || request["zone"] == client.swarm.stage.nodes[node].zone {
+        if request["resident"] == false || request["zone"] == client.swarm.scenario.nodes[node].zone {
             space.views.insert(node, read_view(client, node, id).await);
         }
     }

@@ -17,13 +17,13 @@ pub(super) async fn compare(client: &Client, step: Step) {
 
     let target = step.target();
     let holders = client.swarm.holders(&target);
-    let nodes = &client.swarm.stage.nodes;
+    let nodes = &client.swarm.scenario.nodes;
     for peer in peers {
         let Some(node) = holders.iter().copied().find(|node| peer["name"] == nodes[*node].name) else { continue };
         let Some(agreed) = last_agreement(&peer, sent) else { continue };
 
         let lookup = reads::lookup(client, node, &target, &reads::request_for(&target)).await;
-        client.history.get().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
+        client.history.lock().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
     }
 }
 
@@ -55,6 +55,6 @@ pub(super) async fn count_trimmed(client: &Client, step: Step) {
     let path = format!("{}/history?limit=1", path(&step.target()));
     let Ok(page) = client.get(step.node, &path).await else { return };
     if let Some(changes) = page["start"].as_u64() {
-        client.history.get().trimmed.push(TrimCount { step, at, changes });
+        client.history.lock().trimmed.push(TrimCount { step, at, changes });
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn follow(client: &Client, step: &Step) {
     let events = parse(&stream);
     let rows = page["data"].take();
     let session = WindowSession { step: step.clone(), at, size: SIZE, is_descending, is_filtered, events, rows, count };
-    client.history.get().windows.push(session);
+    client.history.lock().windows.push(session);
 }
 
 /// Returns the text of the feed, unless the connection has ended before `ends_at`.

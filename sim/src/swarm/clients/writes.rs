@@ -4,6 +4,8 @@
 //!
 //! A *mark* is the number of an edit, which all its attempts share. Most edits leave it in the document, so that a read
 //! shows which of them have arrived. [`marks`] has the encoding.
+//!
+//! The documents called *boards* get concurrent edits of an array and a title.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +52,7 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
     }
 
     let index = {
-        let writes = &mut client.history.get().writes;
+        let writes = &mut client.history.lock().writes;
         let sent = client.now();
         writes.push(Write { id, step: step.clone(), sent, token_of, seen, body, reply: None, witnesses: Vec::new() });
         writes.len() - 1
@@ -58,10 +60,10 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
 
     let reply = client.ask(step.node, &request).await.ok().and_then(|answer| parse_reply(&step, &answer, client.now()));
     let has_witnesses = step.action.leaves_mark() && reply.as_ref().is_some_and(|reply| reply.held_by > 0);
-    client.history.get().writes[index].reply = reply;
+    client.history.lock().writes[index].reply = reply;
     if has_witnesses {
         let witnesses = witnesses(client, &step).await;
-        client.history.get().writes[index].witnesses = witnesses;
+        client.history.lock().writes[index].witnesses = witnesses;
     }
 }
 
@@ -70,13 +72,13 @@ async fn prepare(client: &Client, step: &Step) -> Option<Prepared> {
     if let Some(request) = blind_request(step) {
         return Some(Prepared::new(request));
     }
-    if let Some(first) = first_attempt(&client.history.get(), step) {
+    if let Some(first) = first_attempt(&client.history.lock(), step) {
         return retry_put(step, first);
     }
 
     let state = reads::state(client, step.node, &reads::request_for(&step.target())).await.ok()?;
     // Another attempt can have been sent during the read, perhaps with another body.
-    if !state.exists() || first_attempt(&client.history.get(), step).is_some() {
+    if !state.exists() || first_attempt(&client.history.lock(), step).is_some() {
         return None;
     }
     edit_of_state(step, &state)

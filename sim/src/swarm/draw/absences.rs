@@ -96,7 +96,7 @@ pub(super) fn add_one(swarm: &mut Swarm, draw: &mut Draw) {
         other @ (Absence::Replaced { .. } | Absence::ClusterRestored { .. }) => other,
     };
 
-    swarm.stage.faults.retain(|fault| !fault.may_lose_data() && !matches!(fault.kind, FaultKind::Evict { .. }));
+    swarm.scenario.faults.retain(|fault| !fault.may_lose_data() && !matches!(fault.kind, FaultKind::Evict { .. }));
     add(swarm, &absence, SET_UP_MS + draw.between(1_000, 8_000));
 }
 
@@ -134,12 +134,12 @@ fn add_replacement(
 
     let right = swarm.servers().filter(|server| !servers.contains(server)).collect();
     let partition = FaultKind::Partition { left: servers.to_vec(), right, one_way: false };
-    swarm.stage.faults.push(Fault::new(replaced_ms, Some(isolated_ms), partition));
+    swarm.scenario.faults.push(Fault::new(replaced_ms, Some(isolated_ms), partition));
     Episode::new(servers.to_vec(), replaced_ms..replaced_ms + isolated_ms)
 }
 
 fn add_partition(swarm: &mut Swarm, at_ms: u64, machine: usize, for_ms: u64, restores: usize) -> Episode {
-    swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(swarm, machine)));
+    swarm.scenario.faults.push(Fault::new(at_ms, Some(for_ms), isolation(swarm, machine)));
     if !swarm.is_leaf(machine) {
         swarm.steps.push(Step::new(at_ms + 100, machine, Verb::ForceLeave));
     }

@@ -34,7 +34,7 @@ const MARKS: usize = 120_000;
 
 /// Adds each workload to some seeds.
 pub(super) fn add(swarm: &mut Swarm) {
-    let mut draw = Draw::new(swarm.stage.seed, "swarm administration");
+    let mut draw = Draw::new(swarm.scenario.seed, "swarm administration");
     if draw.chance(250) {
         add_accounts(swarm, SET_UP_MS);
     }
@@ -47,7 +47,7 @@ pub(super) fn add(swarm: &mut Swarm) {
 /// Creates two administrators at `from_ms`, and then changes users and tokens until the faults end.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest concern tokens")]
 pub(super) fn add_accounts(swarm: &mut Swarm, from_ms: u64) {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm accounts");
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm accounts");
     let first = random_step(swarm, draw, from_ms, Verb::CreateAdmin);
     for name in ADMINISTRATORS {
         swarm.steps.push(named(first.clone(), ACCOUNTS, name));
@@ -72,7 +72,7 @@ pub(super) fn add_accounts(swarm: &mut Swarm, from_ms: u64) {
 
 /// Creates an owner and a template at `from_ms`, and then changes spaces until the faults end.
 pub(super) fn add_spaces(swarm: &mut Swarm, from_ms: u64) {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm spaces");
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm spaces");
     let first = random_step(swarm, draw, from_ms, Verb::PrepareSpaces);
     swarm.steps.push(named(first, SPACES, "tenant"));
 
@@ -94,7 +94,7 @@ fn random_steps(swarm: &Swarm, draw: &mut Draw, from_ms: u64, count: usize, acti
     let verbs: Vec<Verb> = actions.iter().flat_map(|&(verb, weight)| std::iter::repeat_n(verb, weight)).collect();
     let mut steps = Vec::new();
     for _ in 0..count {
-        let at_ms = draw.between(from_ms + PREPARATION_MS, swarm.stage.quiet_at_ms);
+        let at_ms = draw.between(from_ms + PREPARATION_MS, swarm.scenario.quiet_at_ms);
         let verb = *draw.pick(&verbs);
         steps.push(random_step(swarm, draw, at_ms, verb));
     }

@@ -8,15 +8,15 @@ use crate::swarm::scenario::{SET_UP_MS, Swarm};
 /// When the operator force-leaves a member in a run with `retire_after`. The servers retire it earlier by themselves.
 const OPERATOR_AFTER_MS: u64 = 5_000;
 
-pub(super) fn add(swarm: &mut Swarm) {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm distance");
-    if swarm.stage.bounds.force_leave_after_ms.is_some() && draw.chance(300) {
+pub(super) fn add_zone_settings_and_faults(swarm: &mut Swarm) {
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm distance");
+    if swarm.scenario.bounds.force_leave_after_ms.is_some() && draw.chance(300) {
         swarm.settings.retires = true;
-        swarm.stage.bounds.force_leave_after_ms = Some(OPERATOR_AFTER_MS);
+        swarm.scenario.bounds.force_leave_after_ms = Some(OPERATOR_AFTER_MS);
     }
 
-    let zone = &swarm.stage.nodes[0].zone;
-    let (near, far): (Vec<_>, Vec<_>) = swarm.servers().partition(|node| swarm.stage.nodes[*node].zone == *zone);
+    let zone = &swarm.scenario.nodes[0].zone;
+    let (near, far): (Vec<_>, Vec<_>) = swarm.servers().partition(|node| swarm.scenario.nodes[*node].zone == *zone);
     swarm.settings.capped = !far.is_empty() && draw.chance(300);
     if near.len() > 1 && !far.is_empty() && draw.chance(500) {
         // Ids decide which server is the gateway and the head of the zone, so it is hit in up to half of these runs.
@@ -34,8 +34,8 @@ fn add_gateway_fault(swarm: &mut Swarm, draw: &mut Draw, node: usize, far: Vec<u
         _ => FaultKind::Partition { left: vec![node], right: far, one_way: false },
     };
 
-    let fault = Fault::new(draw.between(SET_UP_MS, swarm.stage.quiet_at_ms - for_ms), Some(for_ms), kind);
-    if is_compatible(&swarm.stage.faults, &fault) {
-        swarm.stage.faults.push(fault);
+    let fault = Fault::new(draw.between(SET_UP_MS, swarm.scenario.quiet_at_ms - for_ms), Some(for_ms), kind);
+    if is_compatible(&swarm.scenario.faults, &fault) {
+        swarm.scenario.faults.push(fault);
     }
 }

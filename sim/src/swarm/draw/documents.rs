@@ -1,4 +1,7 @@
 //! The workloads of ledgers, jobs, boards and feeds.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *boards* get
+//! concurrent edits of an array and a title.
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
@@ -7,7 +10,7 @@ use crate::swarm::scenario::{BOARDS, COLLECTIONS, JOBS, LEDGERS, SET_UP_MS, Step
 /// Adds a random subset of the kinds of writes to a few ledgers, with reads, queries and requests for the status.
 pub(super) fn add_ledgers(requests: &mut Requests<'_>) {
     let draw = &mut requests.draw;
-    let stage = &requests.swarm.stage;
+    let scenario = &requests.swarm.scenario;
 
     let mut verbs = vec![Verb::Set, Verb::Bulk, Verb::Increment, Verb::Append];
     draw.shuffle(&mut verbs);
@@ -19,9 +22,9 @@ pub(super) fn add_ledgers(requests: &mut Requests<'_>) {
 
     let mut targets: Vec<Target> = (0..=draw.index(3)).map(|key| global(LEDGERS, key)).collect();
     // A zone may have only one server, and then nothing can heal its damaged documents.
-    let is_damaged = stage.faults.iter().any(|fault| fault.kind.damages().is_some());
+    let is_damaged = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
     if !is_damaged && draw.chance(400) {
-        targets.push(Target { zone: Some(stage.nodes[0].zone.clone()), ..global(LEDGERS, 0) });
+        targets.push(Target { zone: Some(scenario.nodes[0].zone.clone()), ..global(LEDGERS, 0) });
     }
 
     let times = requests.times(150);
@@ -64,7 +67,7 @@ pub(super) fn add_boards(requests: &mut Requests<'_>) {
 /// cluster trims.
 pub(super) fn add_brief_histories(requests: &mut Requests<'_>) {
     const DOCUMENTS: usize = 40;
-    let period_ms = SET_UP_MS + 1_500..requests.swarm.stage.quiet_at_ms;
+    let period_ms = SET_UP_MS + 1_500..requests.swarm.scenario.quiet_at_ms;
     for key in 0..DOCUMENTS {
         let (collection, verbs) = if requests.swarm.trims() && requests.draw.chance(300) {
             (JOBS, vec![Verb::Create, Verb::Delete, Verb::Set])

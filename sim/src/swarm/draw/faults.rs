@@ -17,7 +17,7 @@ pub(super) const CATCH_UP_MS: u64 = 6_000;
 
 /// Draws the faults of a mixed scenario.
 pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm faults");
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm faults");
     let mut faults = Vec::new();
     for _ in 0..draw.between(1, FAULTS_MAX + 1) {
         add_fault(&mut faults, draw, swarm);
@@ -25,10 +25,10 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
 
     // Only beyond a full mesh can a live server be out of touch with another one.
     let servers = swarm.servers().count();
-    if servers > swarm.stage.bounds.full_mesh && draw.chance(600) {
+    if servers > swarm.scenario.bounds.full_mesh && draw.chance(600) {
         let for_ms = draw.between(LONG_MS.start, LONG_MS.end);
         let node = draw.index(servers);
-        let at_ms = draw.between(SET_UP_MS, swarm.stage.quiet_at_ms - for_ms);
+        let at_ms = draw.between(SET_UP_MS, swarm.scenario.quiet_at_ms - for_ms);
         faults.push(Fault::new(at_ms, Some(for_ms), FaultKind::StreamsStall { node }));
     }
     faults
@@ -38,7 +38,7 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
 fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
     let lengths_ms = if draw.chance(700) { LONG_MS } else { BRIEF_MS };
     let for_ms = draw.between(lengths_ms.start, lengths_ms.end);
-    let at_ms = draw.between(SET_UP_MS, swarm.stage.quiet_at_ms - for_ms);
+    let at_ms = draw.between(SET_UP_MS, swarm.scenario.quiet_at_ms - for_ms);
     let node = draw.index(swarm.machines().end);
     let fault = Fault::new(at_ms, Some(for_ms), kind(draw, swarm, node));
     if !is_compatible(faults, &fault) {
@@ -46,7 +46,7 @@ fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
     }
 
     let ends_ms = at_ms + for_ms;
-    let remaining_ms = swarm.stage.quiet_at_ms - ends_ms;
+    let remaining_ms = swarm.scenario.quiet_at_ms - ends_ms;
 
     // An old disk does most harm if it takes writes before it meets the cluster.
     if fault.may_lose_data() && draw.chance(600) {
@@ -93,7 +93,7 @@ fn rare_kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
     let right = swarm.machines().filter(|other| *other != node).collect::<Vec<_>>();
     let other = *draw.pick(&right);
     let has_leaves = swarm.has_leaves();
-    let is_same_zone = swarm.stage.nodes[node].zone == swarm.stage.nodes[other].zone;
+    let is_same_zone = swarm.scenario.nodes[node].zone == swarm.scenario.nodes[other].zone;
 
     match draw.index(14) {
         0 => FaultKind::DatagramsBlocked { left, right },

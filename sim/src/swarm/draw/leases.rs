@@ -1,4 +1,6 @@
 //! The workload of documents that expire.
+//!
+//! The documents called *leases* expire unless a client renews them.
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
@@ -72,7 +74,7 @@ impl Lease {
 
     /// One machine keeps the lease alive beyond the run, while all others edit it.
     fn add_lasting(&self, requests: &mut Requests<'_>, home: usize) {
-        let ends_ms = requests.swarm.stage.quiet_at_ms;
+        let ends_ms = requests.swarm.scenario.quiet_at_ms;
         for at_ms in (self.begins_ms..ends_ms).step_by(600) {
             requests.add(self.step(at_ms, home, Verb::Extend, self.ttl_s));
         }

@@ -13,7 +13,7 @@ const SUBJECT_MS: u64 = 7_000;
 
 /// Adds both workloads to some seeds.
 pub(super) fn add(swarm: &mut Swarm) {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm logins");
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm logins");
     // The checker excuses more if the cluster trims.
     if !draw.chance(if swarm.trims() { 200 } else { 400 }) {
         return;
@@ -21,7 +21,7 @@ pub(super) fn add(swarm: &mut Swarm) {
 
     let servers = swarm.servers().collect::<Vec<_>>();
     let mut at_ms = SET_UP_MS;
-    while at_ms < swarm.stage.quiet_at_ms {
+    while at_ms < swarm.scenario.quiet_at_ms {
         let collection = if draw.chance(600) { FACTORS } else { SIGN_ONS };
         let (key, verb) = if collection == FACTORS { factor_action(draw) } else { sign_on_action(draw, at_ms) };
         let node = *draw.pick(&servers[..]);

@@ -1,6 +1,9 @@
 //! Campaigns that dwell on one feature. Their request options are drawn as in any other.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *leases* expire
+//! unless a client renews them; *notes* hold secrets that rights protect.
 
 use std::ops::Range;
 
@@ -33,7 +36,7 @@ pub(super) fn leaves(seed: u64) -> Swarm {
     documents::add_jobs(&mut requests);
 
     rights::add_notes(&mut requests);
-    let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.stage.quiet_at_ms);
+    let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.scenario.quiet_at_ms);
     rights::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
 
     add_edit_of_purged_job(&mut requests);
@@ -77,7 +80,7 @@ pub(super) fn away(seed: u64) -> Swarm {
         at_ms = episode.ends_ms + RECOVERY_MS;
         episodes.push(episode);
     }
-    swarm.stage.quiet_at_ms = at_ms - RECOVERY_MS / 2;
+    swarm.scenario.quiet_at_ms = at_ms - RECOVERY_MS / 2;
 
     let mut requests = Requests::new(&swarm);
     let ledgers = [global(LEDGERS, 0)];
@@ -160,14 +163,14 @@ pub(super) fn expiry(seed: u64) -> Swarm {
     let (servers, leaves) = *draw.pick(&[(SERVERS, 0), (SERVERS, 0), (SERVERS, 1), (2 * SMALL_MESH, 0)]);
     let quiet_at_ms = if leaves > 0 { LEAF_OFFLINE_MS + 15_000 } else { 65_000 };
     let mut swarm = machines(seed, Topology { servers, leaves, zones: &["gb", "gb", "us"] }, quiet_at_ms);
-    swarm.stage.bounds.full_mesh = SMALL_MESH;
+    swarm.scenario.bounds.full_mesh = SMALL_MESH;
 
     for at_ms in [15_000, 42_000] {
         let kind = expiry_fault(draw, &swarm);
-        swarm.stage.faults.push(Fault::new(at_ms, Some(draw.between(5_000, 15_000)), kind));
+        swarm.scenario.faults.push(Fault::new(at_ms, Some(draw.between(5_000, 15_000)), kind));
     }
     let offline = swarm.leaves().map(|leaf| Fault::new(15_000, Some(LEAF_OFFLINE_MS), isolation(&swarm, leaf)));
-    swarm.stage.faults.extend(offline.collect::<Vec<_>>());
+    swarm.scenario.faults.extend(offline.collect::<Vec<_>>());
 
     let mut requests = Requests::new(&swarm);
     leases::add_leases(&mut requests);
@@ -197,7 +200,7 @@ fn expiry_fault(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
 /// Adds a lease that the servers renew throughout the run. Two of them and the offline leaf set its title at once.
 fn add_shared_lease(requests: &mut Requests<'_>, leaf: usize) {
     let lease = Target { key: "shared".to_owned(), ..global(LEASES, 0) };
-    let quiet_at_ms = requests.swarm.stage.quiet_at_ms;
+    let quiet_at_ms = requests.swarm.scenario.quiet_at_ms;
     for at_ms in (SET_UP_MS..quiet_at_ms).step_by(500) {
         let server = requests.server();
         requests.add(Step { ttl_s: Some(LEASE_TTL_MAX_S), ..Step::new(at_ms, server, Verb::Extend).on(&lease) });
@@ -224,21 +227,21 @@ pub(super) fn retries(seed: u64) -> Swarm {
     let mut ends_ms = at_ms + for_ms;
     if outlasts_retention {
         shorten_retention(&mut swarm, draw);
-        swarm.stage.bounds.force_leave_after_ms = Some(1_000);
+        swarm.scenario.bounds.force_leave_after_ms = Some(1_000);
         let absence = Absence::Partitioned { machine, for_ms, restores: draw.index(2) };
         ends_ms = absences::add(&mut swarm, &absence, at_ms).ends_ms;
     } else {
-        swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, machine)));
+        swarm.scenario.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, machine)));
     }
 
     // A second partition begins during the first.
     if draw.chance(600) {
         let at_ms = at_ms + draw.between(200, for_ms);
         let other = draw.index(swarm.machines().end);
-        swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, other)));
+        swarm.scenario.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, other)));
         ends_ms = ends_ms.max(at_ms + for_ms);
     }
-    swarm.stage.quiet_at_ms = ends_ms + 2_500;
+    swarm.scenario.quiet_at_ms = ends_ms + 2_500;
 
     let mut requests = Requests::new(&swarm).with_many_keys();
     documents::add_brief_histories(&mut requests);
@@ -257,11 +260,11 @@ fn with_leaves(seed: u64) -> Swarm {
     }
     if draw.chance(300) {
         let link = |zone| LinkSpec { loss_per_mille: 20, ..LinkSpec::new(LEAF_ZONE, zone, 150_000) };
-        swarm.stage.network.links = ["gb", "us"].map(link).into();
+        swarm.scenario.network.links = ["gb", "us"].map(link).into();
     }
 
     let before_calm = server_fault(draw, &swarm, SET_UP_MS..CALM_MS.start);
-    let after_calm = server_fault(draw, &swarm, CALM_MS.end..swarm.stage.quiet_at_ms);
+    let after_calm = server_fault(draw, &swarm, CALM_MS.end..swarm.scenario.quiet_at_ms);
     let offline_at_ms = draw.between(SET_UP_MS, CALM_MS.start);
     let offline = Fault::new(offline_at_ms, Some(CALM_MS.end - offline_at_ms), isolation(&swarm, FIRST_LEAF));
 
@@ -269,7 +272,7 @@ fn with_leaves(seed: u64) -> Swarm {
     for leaf in swarm.leaves() {
         add_leaf_faults(&mut faults, draw, &swarm, leaf);
     }
-    swarm.stage.faults = faults;
+    swarm.scenario.faults = faults;
     swarm
 }
 
@@ -288,7 +291,7 @@ fn server_fault(draw: &mut Draw, swarm: &Swarm, period_ms: Range<u64>) -> Fault 
 
 /// Gives a leaf one short fault after another, and in some seeds an old disk or a server that stays unreachable.
 fn add_leaf_faults(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm, node: usize) {
-    let end_ms = swarm.stage.quiet_at_ms;
+    let end_ms = swarm.scenario.quiet_at_ms;
     let mut at_ms = SET_UP_MS + draw.between(0, 8_000);
     while at_ms < end_ms {
         let for_ms = draw.between(200, 6_000).min(end_ms - at_ms);

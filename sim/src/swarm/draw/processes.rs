@@ -1,4 +1,7 @@
 //! Fits a drawn scenario to real processes, and to an earlier release among them.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *shelves* have a schema and a quota. The step `stock`
+//! writes to a shelf.
 
 use std::collections::BTreeSet;
 
@@ -18,17 +21,18 @@ pub(crate) enum Release {
 impl Swarm {
     /// Removes what level 3 cannot control. With a `release`, some servers run that one.
     pub(crate) fn fitted_to_processes(mut self, release: Option<Release>) -> Self {
-        let stage = &mut self.stage;
-        let Bounds { history_ms, force_leave_after_ms, .. } = stage.bounds;
-        stage.bounds = Bounds { history_ms, force_leave_after_ms, ..Bounds::default() };
-        stage.hasty = false;
+        let scenario = &mut self.scenario;
+        let Bounds { history_ms, force_leave_after_ms, .. } = scenario.bounds;
+        scenario.bounds = Bounds { history_ms, force_leave_after_ms, ..Bounds::default() };
+        // The real binary cannot speed up its membership timers.
+        scenario.hasty = false;
 
-        for fault in &mut stage.faults {
+        for fault in &mut scenario.faults {
             if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
                 *moves = false;
             }
         }
-        stage.faults.retain(|fault| fault.kind.suits_processes());
+        scenario.faults.retain(|fault| fault.kind.suits_processes());
 
         self.settings.nodes_max = None;
         self.settings.slice_increments = None;
@@ -49,13 +53,13 @@ impl Swarm {
     /// Lets at least one server, but not all, run the earlier release, and removes what that release lacks.
     fn mix_with(&mut self, release: Release) {
         let mut servers = self.servers().collect::<Vec<_>>();
-        let draw = &mut Draw::new(self.stage.seed, "releases");
+        let draw = &mut Draw::new(self.scenario.seed, "releases");
         draw.shuffle(&mut servers);
         servers.truncate(1 + draw.index(servers.len() - 1));
-        self.settings.earlier = servers.into_iter().map(|node| self.stage.nodes[node].name.clone()).collect();
+        self.settings.earlier = servers.into_iter().map(|node| self.scenario.nodes[node].name.clone()).collect();
 
         // An earlier release blocks trimming, or replays late edits with its own bugs.
-        self.stage.bounds = Bounds::default();
+        self.scenario.bounds = Bounds::default();
         self.steps.retain(|step| {
             !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock)
                 && step.view != View::Conflicts
@@ -74,8 +78,8 @@ impl Swarm {
     /// Keeps only the servers, and plain requests for ledgers without retries.
     fn fit_to_first_release(&mut self) {
         let servers = self.servers().count();
-        self.stage.nodes.truncate(servers);
-        self.stage.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
+        self.scenario.nodes.truncate(servers);
+        self.scenario.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
 
         let earlier = std::mem::take(&mut self.settings.earlier);
         self.settings = Settings { earlier, counters_created: true, ..Settings::default() };

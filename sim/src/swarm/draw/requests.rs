@@ -1,6 +1,8 @@
 //! Collects the requests of the workloads, and draws their options apart from them.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! The documents called *leases* expire unless a client renews them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,7 +38,7 @@ pub(super) struct Requests<'a> {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(swarm: &'a Swarm) -> Self {
-        let mut draw = Draw::new(swarm.stage.seed, "swarm requests");
+        let mut draw = Draw::new(swarm.scenario.seed, "swarm requests");
         let mut rate = || *draw.pick(&[0, 0, 100, 300, 300, 700]);
         let rates = Rates { w: rate(), key: rate(), token: rate(), ttl: rate(), condition: rate(), user: rate() };
         Self { swarm, draw, rates, marks: BTreeMap::new(), last_secret: 0, steps: Vec::new() }
@@ -128,7 +130,7 @@ impl<'a> Requests<'a> {
 
     /// Draws the time of a retry. Some clients retry as soon as a fault is over, while the servers catch up.
     fn retry_time(&mut self, first_ms: u64) -> u64 {
-        let mut begun = self.swarm.stage.faults.iter().filter(|fault| fault.at_ms <= first_ms);
+        let mut begun = self.swarm.scenario.faults.iter().filter(|fault| fault.at_ms <= first_ms);
         match begun.find_map(|fault| fault.ends_at_ms().filter(|ends_ms| first_ms < *ends_ms)) {
             Some(ends_ms) if self.draw.chance(400) => {
                 let wait_ms = *self.draw.pick(&[CATCH_UP_MS / 4, CATCH_UP_MS]);
@@ -167,7 +169,7 @@ impl<'a> Requests<'a> {
 
     /// Random times throughout the run, at this mean interval.
     pub(super) fn times(&mut self, every_ms: u64) -> Vec<u64> {
-        self.times_in(SET_UP_MS..self.swarm.stage.quiet_at_ms, every_ms)
+        self.times_in(SET_UP_MS..self.swarm.scenario.quiet_at_ms, every_ms)
     }
 
     /// The start of the period, and then random times within it at this mean interval.

@@ -1,6 +1,9 @@
 //! The workload of secrets, and of the rights and grants that guard them.
 //!
 //! A step's *mark* is the number of the secret that it writes.
+//!
+//! The documents called *notes* hold secrets that rights protect. The step `brief` writes a secret into a group's
+//! template.
 
 use super::requests::Requests;
 use crate::draw::Draw;
@@ -115,7 +118,7 @@ fn right_to_withdraw(requests: &mut Requests<'_>) -> Option<Right> {
 /// Lets most grants of roles allow sharing. The users share and revoke without regard to that, often just before their
 /// giver's grants change.
 pub(super) fn add_shares(swarm: &mut Swarm) {
-    let draw = &mut Draw::new(swarm.stage.seed, "swarm shares");
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm shares");
     if !swarm.settings.grants || swarm.users().count() < 2 || draw.chance(250) {
         return;
     }

@@ -173,7 +173,7 @@ impl SpaceView {
     }
 
     fn living_host(&self, swarm: &Swarm) -> Option<usize> {
-        swarm.living_servers().into_iter().find(|node| swarm.stage.nodes[*node].name == self.host)
+        swarm.living_servers().into_iter().find(|node| swarm.scenario.nodes[*node].name == self.host)
     }
 }
 

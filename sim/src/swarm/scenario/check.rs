@@ -1,6 +1,10 @@
 //! Validates a swarm's scenario, and refuses what the checkers cannot judge.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *leases* expire unless a client renews them; *notes* hold
+//! secrets that rights protect; *shelves* have a schema and a quota. The step `stock` writes to a shelf. The step
+//! `brief` writes a secret into a group's template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,7 @@ const OTHER_USERS_MAX: usize = 4;
 impl Swarm {
     /// Returns the first problem of the scenario as a message for its author.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.check_stage()?;
+        self.check_scenario()?;
         self.check_settings().map_err(|why| format!("[{TABLE}]: {why}"))?;
 
         let mut used = UsedMarks::default();
@@ -30,9 +34,9 @@ impl Swarm {
         Ok(())
     }
 
-    fn check_stage(&self) -> Result<(), String> {
+    fn check_scenario(&self) -> Result<(), String> {
         // A swarm has its own rule for faults without an end, so the general check sees each with an end.
-        let mut finite = self.stage.clone();
+        let mut finite = self.scenario.clone();
         for fault in &mut finite.faults {
             fault.for_ms.get_or_insert(finite.quiet_at_ms.saturating_sub(fault.at_ms));
         }
@@ -42,7 +46,7 @@ impl Swarm {
         if !unsupported.is_empty() {
             return Err(format!("a swarm does not support: {}", unsupported.join(", ")));
         }
-        if self.stage.faults.iter().any(|fault| fault.at_ms < SET_UP_MS) {
+        if self.scenario.faults.iter().any(|fault| fault.at_ms < SET_UP_MS) {
             return Err(format!("the faults of a swarm begin at {SET_UP_MS} ms or later"));
         }
         if self.servers().all(|node| self.is_disk_destroyed(node)) {
@@ -51,21 +55,22 @@ impl Swarm {
         Ok(())
     }
 
-    /// The names of the features that the stage uses and that only ordinary scenarios support.
+    /// The names of the features that the scenario uses and that only ordinary scenarios support.
     fn unsupported_features(&self) -> Vec<&'static str> {
-        let stage = &self.stage;
+        let scenario = &self.scenario;
         let has_clone = self.has_clone();
-        let has_eviction = stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }));
-        let has_endless_fault = stage.faults.iter().any(|fault| fault.for_ms.is_none() && !self.allows_failover(fault));
+        let has_eviction = scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }));
+        let has_endless_fault =
+            scenario.faults.iter().any(|fault| fault.for_ms.is_none() && !self.allows_failover(fault));
 
         let features = [
-            ("clients", !stage.clients.is_empty()),
-            ("operations", !stage.operations.is_empty()),
-            ("administrators", stage.administrators),
-            ("tenants", stage.tenants),
-            ("core", !stage.core.is_empty()),
-            ("start_at_ms", stage.nodes.iter().any(|node| node.start_at_ms > 0)),
-            ("own_cluster", stage.nodes.iter().any(|node| node.own_cluster)),
+            ("clients", !scenario.clients.is_empty()),
+            ("operations", !scenario.operations.is_empty()),
+            ("administrators", scenario.administrators),
+            ("tenants", scenario.tenants),
+            ("core", !scenario.core.is_empty()),
+            ("start_at_ms", scenario.nodes.iter().any(|node| node.start_at_ms > 0)),
+            ("own_cluster", scenario.nodes.iter().any(|node| node.own_cluster)),
             ("clone beside leaves", self.has_leaves() && has_clone),
             ("clone beside spaces", self.has_spaces() && has_clone),
             ("evict beside leaves", self.has_leaves() && has_eviction),
@@ -77,7 +82,7 @@ impl Swarm {
     /// Whether a fault loses or damages the machine's disk.
     fn is_disk_destroyed(&self, node: usize) -> bool {
         let lost = FaultKind::DiskLost { node };
-        self.stage.faults.iter().any(|fault| fault.kind == lost || fault.kind.damages() == Some(node))
+        self.scenario.faults.iter().any(|fault| fault.kind == lost || fault.kind.damages() == Some(node))
     }
 
     /// Whether the fault partitions one leaf from only some of the servers, so that the leaf can use another.
@@ -95,7 +100,7 @@ impl Swarm {
         }
 
         for name in &self.settings.earlier {
-            if !self.servers().any(|node| self.stage.nodes[node].name == *name) {
+            if !self.servers().any(|node| self.scenario.nodes[node].name == *name) {
                 return Err(format!("earlier names {name}, which is no server"));
             }
         }
@@ -115,7 +120,7 @@ impl Swarm {
         if !self.machines().contains(&step.node) {
             return Err(format!("there is no node {}", step.node));
         }
-        if !(SET_UP_MS..=self.stage.quiet_at_ms).contains(&step.at_ms) {
+        if !(SET_UP_MS..=self.scenario.quiet_at_ms).contains(&step.at_ms) {
             return Err(format!("at_ms must be from {SET_UP_MS} to quiet_at_ms"));
         }
 
@@ -128,7 +133,7 @@ impl Swarm {
 
     /// Checks that the step's machine can carry it out.
     fn check_machine(&self, step: &Step, target: &Target) -> Result<(), String> {
-        let node = &self.stage.nodes[step.node];
+        let node = &self.scenario.nodes[step.node];
         let is_leaf = self.is_leaf(step.node);
         if step.zone.is_some() && (step.collection != LEDGERS || is_leaf) {
             return Err("only the ledgers of servers can belong to a zone".to_owned());

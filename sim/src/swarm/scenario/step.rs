@@ -1,4 +1,8 @@
 //! One request of a client, or one action of an operator.
+//!
+//! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *boards* get
+//! concurrent edits of an array and a title; *leases* expire unless a client renews them; *notes* hold secrets that
+//! rights protect; *shelves* have a schema and a quota.
 
 use serde::{Deserialize, Serialize};
 

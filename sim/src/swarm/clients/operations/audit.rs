@@ -34,7 +34,7 @@ type ReplicaRead = (Target, usize, Result<Replica, String>);
 /// Reads every document on every replica. After convergence, a failed read is a violation, unless the only
 /// copy is damaged.
 pub(super) async fn read_replicas(client: &Client) -> BTreeMap<Target, Vec<(usize, Seen)>> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let mut reads = start_reads(client);
     let mut seen: BTreeMap<Target, Vec<(usize, Seen)>> = BTreeMap::new();
     while let Some(read) = reads.join_next().await {
@@ -45,14 +45,14 @@ pub(super) async fn read_replicas(client: &Client) -> BTreeMap<Target, Vec<(usiz
                 if let Some(history) = replica.history
                     && scenario.bounds.history_ms.is_none()
                 {
-                    client.history.get().operations.histories.entry(target.clone()).or_default().push((node, history));
+                    client.history.lock().operations.histories.entry(target.clone()).or_default().push((node, history));
                 }
                 seen.entry(target).or_default().push((node, replica.seen));
             }
             Err(why) if why.contains(DAMAGED) && has_lost_only_copy(scenario, &target, node) => {}
             Err(why) => {
                 let detail = format!("{} cannot be read, in {TRIES} tries: {why}", target.id());
-                client.findings.get().violation(Invariant::Answered, client.now(), node, detail);
+                client.findings.lock().violation(Invariant::Answered, client.now(), node, detail);
             }
         }
     }
@@ -61,7 +61,7 @@ pub(super) async fn read_replicas(client: &Client) -> BTreeMap<Target, Vec<(usiz
     for replicas in seen.values_mut() {
         replicas.sort_by_key(|(node, _)| *node);
     }
-    for replicas in client.history.get().operations.histories.values_mut() {
+    for replicas in client.history.lock().operations.histories.values_mut() {
         replicas.sort_by_key(|(node, _)| *node);
     }
     seen
@@ -69,10 +69,10 @@ pub(super) async fn read_replicas(client: &Client) -> BTreeMap<Target, Vec<(usiz
 
 /// Starts a task for each replica of each document that an operation has named.
 fn start_reads(client: &Client) -> JoinSet<ReplicaRead> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let target_of = |index: &usize| scenario.operations[*index].target.clone();
-    let asked: BTreeSet<Target> = client.history.get().operations.exchanges.keys().map(target_of).collect();
-    let patched: BTreeSet<Target> = client.history.get().operations.patches.keys().map(target_of).collect();
+    let asked: BTreeSet<Target> = client.history.lock().operations.exchanges.keys().map(target_of).collect();
+    let patched: BTreeSet<Target> = client.history.lock().operations.patches.keys().map(target_of).collect();
 
     let living = living(scenario);
     let permits = Arc::new(Semaphore::new(REQUESTS_AT_ONCE));

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Polls the servers until they have converged. Returns the time since `quiet`, or the difference that remains.
 pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, String> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let deadline = quiet + settle_bound(scenario.nodes.len());
     while let Err(difference) = check_settled(client).await {
         if client.now() >= deadline {
@@ -33,14 +33,14 @@ pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, 
 
 /// Fails unless the servers agree. With a retention, they must also have finished their purges and replays.
 async fn check_settled(client: &Client) -> Result<(), String> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     compare_servers(client).await?;
     if scenario.bounds.history_ms.is_none() {
         return Ok(());
     }
 
     let expired = expired(client).await?;
-    client.history.get().operations.expired = Some(expired);
+    client.history.lock().operations.expired = Some(expired);
 
     // A server may have replayed edits meanwhile.
     compare_servers(client).await
@@ -48,7 +48,7 @@ async fn check_settled(client: &Client) -> Result<(), String> {
 
 /// Fails with the first difference between the members or the scopes of the servers.
 async fn compare_servers(client: &Client) -> Result<(), String> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let living = living(scenario);
     let names: BTreeSet<&str> = living.iter().map(|node| scenario.nodes[*node].name.as_str()).collect();
 
@@ -106,7 +106,7 @@ async fn cluster_view(client: &Client, node: usize) -> Result<ClusterView, Strin
 
 /// Force-leaves the members that never return. Fails while a server has tombstones or pending edits.
 async fn expired(client: &Client) -> Result<Expired, String> {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let mut expired = Expired::default();
     let mut with_tombstones = None;
     for node in living(scenario) {

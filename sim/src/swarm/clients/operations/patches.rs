@@ -14,7 +14,7 @@ use crate::swarm::history::operations::{ChangeGraph, Observation, Patch, parse_d
 
 /// Reads, edits and reads again. Gives up if the first read fails.
 pub(super) async fn edit(client: Client, index: usize) {
-    let scenario = &client.swarm.stage;
+    let scenario = &client.swarm.scenario;
     let operation = &scenario.operations[index];
     let node = operation.node;
     let target = &operation.target;
@@ -28,12 +28,12 @@ pub(super) async fn edit(client: Client, index: usize) {
     let drawn = edits::draw_edit(scenario, operation, &base, DocumentKind::Automerge);
     let request = Request::edit(target, edits::request(&drawn, operation));
     {
-        let operations = &mut client.history.get().operations;
+        let operations = &mut client.history.lock().operations;
         operations.record_request(index, client.now());
         operations.patches.insert(index, Patch { base, drawn });
     }
     if let Ok(answer) = client.ask(node, &request).await {
-        client.history.get().operations.record_reply(index, client.now(), answer);
+        client.history.lock().operations.record_reply(index, client.now(), answer);
     }
 
     observe(&client, node, target).await;
@@ -44,7 +44,7 @@ async fn observe(client: &Client, node: usize, target: &Target) -> Option<Seen> 
     let asked = client.now();
     let seen = read_with_conflicts(client, node, target).await.ok()?;
     let observation = Observation { node, target: target.clone(), asked, at: client.now(), seen: seen.clone() };
-    client.history.get().operations.observations.push(observation);
+    client.history.lock().operations.observations.push(observation);
     Some(seen)
 }
 

@@ -1,4 +1,4 @@
-//! `knot-sim diff` compares two runs.
+//! `knot-sim diff` finds the first difference between two runs.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};

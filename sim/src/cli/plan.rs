@@ -1,4 +1,4 @@
-//! `knot-sim plan`.
+//! `knot-sim plan` measures a topology's convergence, traffic and failure detection.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,6 @@
 //! Checks that no member is declared failed during a fault-free period.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

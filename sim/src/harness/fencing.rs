@@ -2,6 +2,8 @@
 //!
 //! A `Clone` fault starts a second process on a copy of a server's data. A *fenced* process has noticed its duplicate,
 //! and refuses writes.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

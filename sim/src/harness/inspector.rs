@@ -1,4 +1,6 @@
 //! Polls server status to check zone entitlement, queue limits and drop counters.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,6 +1,8 @@
 //! Evicts and readmits servers over HTTP, and checks that no write crosses an eviction.
 //!
 //! Evictions replicate as documents and can return with a restored disk, so readmission is repeated wherever needed.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -1,4 +1,6 @@
 //! A minimal HTTP client.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Force-leaves the absent members that keep a cluster with a short retention from trimming its history.
+//!
+//! The *site* gives access to the machines and the clock of the run, simulated or real.
 
 use std::convert::Infallible;
 use std::sync::Arc;

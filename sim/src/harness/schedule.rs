@@ -141,7 +141,7 @@ impl Schedule {
     }
 
     /// Fenced processes that no longer have a duplicate. They need a restart.
-    pub(crate) fn left_fenced(&self) -> Vec<usize> {
+    pub(crate) fn fenced_without_duplicate(&self) -> Vec<usize> {
         let duplicates = || self.copied.keys().filter_map(|index| clone_pair(&self.scenario.faults[*index])).flatten();
         self.findings
             .lock()

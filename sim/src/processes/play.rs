@@ -61,7 +61,7 @@ impl Supervisor {
             }
 
             self.supervise()?;
-            for node in self.schedule.left_fenced() {
+            for node in self.schedule.fenced_without_duplicate() {
                 if self.machines[node].is_running() {
                     self.kill(node, End::Killed).await?;
                     self.schedule.release_at(self.now() + RESTART_AFTER, node);

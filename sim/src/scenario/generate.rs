@@ -77,7 +77,7 @@ impl Default for Shape {
 
 impl Shape {
     /// Whether the run is so short that it needs fast membership timers.
-    fn is_hasty(&self) -> bool {
+    fn needs_fast_timers(&self) -> bool {
         matches!(self.length, Some(Length::Blink | Length::Tiny))
     }
 
@@ -115,7 +115,7 @@ impl Scenario {
         if has_long_partition {
             shape.length = Some(Length::Long);
             shape.nodes = shape.nodes.or_else(|| Some(plots::long_partition_nodes(seed)));
-        } else if shape.is_hasty() && shape.nodes.is_none() {
+        } else if shape.needs_fast_timers() && shape.nodes.is_none() {
             shape.nodes = Some(3 + Draw::new(seed, "few").index(2));
         }
 
@@ -161,7 +161,7 @@ fn without_events(seed: u64, shape: &Shape, quiet_at_ms: u64) -> Scenario {
         seed,
         document: shape.document,
         sealed: shape.profile != Profile::Calm && Draw::new(seed, "sealed").chance(150),
-        hasty: shape.is_hasty(),
+        hasty: shape.needs_fast_timers(),
         administrators: false,
         tenants: false,
         loss_allowed: false,
@@ -222,8 +222,8 @@ fn core(seed: u64, profile: Profile, count: usize) -> Vec<usize> {
 }
 
 fn fault_phase(seed: u64, shape: &Shape) -> FaultPhase {
-    let begin_ms = if shape.is_hasty() { FAULTS_BEGIN_TINY_MS } else { FAULTS_BEGIN_MS };
-    let unit_ms = if shape.is_hasty() { UNIT_TINY_MS } else { UNIT_MS };
+    let begin_ms = if shape.needs_fast_timers() { FAULTS_BEGIN_TINY_MS } else { FAULTS_BEGIN_MS };
+    let unit_ms = if shape.needs_fast_timers() { UNIT_TINY_MS } else { UNIT_MS };
     FaultPhase { begin_ms, quiet_at_ms: begin_ms + fault_phase_ms(seed, shape.length), unit_ms }
 }
 

@@ -1,7 +1,7 @@
 //! Draws the operations of the built-in workload.
 //!
 //! The workload has up to four parts: steady requests on a few keys, a bulk load of new documents, read-modify-write
-//! patches, and the edits of [`boards`].
+//! patches, and the edits of [`boards`], which are small documents with arrays and counters.
 
 pub(super) mod boards;
 

@@ -76,6 +76,7 @@ impl Plot {
         if has_long_partition {
             return Self::Timed(TimedPlot::LongPartition);
         }
+        // A `hasty` scenario has faster membership timers.
         if !scenario.hasty
             && let Some(plot) = TimedPlot::choose(scenario.seed, phase)
         {

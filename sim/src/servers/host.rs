@@ -235,7 +235,7 @@ impl Host {
 
         let storage = match open(false) {
             Err(StorageError::Corrupt(why)) => {
-                self.note_damage(&why);
+                self.record_damage(&why);
                 let storage = open(true)?;
                 // A leaf starts only with its operator's consent, which accepts the doubtful documents.
                 if self.scenario.nodes[self.node].zone == LEAF_ZONE {
@@ -275,12 +275,12 @@ impl Host {
 
     /// Wipes the disk, as the corruption error tells operators to.
     fn wipe(&self, why: &str) {
-        self.note_damage(why);
+        self.record_damage(why);
         self.disk.lose();
     }
 
     /// Corruption excuses lost writes, but must itself be explained by a fault.
-    fn note_damage(&self, why: &str) {
+    fn record_damage(&self, why: &str) {
         let now = now();
         if !self.may_be_damaged(now) {
             self.violation(Invariant::AcknowledgedKept, format!("data is corrupt without a fault: {why}"));

@@ -1,4 +1,7 @@
 //! Steps the simulation and applies the fault schedule.
+//!
+//! Each crash or stop puts a *hold* on its machine, which starts again once all holds are released. A disk's *fuse*
+//! counts writes and syncs down, and *blows* at zero to crash the process in the middle of its storage work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -75,7 +78,7 @@ impl<'a> SimulatedMachines<'a> {
         }
 
         self.watch_fuses(sim);
-        for node in self.schedule.left_fenced() {
+        for node in self.schedule.fenced_without_duplicate() {
             if self.held_down[node] == 0 {
                 self.restart(sim, node, End::Killed);
             }

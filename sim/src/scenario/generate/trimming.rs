@@ -2,6 +2,8 @@
 //!
 //! An *outsider* is a server that the cluster did not wait for before it trimmed. Restores, lost disks, late joins and
 //! force-leaves create outsiders, and only odd seeds have them.
+//!
+//! A *board* is a small document whose arrays and counters get concurrent edits.
 
 use super::faults::{Class, FaultGenerator, Pace};
 use super::{FAULTS_BEGIN_MS, Length, Profile, Shape};

@@ -17,6 +17,7 @@ pub(super) fn add_zone_settings_and_faults(swarm: &mut Swarm) {
 
     let zone = &swarm.scenario.nodes[0].zone;
     let (near, far): (Vec<_>, Vec<_>) = swarm.servers().partition(|node| swarm.scenario.nodes[*node].zone == *zone);
+    // The cap is the lowest `catch_up_kbps`.
     swarm.settings.capped = !far.is_empty() && draw.chance(300);
     if near.len() > 1 && !far.is_empty() && draw.chance(500) {
         // Ids decide which server is the gateway and the head of the zone, so it is hit in up to half of these runs.

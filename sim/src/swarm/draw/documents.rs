@@ -1,4 +1,5 @@
-//! The workloads of ledgers, jobs, boards and feeds.
+//! The workloads of ledgers, jobs, boards and feeds. Chances are per mille, and `times(n)` draws the times of requests
+//! that are about `n` ms apart.
 //!
 //! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *boards* get
 //! concurrent edits of an array and a title.

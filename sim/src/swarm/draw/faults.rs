@@ -1,4 +1,4 @@
-//! Draws the faults. They know nothing of the requests.
+//! Draws the faults. They know nothing of the requests. Chances are per mille.
 
 use std::ops::Range;
 
@@ -65,6 +65,7 @@ fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
     faults.push(fault);
 }
 
+/// Draws a kind of fault. The width of each range is its weight.
 fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
     match draw.index(27) {
         0..4 => isolation(swarm, node),

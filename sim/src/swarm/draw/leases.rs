@@ -1,6 +1,4 @@
-//! The workload of documents that expire.
-//!
-//! The documents called *leases* expire unless a client renews them.
+//! The workload of *leases*: documents that expire unless a client renews them.
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;

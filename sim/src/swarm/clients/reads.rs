@@ -16,7 +16,7 @@ use crate::swarm::scenario::{LEASES, LEDGERS, PlantedBug, Step};
 /// Reads the step's document, and records the result. `id` is the step's index in the scenario.
 pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let target = step.target();
-    // Only a read without conflicts uses the stored value. Boards and jobs can hide an edit in a conflict.
+    // Only a read without conflicts uses the stored value. Other documents can hide an edit in a conflict.
     let is_plain = step.at_ms.is_multiple_of(2) && [LEDGERS, LEASES].contains(&step.collection.as_str());
     let request = if is_plain { Request::get(&path(&target)) } else { request_for(&target) };
     let (request, token_of) = client.with_options(&step, request);

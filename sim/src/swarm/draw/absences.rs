@@ -13,7 +13,7 @@ use crate::swarm::scenario::{SET_UP_MS, Step, Swarm, Verb};
 const AWAY_MS: Range<u64> = 6_000..9_000;
 /// The time between two actions of the operator.
 const PAUSE_MS: u64 = 1_500;
-/// How long a machine runs after a return. It suffices to delete most jobs and to purge them.
+/// How long a machine runs after a return. It suffices to delete most short-lived documents and to purge them.
 const RETURNED_MS: u64 = 9_000;
 
 /// A fault that outlasts the retention. Machines 0 to 2 are servers, and 3 and 4 are leaves.

@@ -12,7 +12,7 @@ use knot_api::leaves::LeafStatus;
 use knot_domain::accounts::{Access, Refusal, Who};
 use knot_domain::leaves::Selection;
 use knot_node::handle::ServerEngine;
-use knot_routes::api::error::ApiError;
+use knot_routes::api::error::{ApiError, ErrorParts};
 use knot_routes::api::leaves;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
@@ -188,7 +188,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(crate) fn from_error(error: &ApiError) -> Self {
-        let (status, message, hint) = error.parts();
+        let ErrorParts { status, message, hint } = error.parts();
         let hint = if matches!(error, ApiError::Refused(Refusal::Disputed(_))) {
             "Nothing was saved. Choose a value for each conflicting field and save again.".to_owned()
         } else {

@@ -104,7 +104,7 @@ struct DocumentPage {
     modified: Moment,
     conflicts: Vec<ConflictBox>,
     lines: Vec<HistoryLine>,
-    /// Number of changes before `lines`.
+    /// The number of the oldest change in `lines`, counted from 0.
     earlier: u32,
     /// Number of trimmed changes.
     start: u32,

@@ -1,6 +1,7 @@
 //! Maps errors to HTTP statuses, messages and hints.
 //!
-//! Each child module describes one family of errors.
+//! Each child module describes one family of errors. An *entry* is a numbered item that waits for an operator: an
+//! unplaced edit, a damaged document, or a refused change of a leaf.
 
 mod busy;
 mod causal;
@@ -192,11 +193,19 @@ impl From<Stopped> for ApiError {
     }
 }
 
-/// The status of an error, a message that says what went wrong, and a hint that says what to do.
-pub type ErrorParts = (StatusCode, Cow<'static, str>, Cow<'static, str>);
+/// What a response says about an error.
+#[derive(Debug)]
+pub struct ErrorParts {
+    /// The HTTP status.
+    pub status: StatusCode,
+    /// What went wrong.
+    pub message: Cow<'static, str>,
+    /// What the user can do about it.
+    pub hint: Cow<'static, str>,
+}
 
-fn parts(status: StatusCode, error: impl Into<Cow<'static, str>>, hint: impl Into<Cow<'static, str>>) -> ErrorParts {
-    (status, error.into(), hint.into())
+fn parts(status: StatusCode, message: impl Into<Cow<'static, str>>, hint: impl Into<Cow<'static, str>>) -> ErrorParts {
+    ErrorParts { status, message: message.into(), hint: hint.into() }
 }
 
 impl IntoResponse for ApiError {
@@ -330,8 +339,8 @@ impl ApiError {
     }
 
     fn body(&self) -> (StatusCode, ErrorBody) {
-        let (status, error, hint) = self.parts();
-        let mut body = ErrorBody::new(error, hint);
+        let ErrorParts { status, message, hint } = self.parts();
+        let mut body = ErrorBody::new(message, hint);
         body.auth = self.auth_failure();
         body.etag = self.current_etag().map(|state| state.map(|etag| etag.to_string()));
         if let Self::Misdirected { urls, .. } = self {

@@ -182,7 +182,7 @@ async fn export(State(api): State<Shared>) -> Result<Response, ApiError> {
 
     let pages = futures_util::stream::try_unfold((api, Some(0)), |(api, after)| async move {
         let Some(after) = after else { return io::Result::Ok(None) };
-        let page = refused_page(&api, after).await.map_err(|error| io::Error::other(error.parts().1))?;
+        let page = refused_page(&api, after).await.map_err(|error| io::Error::other(error.parts().message))?;
         let lines: String = page.data.iter().map(|change| json!(change).to_string() + "\n").collect();
         Ok(Some((lines, (api, page.next))))
     });

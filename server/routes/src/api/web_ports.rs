@@ -22,7 +22,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::proxy::Proxy;
-use super::error::ApiError;
+use super::error::{ApiError, ErrorParts};
 use super::guard::{self, authenticate, cookie, cookies};
 use super::path::encode;
 use super::query;
@@ -43,7 +43,7 @@ struct Refused(StatusCode, String);
 
 impl<E: Into<ApiError>> From<E> for Refused {
     fn from(error: E) -> Self {
-        let (status, error, hint) = error.into().parts();
+        let ErrorParts { status, message: error, hint } = error.into().parts();
         Self(status, if status == StatusCode::MISDIRECTED_REQUEST { format!("{error}; {hint}") } else { error.into() })
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn respond(
     let disposition = format!("attachment; filename=\"{}.{extension}\"", pages.selection.collection);
 
     let later = stream::try_unfold((pages, format), |(mut pages, format)| async move {
-        let broken = |error: ApiError| io::Error::other(error.parts().1);
+        let broken = |error: ApiError| io::Error::other(error.parts().message);
         match pages.next().await.map_err(broken)? {
             Some(page) => Ok(Some((format.lines(&pages.selection, &page), (pages, format)))),
             None if pages.is_damaged => Err(broken(ReadError::Unreadable.into())),

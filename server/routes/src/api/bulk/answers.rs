@@ -20,7 +20,7 @@ use knot_formats::import::{Counts, Problem};
 use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::api::error::{ApiError, RequestError};
+use crate::api::error::{ApiError, ErrorParts, RequestError};
 
 /// Records that were submitted together, and await their answers.
 pub(super) struct Group {
@@ -140,7 +140,7 @@ impl Answers {
             causal
         });
         if let Err(error) = &result {
-            let (_, message, hint) = error.parts();
+            let ErrorParts { message, hint, .. } = error.parts();
             summary.error = Some(message.into());
             summary.hint = Some(hint.into());
         }
@@ -212,7 +212,7 @@ impl Answers {
         }
 
         self.counts.failed += 1;
-        let (status, message, hint) = error.parts();
+        let ErrorParts { status, message, hint } = error.parts();
         answer.status = status.as_u16();
         answer.error = Some(message.into());
         answer.hint = Some(hint.into());

@@ -73,7 +73,7 @@ impl Target {
 
     /// Turns a record into an edit.
     pub(super) fn request(&self, Entry { key, value, .. }: Entry) -> Result<EditRequest, Problem> {
-        let invalid = |error: ApiError| Problem { error: error.parts().1, hint: "choose another key".into() };
+        let invalid = |error: ApiError| Problem { error: error.parts().message, hint: "choose another key".into() };
         let document =
             DocumentId::new(self.scope.clone(), &self.collection, &key).map_err(|error| invalid(error.into()))?;
 

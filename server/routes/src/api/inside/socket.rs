@@ -109,7 +109,7 @@ impl SpaceStream {
                 Ok(Some(access)) => self.api.spaces.check_stream(access.caller(), &self.space_id, open).await,
                 Ok(None) => Err(StreamError::new(Reason::Denied, "your login or token is no longer valid")),
                 Err(error) => {
-                    Err(StreamError::new(Reason::Failed, format!("cannot check your login: {}", error.parts().1)))
+                    Err(StreamError::new(Reason::Failed, format!("cannot check your login: {}", error.parts().message)))
                 }
             };
             if let Err(error) = checked {

@@ -18,7 +18,7 @@ use crate::api::state::{Api, Shared};
 
 pub fn describe_resolved(Resolved { resolved, skipped, reasons }: Resolved) -> ResolvedEntries {
     let errors = reasons.into_iter().map(|(number, document, error)| {
-        build!(SkippedEntry { number, document, error: ApiError::from(error).parts().1.into() })
+        build!(SkippedEntry { number, document, error: ApiError::from(error).parts().message.into() })
     });
     build!(ResolvedEntries { resolved, skipped, errors: errors.collect() })
 }

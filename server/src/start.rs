@@ -9,9 +9,11 @@
 //!
 //! To *salvage* a damaged store is to open it with the data that is still readable.
 
+mod certificate;
 mod limits;
 pub(crate) mod preflight;
 pub(crate) mod record;
+mod reload;
 mod systemd;
 
 use std::io::{self, Write as _};
@@ -21,34 +23,34 @@ use std::time::Duration;
 
 use knot_domain::accounts::Accounts;
 use knot_engine::{Address, Seed};
-use knot_node::handle::{Handle, follow_admin_token};
+use knot_node::handle::follow_admin_token;
 use knot_node::net::OsNetwork;
 use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
 pub(crate) use knot_node::system_wall as wall;
-use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
+use knot_node::tls::{Certificate, TlsError};
 use knot_node::websocket::Dialer;
-use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
+pub(crate) use self::certificate::covers;
+use self::certificate::{set_up_tls, warn_on_name_mismatch, watch_certificate};
 use self::record::ServerFile;
+use self::reload::Reloader;
 #[expect(deprecated, reason = "keeps a released name at its path")]
 pub use crate::compat::{start, start_loaded};
 use crate::config::{Config, ConfigError, HostPort, KeyRing, Settings};
 use crate::run::ports::check_addresses;
 use crate::run::shutdown::first_panic;
-use crate::run::{Platform, Reloaded, RunError, Running, run_server};
+use crate::run::{Platform, RunError, Running, run_server};
 use crate::{Stop, config};
 
-const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
+/// The child modules log under this module's path, by which released log filters select their lines.
+const LOG_TARGET: &str = module_path!();
+
 /// Time for users to replicate before setup is offered.
 const SETUP_PAUSE: Duration = Duration::from_secs(3);
 const SETUP_POLL: Duration = Duration::from_secs(1);
-const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 /// A disk that needs more salvages per process must be replaced.
 const SALVAGES_MAX: usize = 8;
 
@@ -208,7 +210,7 @@ async fn open_and_run(
     }
     let token = storage::admin_token(folder.path())?.into();
     storage::report_readers(folder.path());
-    let tls = tls(config)?;
+    let tls = set_up_tls(config)?;
     let dialer = dialer(config)?;
     tokio::select! {
         biased;
@@ -338,68 +340,6 @@ fn announce(config: &Config, url: &str, advertised: &[Address]) {
     systemd::notify(&format!("READY=1\nSTATUS=serving {url}"));
 }
 
-/// Reloads the configuration on SIGHUP and on request of the API. Only cluster keys can change without a restart.
-struct Reloader {
-    load: LoadSettings,
-    /// Supplies the zone and the name, unless they are configured.
-    server_file: ServerFile,
-    /// The settings that are in effect.
-    current: Settings,
-    hang_up: Signal,
-    requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
-}
-
-impl Reloader {
-    async fn run(mut self, handle: Handle) {
-        loop {
-            let reply = tokio::select! {
-                Some(()) = self.hang_up.recv() => None,
-                Some(reply) = self.requests.recv() => Some(reply),
-                else => return,
-            };
-            let outcome = self.reload(&handle).await;
-            if let Some(reply) = reply {
-                let _ = reply.send(outcome);
-            }
-        }
-    }
-
-    async fn reload(&mut self, handle: &Handle) -> Result<Reloaded, String> {
-        let mut wanted = match tokio::task::block_in_place(&self.load) {
-            Ok(wanted) => wanted,
-            Err(error) => {
-                tracing::error!("cannot reload the configuration: {error}");
-                return Err(error.to_string());
-            }
-        };
-        self.server_file.apply(&mut wanted.config, wanted.host_defaults);
-
-        self.apply_keys(handle, &wanted.config).await;
-        if self.current.has_same_values(&wanted) {
-            tracing::info!("reloaded the configuration");
-            Ok(Reloaded::Whole)
-        } else {
-            tracing::warn!("settings have changed that need a restart: only cluster keys can be reloaded");
-            Ok(Reloaded::Keys)
-        }
-    }
-
-    async fn apply_keys(&mut self, handle: &Handle, wanted: &Config) {
-        // Joining or leaving a cluster needs a restart.
-        let Some(current) = &mut self.current.config.cluster else { return };
-        let Some(wanted) = &wanted.cluster else { return };
-        if current.keys == wanted.keys {
-            return;
-        }
-
-        current.keys = wanted.keys.clone();
-        if handle.set_keys(wanted.keys.clone()).await.is_ok() {
-            let ids: Vec<_> = wanted.keys.iter().map(|key| key.id().to_string()).collect();
-            tracing::info!(keys = ids.join(", "), "reloaded the cluster keys, primary first");
-        }
-    }
-}
-
 /// Prints the secret setup link to stdout, apart from the log. systemd and container runtimes collect both.
 async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
     // The link creates an administrator, so a member first makes sure that its cluster has no users.
@@ -420,74 +360,6 @@ async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
         let _ =
             writeln!(io::stdout(), "No users yet. Within one hour, create your admin account at\n  {link}\n{warning}");
     }
-}
-
-/// Warns if clients would reject the certificate. A self-signed one covers the address of the first start, which
-/// changes in containers.
-fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
-    if covers(certificate, url) == Some(false) {
-        tracing::warn!(
-            url,
-            certificate = %certificate.file().display(),
-            "the certificate does not cover the host of the public URL, so clients reject it: set `url` in [server] to a covered name, or delete a self-signed certificate and its key to regenerate them"
-        );
-    }
-}
-
-/// Whether the certificate is valid for the host of `url`. Returns `None` if either cannot be parsed.
-pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
-    let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
-    let parsed = ParsedCertificate::try_from(&own).ok()?;
-    let name = ServerName::try_from(url_host(url)?).ok()?;
-    Some(verify_server_name(&parsed, &name).is_ok())
-}
-
-/// Reloads changed files and warns daily before expiry.
-async fn watch_certificate(certificate: Arc<Certificate>) {
-    let mut ticks = tokio::time::interval(CERTIFICATE_POLL);
-    let mut warned: Option<tokio::time::Instant> = None;
-    loop {
-        ticks.tick().await;
-        match tokio::task::block_in_place(|| certificate.renew()) {
-            Ok(None) => {}
-            Ok(Some(Identity { fingerprint, .. })) => {
-                warned = None;
-                tracing::info!(certificate = %certificate.file().display(), fingerprint, "reloaded the certificate");
-            }
-            Err(error) => tracing::error!("cannot reload the certificate: {error}"),
-        }
-
-        let now_s = u64::try_from(wall().0 / 1_000).unwrap_or_default();
-        let Some(left) = certificate.identity().left(now_s).filter(|left| *left < WARNED_BEFORE) else { continue };
-        if warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
-            warned = Some(tokio::time::Instant::now());
-            warn_of_expiry(&certificate, left);
-        }
-    }
-}
-
-fn warn_of_expiry(certificate: &Certificate, left: Duration) {
-    let file = certificate.file().display();
-    if left.is_zero() {
-        tracing::error!(certificate = %file, "the certificate has expired: clients refuse it; replace its files (no restart needed)");
-    } else {
-        let days = left.as_secs() / (24 * 3_600);
-        tracing::warn!(certificate = %file, days, "the certificate expires soon: replace its files (no restart needed)");
-    }
-}
-
-/// Sets up TLS for the API. A new self-signed certificate covers every name of this server that the settings reveal.
-fn tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
-    let Some(tls) = &config.tls else { return Ok(None) };
-    let mut names = vec![config::host_name(), config.listen.host().to_owned()];
-    names.extend(config.url.as_deref().and_then(url_host));
-    let advertised = config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr);
-    names.extend(advertised.map(|endpoint| endpoint.host().host().to_owned()));
-
-    let tls = tls::server_tls(tls, &config.data_dir, &names)?;
-    let Identity { fingerprint, .. } = tls.certificate.identity();
-    tracing::info!(certificate = %tls.certificate.file().display(), fingerprint, "TLS");
-    Ok(Some(tls))
 }
 
 /// Builds the dialer of WebSockets, with the trust settings of the cluster or of a leaf's origin.

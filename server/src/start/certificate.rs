@@ -1,0 +1,85 @@
+//! The TLS certificate of the API: sets it up, reloads it, and warns if clients would reject it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+
+use super::{LOG_TARGET, url_host, wall};
+use crate::config::{self, Config};
+
+const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+
+/// Warns if clients would reject the certificate. A self-signed one covers the address of the first start, which
+/// changes in containers.
+pub(super) fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
+    if covers(certificate, url) == Some(false) {
+        tracing::warn!(
+            target: LOG_TARGET,
+            url,
+            certificate = %certificate.file().display(),
+            "the certificate does not cover the host of the public URL, so clients reject it: set `url` in [server] to a covered name, or delete a self-signed certificate and its key to regenerate them"
+        );
+    }
+}
+
+/// Whether the certificate is valid for the host of `url`. Returns `None` if either cannot be parsed.
+pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
+    let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
+    let parsed = ParsedCertificate::try_from(&own).ok()?;
+    let name = ServerName::try_from(url_host(url)?).ok()?;
+    Some(verify_server_name(&parsed, &name).is_ok())
+}
+
+/// Reloads changed files and warns daily before expiry.
+pub(super) async fn watch_certificate(certificate: Arc<Certificate>) {
+    let mut ticks = tokio::time::interval(CERTIFICATE_POLL);
+    let mut warned: Option<tokio::time::Instant> = None;
+    loop {
+        ticks.tick().await;
+        match tokio::task::block_in_place(|| certificate.renew()) {
+            Ok(None) => {}
+            Ok(Some(Identity { fingerprint, .. })) => {
+                warned = None;
+                tracing::info!(target: LOG_TARGET, certificate = %certificate.file().display(), fingerprint, "reloaded the certificate");
+            }
+            Err(error) => tracing::error!(target: LOG_TARGET, "cannot reload the certificate: {error}"),
+        }
+
+        let now_s = u64::try_from(wall().0 / 1_000).unwrap_or_default();
+        let Some(left) = certificate.identity().left(now_s).filter(|left| *left < WARNED_BEFORE) else { continue };
+        if warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            warned = Some(tokio::time::Instant::now());
+            warn_of_expiry(&certificate, left);
+        }
+    }
+}
+
+fn warn_of_expiry(certificate: &Certificate, left: Duration) {
+    let file = certificate.file().display();
+    if left.is_zero() {
+        tracing::error!(target: LOG_TARGET, certificate = %file, "the certificate has expired: clients refuse it; replace its files (no restart needed)");
+    } else {
+        let days = left.as_secs() / (24 * 3_600);
+        tracing::warn!(target: LOG_TARGET, certificate = %file, days, "the certificate expires soon: replace its files (no restart needed)");
+    }
+}
+
+/// Sets up TLS for the API. A new self-signed certificate covers every name of this server that the settings reveal.
+pub(super) fn set_up_tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
+    let Some(tls) = &config.tls else { return Ok(None) };
+    let mut names = vec![config::host_name(), config.listen.host().to_owned()];
+    names.extend(config.url.as_deref().and_then(url_host));
+    let advertised = config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr);
+    names.extend(advertised.map(|endpoint| endpoint.host().host().to_owned()));
+
+    let tls = tls::server_tls(tls, &config.data_dir, &names)?;
+    let Identity { fingerprint, .. } = tls.certificate.identity();
+    tracing::info!(target: LOG_TARGET, certificate = %tls.certificate.file().display(), fingerprint, "TLS");
+    Ok(Some(tls))
+}

@@ -1,0 +1,72 @@
+//! Applies a changed configuration to the running server.
+
+use knot_node::handle::Handle;
+use tokio::signal::unix::Signal;
+use tokio::sync::{mpsc, oneshot};
+
+use super::record::ServerFile;
+use super::{LOG_TARGET, LoadSettings};
+use crate::config::{Config, Settings};
+use crate::run::Reloaded;
+
+/// Reloads the configuration on SIGHUP and on request of the API. Only cluster keys can change without a restart.
+pub(super) struct Reloader {
+    pub(super) load: LoadSettings,
+    /// Supplies the zone and the name, unless they are configured.
+    pub(super) server_file: ServerFile,
+    /// The settings that are in effect.
+    pub(super) current: Settings,
+    pub(super) hang_up: Signal,
+    pub(super) requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
+}
+
+impl Reloader {
+    pub(super) async fn run(mut self, handle: Handle) {
+        loop {
+            let reply = tokio::select! {
+                Some(()) = self.hang_up.recv() => None,
+                Some(reply) = self.requests.recv() => Some(reply),
+                else => return,
+            };
+            let outcome = self.reload(&handle).await;
+            if let Some(reply) = reply {
+                let _ = reply.send(outcome);
+            }
+        }
+    }
+
+    async fn reload(&mut self, handle: &Handle) -> Result<Reloaded, String> {
+        let mut wanted = match tokio::task::block_in_place(&self.load) {
+            Ok(wanted) => wanted,
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, "cannot reload the configuration: {error}");
+                return Err(error.to_string());
+            }
+        };
+        self.server_file.apply(&mut wanted.config, wanted.host_defaults);
+
+        self.apply_keys(handle, &wanted.config).await;
+        if self.current.has_same_values(&wanted) {
+            tracing::info!(target: LOG_TARGET, "reloaded the configuration");
+            Ok(Reloaded::Whole)
+        } else {
+            tracing::warn!(target: LOG_TARGET, "settings have changed that need a restart: only cluster keys can be reloaded");
+            Ok(Reloaded::Keys)
+        }
+    }
+
+    async fn apply_keys(&mut self, handle: &Handle, wanted: &Config) {
+        // Joining or leaving a cluster needs a restart.
+        let Some(current) = &mut self.current.config.cluster else { return };
+        let Some(wanted) = &wanted.cluster else { return };
+        if current.keys == wanted.keys {
+            return;
+        }
+
+        current.keys = wanted.keys.clone();
+        if handle.set_keys(wanted.keys.clone()).await.is_ok() {
+            let ids: Vec<_> = wanted.keys.iter().map(|key| key.id().to_string()).collect();
+            tracing::info!(target: LOG_TARGET, keys = ids.join(", "), "reloaded the cluster keys, primary first");
+        }
+    }
+}

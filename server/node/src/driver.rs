@@ -16,7 +16,7 @@
 //! | [`Committer`] | the queue of batches |
 //! | [`Workers`] | whatever runs commits, loads and verifications |
 //! | [`Observers`] | discovery, stall detection, network checks and spare descriptors |
-//! | [`PersistentState`] | the stored digests of answered handshakes |
+//! | [`PersistentState`] | the stored digests of answered handshakes, with which the server refuses their replay |
 //! | [`DamageWatch`] | the flag that has the next start search for incomplete documents |
 //! | [`Leaving`] | the progress of a graceful stop or a retirement |
 //! | [`Upkeep`] | the schedule of periodic tasks |
@@ -128,11 +128,14 @@ pub(crate) struct Resources {
     /// `None` without a cluster.
     pub(crate) session: Option<SessionConfig>,
     pub(crate) dialer: Dialer,
+    /// The open streams and the connection problems, as the API shows them.
     pub(crate) links: Links,
+    /// The recent status changes of members.
     pub(crate) transitions: Transitions,
     pub(crate) supervisor: Supervisor,
     pub(crate) netcheck: Netcheck,
     pub(crate) tunnels: TunnelRouter,
+    /// Lets the handle read stored values without the engine.
     pub(crate) values: ValuePublisher,
 }
 
@@ -147,36 +150,39 @@ pub(crate) struct SessionConfig {
     pub(crate) peer_queue_bytes: usize,
 }
 
+/// The callers that wait for a `T`, by the engine's id of their request.
+type PendingReplies<Id, T> = HashMap<Id, oneshot::Sender<T>>;
+
 pub(crate) struct Driver {
     engine: ServerEngine,
     resources: Resources,
     /// The moment that the engine knows as [`Instant::ZERO`].
-    origin: tokio::time::Instant,
-    /// Tasks and threads get a clone of it. What they send arrives in `reports`.
-    inputs: mpsc::Sender<Input>,
-    reports: mpsc::Receiver<Input>,
+    time_zero: tokio::time::Instant,
+    /// Tasks and threads get a clone of it. What they send arrives in `input_receiver`.
+    input_sender: mpsc::Sender<Input>,
+    input_receiver: mpsc::Receiver<Input>,
     commands: mpsc::Receiver<Command>,
     queues: DriverQueues,
     feed: broadcast::Sender<knot_engine::Summary>,
     committer: Committer,
     workers: Box<dyn Workers>,
     observers: Observers,
-    /// Only the simulator sets it.
+    /// Is told of sent frames. Only the simulator sets it.
     tap: Option<Box<dyn FrameTap>>,
     resolver: Resolver<BoxedNetwork>,
     datagrams: Option<Arc<BoxedDatagrams>>,
     /// The received datagrams. `None` without cluster sockets.
-    arrived: Option<mpsc::Receiver<Bytes>>,
+    received_datagrams: Option<mpsc::Receiver<Bytes>>,
     streams: PeerStreams,
     /// `None` without a cluster.
     opener: Option<StreamOpener>,
     edits: PendingEdits,
-    reads: HashMap<ReadId, oneshot::Sender<Result<DocumentView, ReadError>>>,
-    histories: HashMap<ReadId, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>>,
-    versions: HashMap<ReadId, oneshot::Sender<Result<VersionView, ReadError>>>,
-    reviews: HashMap<ReadId, oneshot::Sender<Result<Vec<Reviewed>, ReviewError>>>,
+    reads: PendingReplies<ReadId, Result<DocumentView, ReadError>>,
+    histories: PendingReplies<ReadId, Result<Vec<HistoryEntry>, ReadError>>,
+    versions: PendingReplies<ReadId, Result<VersionView, ReadError>>,
+    reviews: PendingReplies<ReadId, Result<Vec<Reviewed>, ReviewError>>,
     /// The callers of `Handle::transfer` that wait to hear whether it is durable.
-    transfers: HashMap<u64, oneshot::Sender<bool>>,
+    transfers: PendingReplies<u64, bool>,
     log: RateLimited,
     pacing: Pacing,
     persistent: PersistentState,
@@ -184,8 +190,7 @@ pub(crate) struct Driver {
     upkeep: Upkeep,
     stop: Option<Stop>,
     leaving: Leaving,
-    /// All command senders are gone.
-    is_abandoned: bool,
+    are_handles_dropped: bool,
 }
 
 impl Driver {
@@ -193,12 +198,12 @@ impl Driver {
         engine: ServerEngine,
         resources: Resources,
         environment: &dyn Environment,
-        origin: tokio::time::Instant,
+        time_zero: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
         queues: DriverQueues,
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
-        let (inputs, reports) = mpsc::channel(INPUTS_MAX);
+        let (inputs, input_receiver) = mpsc::channel(INPUTS_MAX);
         let persistent = PersistentState::restore(&*resources.storage);
         let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
         let (committer, commits) = Committer::new(resources.storage.clone(), inputs.clone(), environment.defect());
@@ -215,14 +220,14 @@ impl Driver {
             damage: DamageWatch::new(resources.storage.clone()),
             engine,
             resources,
-            origin,
-            inputs,
-            reports,
+            time_zero,
+            input_sender: inputs,
+            input_receiver,
             commands,
             queues,
             feed,
             datagrams: None,
-            arrived: None,
+            received_datagrams: None,
             edits: PendingEdits::default(),
             reads: HashMap::new(),
             histories: HashMap::new(),
@@ -234,7 +239,7 @@ impl Driver {
             upkeep: Upkeep::new(),
             stop: None,
             leaving: Leaving::default(),
-            is_abandoned: false,
+            are_handles_dropped: false,
         })
     }
 
@@ -265,10 +270,10 @@ impl Driver {
                 checker.local.network.share(datagrams.clone(), bound);
             }
 
-            let (arrivals, arrived) = mpsc::channel(DATAGRAMS_MAX);
-            self.arrived = Some(arrived);
+            let (sender, received_datagrams) = mpsc::channel(DATAGRAMS_MAX);
+            self.received_datagrams = Some(received_datagrams);
             self.datagrams = Some(datagrams.clone());
-            tasks.spawn(receive_datagrams(datagrams, arrivals, self.observers.checker.clone()));
+            tasks.spawn(receive_datagrams(datagrams, sender, self.observers.checker.clone()));
             tasks.spawn(acceptor.clone().listen(listener));
         }
 
@@ -279,7 +284,7 @@ impl Driver {
     /// inputs that have queued up meanwhile.
     pub(crate) async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Stop {
         // One timer for all turns. Registering a timer takes the runtime's lock, and can wake another thread.
-        let mut timer = pin!(tokio::time::sleep_until(self.origin));
+        let mut timer = pin!(tokio::time::sleep_until(self.time_zero));
 
         let stop = loop {
             self.engine.set_wall((self.resources.wall)(), self.now());
@@ -302,12 +307,12 @@ impl Driver {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop), if !self.leaving.has_begun() => self.leave(false),
                 () = &mut timer, if wake.is_some() => self.on_timeout(),
-                Some(input) = self.reports.recv() => self.on_input(input),
-                command = self.commands.recv(), if !self.is_abandoned => match command {
+                Some(input) = self.input_receiver.recv() => self.on_input(input),
+                command = self.commands.recv(), if !self.are_handles_dropped => match command {
                     Some(command) => self.on_command(command),
                     None => {
                         // A closed channel is always ready, so stop polling it.
-                        self.is_abandoned = true;
+                        self.are_handles_dropped = true;
                         self.leave(false);
                     }
                 },
@@ -315,7 +320,7 @@ impl Driver {
                     self.on_single_edit(edit);
                     expects_edits = self.edits.is_concurrent();
                 }
-                Some(bytes) = next_datagram(&mut self.arrived) => self.on_datagram(bytes),
+                Some(bytes) = next_datagram(&mut self.received_datagrams) => self.on_datagram(bytes),
                 Some(first) = self.queues.groups.recv() => group = Some(first),
             }
 
@@ -326,16 +331,16 @@ impl Driver {
             }
             self.take_inputs();
             if let Some(group) = group {
-                self.on_group(group);
+                self.on_bulk_group(group);
             }
         };
 
-        self.persist_state();
+        self.persist_handshakes();
         self.damage.end_salvage(&self.committer);
 
-        let Self { committer, workers, reports, .. } = self;
+        let Self { committer, workers, input_receiver, .. } = self;
         // Unblocks the workers that wait for channel capacity.
-        drop(reports);
+        drop(input_receiver);
         drop(committer);
         workers.finish().await;
         stop
@@ -350,11 +355,11 @@ impl Driver {
             self.observers.poll_timeout(),
         ];
         let earliest = deadlines.into_iter().flatten().min()?;
-        Some(self.origin + Duration::from_micros(earliest.as_micros()))
+        Some(self.time_zero + Duration::from_micros(earliest.as_micros()))
     }
 
     fn now(&self) -> Instant {
-        let micros = self.origin.elapsed().as_micros();
+        let micros = self.time_zero.elapsed().as_micros();
         Instant::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
     }
 
@@ -363,7 +368,7 @@ impl Driver {
         self.engine.handle_timeout(now);
         self.stop = self.leaving.handle_timeout(&mut self.engine, &self.resources, now).or(self.stop);
         if self.persistent.is_due(now) {
-            self.persist_state();
+            self.persist_handshakes();
         }
         self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
 
@@ -391,10 +396,10 @@ impl Driver {
 
     /// Handles what waits in each queue, within [`INPUTS_AT_ONCE`].
     fn take_inputs(&mut self) {
-        self.take(|driver| driver.reports.try_recv().ok(), Self::on_input);
+        self.take(|driver| driver.input_receiver.try_recv().ok(), Self::on_input);
         self.take(|driver| driver.commands.try_recv().ok(), Self::on_command);
         self.take(|driver| driver.queues.edits.try_recv().ok(), Self::on_single_edit);
-        self.take(|driver| driver.arrived.as_mut()?.try_recv().ok(), Self::on_datagram);
+        self.take(|driver| driver.received_datagrams.as_mut()?.try_recv().ok(), Self::on_datagram);
     }
 
     fn take<T>(&mut self, next: impl Fn(&mut Self) -> Option<T>, handle: impl Fn(&mut Self, T)) {
@@ -412,7 +417,7 @@ impl Driver {
     fn on_input(&mut self, input: Input) {
         let now = self.now();
         match input {
-            // The permit lasts until the event is handled.
+            // The permit counts the frame against its stream's limit on unhandled bytes, until this arm ends.
             Input::Session(session, event, _permit) => self.on_session_event(session, event, now),
             Input::Partial(session) => {
                 self.observers.stalls.handle_partial_frame(session, &self.streams);
@@ -430,13 +435,13 @@ impl Driver {
                 }
             }
             Input::Accepted(handle, session) => self.streams.add(session, handle),
-            Input::Agreed(session, key) => self.on_agreed(session, key),
-            Input::Ended(session, peer, role, error) => self.on_ended(session, &peer, role, &error, now),
+            Input::Agreed(session, key) => self.on_key_agreed(session, key),
+            Input::Ended(session, peer, role, error) => self.on_stream_ended(session, &peer, role, &error, now),
 
             Input::Storage(event) => self.on_storage(event, now),
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
 
-            Input::Check(call) => self.on_check_call(call, now),
+            Input::Check(call) => self.on_netcheck_call(call, now),
             Input::Resolved(address, found) => self.resolver.resolved(&address, found),
             Input::Seeds(peer, seeds) => self.observers.seeds.handle_resolved(&peer, seeds, &mut self.engine, now),
             Input::LookedUp(mismatch) => self.observers.seeds.handle_looked_up(mismatch, &self.engine, now),
@@ -449,7 +454,7 @@ impl Driver {
             return;
         }
         if let SessionEvent::Frame(frame) = &event
-            && self.take_own_frame(session, frame, now)
+            && self.handle_own_frame(session, frame, now)
         {
             return;
         }
@@ -463,7 +468,7 @@ impl Driver {
     }
 
     /// Handles a frame of one of the driver's own protocols. Returns false if the frame is for the engine.
-    fn take_own_frame(&mut self, session: SessionId, frame: &Bytes, now: Instant) -> bool {
+    fn handle_own_frame(&mut self, session: SessionId, frame: &Bytes, now: Instant) -> bool {
         self.persistent.answered.handle_frame(frame)
             || self.observers.handle_frame(session, frame, &mut self.engine, &mut self.streams, now)
     }
@@ -492,7 +497,7 @@ impl Driver {
         }
     }
 
-    fn on_check_call(&mut self, call: Call, now: Instant) {
+    fn on_netcheck_call(&mut self, call: Call, now: Instant) {
         match call {
             Call::View(sender) => {
                 let problems = self.resources.links.problems((self.resources.wall)());
@@ -507,7 +512,7 @@ impl Driver {
     }
 
     /// Handles the end of a stream's task. `peer` is the remote address.
-    fn on_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
+    fn on_stream_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
         let stream = self.streams.remove(session);
         if let Some(stream) = &stream {
             self.observe_end(session, stream, error, now);
@@ -606,7 +611,7 @@ impl Driver {
     }
 
     /// A group takes milliseconds, so the other requests of this turn go ahead of it.
-    fn on_group(&mut self, group: EditGroup) {
+    fn on_bulk_group(&mut self, group: EditGroup) {
         self.perform();
         // tokio reserves the task that was woken last for this thread. A new task takes that place, so that another
         // thread can send the response or parse the next group meanwhile.
@@ -728,14 +733,14 @@ impl Driver {
     }
 
     fn verify(&self, job: knot_engine::Job<AutomergeDocument>) {
-        let inputs = self.inputs.clone();
+        let inputs = self.input_sender.clone();
         self.workers.verify(Box::pin(async move {
             let _ = inputs.send(Input::Verdict(Box::new(job.run()))).await;
         }));
     }
 
     /// Writes the answered handshakes without waiting for a batch of the engine.
-    fn persist_state(&mut self) {
+    fn persist_handshakes(&mut self) {
         let writes = self.persistent.take_writes();
         if !writes.is_empty() {
             // When the queue is full, the next change writes them.
@@ -749,6 +754,7 @@ impl Driver {
         }
     }
 
+    /// Begins a graceful stop. With `retire`, the cluster also stops expecting this server.
     fn leave(&mut self, retire: bool) {
         let now = self.now();
         self.leaving.begin(retire, &mut self.engine, &self.resources, now);
@@ -763,9 +769,10 @@ impl Driver {
     }
 
     /// Records which cluster key a handshake has used, or closes the stream if that key was removed meanwhile.
-    fn on_agreed(&mut self, session: SessionId, key: KeyId) {
-        let held = self.resources.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
-        if !held {
+    fn on_key_agreed(&mut self, session: SessionId, key: KeyId) {
+        let is_key_current =
+            self.resources.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
+        if !is_key_current {
             self.streams.remove(session);
         } else if let Some(stream) = self.streams.get_mut(session) {
             stream.key = Some(key);
@@ -775,7 +782,7 @@ impl Driver {
     }
 
     /// Reports a server that has the cluster key, but the data of another cluster.
-    fn on_foreign(&mut self, node: NodeId, theirs: ClusterId, ours: ClusterId) {
+    fn on_foreign_cluster(&mut self, node: NodeId, theirs: ClusterId, ours: ClusterId) {
         if let Some(address) = self.streams.address_of(node) {
             let error = format!(
                 "server {node} has the cluster key, but its data is another cluster's; correct `peers` or the cluster name, or to move one server to the other cluster, back it up and then empty its data_dir"
@@ -845,7 +852,7 @@ impl Driver {
                     tracing::warn!(%document, %change, %why, suppressed, "a change is in quarantine: it is stored but not applied");
                 });
             }
-            Event::ForeignCluster { node, theirs, ours } => self.on_foreign(node, theirs, ours),
+            Event::ForeignCluster { node, theirs, ours } => self.on_foreign_cluster(node, theirs, ours),
             Event::Evicted { by: None } => tracing::error!(
                 "this server was evicted from the cluster and its writes are not replicated; run `knot cluster readmit` on another server to rejoin and replicate them"
             ),
@@ -885,9 +892,9 @@ fn comma_separated(addresses: &[Address]) -> String {
 }
 
 /// The next received datagram. Without cluster sockets, it never completes.
-async fn next_datagram(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
-    match arrived {
-        Some(arrived) => arrived.recv().await,
+async fn next_datagram(received_datagrams: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
+    match received_datagrams {
+        Some(received_datagrams) => received_datagrams.recv().await,
         None => std::future::pending().await,
     }
 }
@@ -895,7 +902,7 @@ async fn next_datagram(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<By
 /// Reads the UDP socket until the driver has stopped. The probes of network checks bypass the driver.
 async fn receive_datagrams<T: Datagrams>(
     datagrams: Arc<T>,
-    arrivals: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<Bytes>,
     checker: Option<Arc<Checker>>,
 ) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
@@ -904,7 +911,7 @@ async fn receive_datagrams<T: Datagrams>(
             Ok((len, from)) => {
                 let bytes = Bytes::copy_from_slice(buffer.get(..len).unwrap_or_default());
                 let is_probe = checker.as_ref().is_some_and(|checker| checker.handle_datagram(&bytes, from));
-                if !is_probe && let Err(mpsc::error::TrySendError::Closed(_)) = arrivals.try_send(bytes) {
+                if !is_probe && let Err(mpsc::error::TrySendError::Closed(_)) = sender.try_send(bytes) {
                     return;
                 }
             }

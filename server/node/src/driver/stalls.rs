@@ -3,7 +3,7 @@
 //! Failure detection uses small packets, so a member stays alive on a path that drops large ones. Unequal roots alone
 //! prove nothing, because busy servers and a server that catches up differ all the time. A member is *stalled* if
 //!
-//! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
+//! - the roots have differed for `STALLED_AFTER` while no data moved, or
 //! - its stream timed out although it is alive and out of sync, or
 //! - its answer to a [pulse], a question that queues behind the data, shows a full disk or a backlog. The remedies
 //!   below would not help there.
@@ -18,8 +18,13 @@
 //! There are two remedies, in this order:
 //!
 //! 1. New streams to a stalled member use small TCP segments, which pass a path MTU black hole.
-//! 2. If the stall goes on, the pair takes a *detour*: it moves to a circuit for [`DETOUR_FOR`]. The opener sends
+//! 2. If the stall goes on, the pair takes a *detour*: it moves to a circuit for `DETOUR_FOR`. The opener sends
 //!    [`DETOUR_FRAME`] on it, and the other end switches. An earlier release skips that frame.
+//!
+//! A *stream* is the connection under a peer session. [`Stalls`] samples every member once a second, and performs the
+//! remedies. Each member's [`Progress`] decides from those samples which remedies are due.
+
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -29,33 +34,18 @@ use bytes::Bytes;
 use knot_engine::membership::{Closed, Status};
 use knot_engine::{Address, InSync, Instant, NodeId, SessionEvent, SessionId};
 
-use super::pulse::{self, Pulse};
+use self::progress::{ActiveSession, Progress, Sample};
+use super::pulse;
 use super::stream::{StreamError, StreamHandle};
 use super::streams::PeerStreams;
 use crate::handle::{ServerEngine, WallClock};
 use crate::links::{Links, Pipe, Stall, StallReason};
 
-const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
-const PROVEN_AFTER: Duration = Duration::from_secs(25);
-/// A new stream carries a few small frames even through a black hole.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// A longer gap between samples means that this process was suspended, which is no fault of its peers.
 const SAMPLE_GAP_MAX: Duration = Duration::from_secs(3);
-const SMALL_SEGMENTS_FOR: Duration = Duration::from_secs(3_600);
-/// Only real traffic shows whether the direct route has recovered, so each return to it risks another stall.
-const DETOUR_FOR: Duration = Duration::from_secs(600);
 const DETOUR_SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Asks the receiver to prefer this circuit to the direct route. The frame is this kind without a body.
 const DETOUR_FRAME: u8 = 67;
-/// A handshake shows for this long that the member is reachable. A partition adds no more to a stall.
-const REACHABLE_FOR: Duration = Duration::from_secs(12);
-/// A stream that times out within this age has never carried its data.
-const YOUNG_FOR: Duration = Duration::from_secs(60);
-/// An older stream no longer counts as simultaneous with a new one, so the new one replaces it.
-const REDIAL_AGE: Duration = Duration::from_secs(8);
-/// A server behind a NAT may be unable to dial, and each attempt costs it the stream.
-const REDIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a replaced stream stays open. That is enough to connect and shake hands.
 const ABANDONED_FOR: Duration = Duration::from_secs(5);
 /// This many bytes in a sample count as data. Comparisons and pings send fewer.
@@ -73,60 +63,6 @@ pub(super) struct Stalls {
     sampled_at: Instant,
 }
 
-/// The progress of replication with one member, and the remedies in use.
-#[derive(Debug)]
-struct Progress {
-    /// The time since the data was last equal or moving.
-    no_progress_for: Duration,
-    /// The latest stream, which may have ended.
-    stream: Option<Stream>,
-    is_stalled: bool,
-    small_segments_until: Instant,
-    /// Until when the pair avoids its direct route.
-    detour_until: Option<Instant>,
-    /// The earliest time for the next search for a circuit.
-    search_at: Instant,
-    redial_at: Instant,
-    /// A stream that stays open until then, so that the member does not dial again before this server has.
-    abandoned: Option<(StreamHandle, Instant)>,
-    /// Since when the data has differed, on any stream.
-    differs_since: Option<Instant>,
-    pulse: Pulse,
-    /// Since the last sample, a pulse has shown a pause for the cap, or that a frame is reaching the member.
-    has_sign_of_progress: bool,
-    /// Since the last sample, a part of a frame has arrived.
-    is_receiving: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Stream {
-    session: SessionId,
-    is_direct: bool,
-    /// When it was first sampled.
-    since: Instant,
-    /// Whether it began after a stall had called for small segments.
-    follows_stall: bool,
-    /// Whether it replaced another stream, and the data has not been equal or moving since.
-    is_retry: bool,
-}
-
-/// What one second has shown about a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sample {
-    InSync,
-    Moving,
-    /// The roots differ or are unknown, and no data has moved.
-    Still,
-    Suspected,
-}
-
-/// A member's active session.
-#[derive(Clone, Copy)]
-struct ActiveSession {
-    session: SessionId,
-    is_direct: bool,
-}
-
 /// One pass over the members. Its actions wait until the end, because they can close sessions.
 struct Pass {
     /// The time since the previous pass.
@@ -137,144 +73,6 @@ struct Pass {
     is_partial_mesh: bool,
     pulses: Vec<(SessionId, Bytes)>,
     redials: Vec<(NodeId, SessionId)>,
-}
-
-impl Progress {
-    fn new(now: Instant) -> Self {
-        Self {
-            no_progress_for: Duration::ZERO,
-            stream: None,
-            is_stalled: false,
-            small_segments_until: now,
-            detour_until: None,
-            search_at: now,
-            redial_at: now,
-            abandoned: None,
-            differs_since: None,
-            pulse: Pulse::default(),
-            has_sign_of_progress: false,
-            is_receiving: false,
-        }
-    }
-
-    fn handle_sample(&mut self, sample: Sample, active: Option<ActiveSession>, elapsed: Duration, now: Instant) {
-        self.detour_until.take_if(|until| *until <= now);
-        self.abandoned.take_if(|(_, until)| *until <= now);
-        self.differs_since = if sample == Sample::InSync { None } else { self.differs_since.or(Some(now)) };
-
-        // A young stream can seem to move data, so only one that has lasted proves progress.
-        let age = match active {
-            Some(active) => self.track_stream(active, now),
-            None => Duration::ZERO,
-        };
-        let proven_after = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
-        let is_proven = age >= proven_after;
-        if sample == Sample::InSync || (sample == Sample::Moving && is_proven) {
-            self.no_progress_for = Duration::ZERO;
-            self.is_stalled = false;
-            if is_proven && let Some(stream) = &mut self.stream {
-                stream.is_retry = false;
-            }
-            return;
-        }
-
-        // The remedies help with neither a partition nor a full disk.
-        let may_be_partitioned = sample == Sample::Suspected && !self.is_reconnecting(now);
-        if may_be_partitioned || self.pulse.is_disk_full() {
-            return;
-        }
-
-        self.no_progress_for += elapsed;
-        if self.no_progress_for >= STALLED_AFTER {
-            self.stall(now);
-        }
-        if sample != Sample::Moving
-            && let Some(active) = active
-        {
-            self.review_route(active, age, now);
-        }
-    }
-
-    /// Records the session if it is new, and returns its age.
-    fn track_stream(&mut self, active: ActiveSession, now: Instant) -> Duration {
-        if let Some(known) = self.stream
-            && known.session == active.session
-        {
-            return now.since(known.since);
-        }
-
-        self.stream = Some(Stream {
-            session: active.session,
-            is_direct: active.is_direct,
-            since: now,
-            follows_stall: now < self.small_segments_until,
-            is_retry: self.stream.is_some(),
-        });
-        self.pulse.handle_new_stream();
-        Duration::ZERO
-    }
-
-    /// Begins or ends a detour while no data moves on a session of this `age`.
-    fn review_route(&mut self, active: ActiveSession, age: Duration, now: Instant) {
-        if active.is_direct && self.no_progress_for >= 2 * STALLED_AFTER {
-            self.begin_detour(now);
-        } else if !active.is_direct && self.is_stalled && age >= PROVEN_AFTER {
-            // The circuit is no better.
-            self.detour_until = None;
-        }
-    }
-
-    fn handle_stream_timeout(&mut self, now: Instant) {
-        match self.stream {
-            Some(Stream { is_direct: false, .. }) => self.detour_until = None,
-            Some(Stream { follows_stall: true, since, .. }) if now.since(since) < YOUNG_FOR => self.begin_detour(now),
-            Some(_) | None => {}
-        }
-        self.stall(now);
-        // A third member may carry the data. The path then needs the remedies, but replication has not stopped.
-        self.is_stalled &= self.differs_since.is_some();
-    }
-
-    fn reason(&self) -> Option<StallReason> {
-        if self.pulse.is_disk_full() {
-            Some(StallReason::DiskFull)
-        } else if self.is_stalled {
-            Some(StallReason::NoProgress)
-        } else if self.pulse.has_backlog() {
-            Some(StallReason::Backlog)
-        } else {
-            None
-        }
-    }
-
-    /// The stream to replace with one of this server's own. Only the end that dials chooses the segment size, and an
-    /// earlier release never chooses small ones.
-    fn take_redial(&mut self, now: Instant) -> Option<SessionId> {
-        let stream = self.stream?;
-        // Incoming streams have odd ids.
-        let is_incoming = !stream.session.0.is_multiple_of(2);
-        let is_replaceable = stream.is_direct && is_incoming && now.since(stream.since) >= REDIAL_AGE;
-        let is_due = self.is_stalled && !self.pulse.has_answered() && self.redial_at <= now;
-        if !is_replaceable || !is_due {
-            return None;
-        }
-
-        self.redial_at = now + REDIAL_INTERVAL;
-        Some(stream.session)
-    }
-
-    fn is_reconnecting(&self, now: Instant) -> bool {
-        self.stream.is_some_and(|stream| stream.is_retry && now.since(stream.since) < REACHABLE_FOR)
-    }
-
-    fn stall(&mut self, now: Instant) {
-        self.is_stalled = true;
-        self.small_segments_until = now + SMALL_SEGMENTS_FOR;
-    }
-
-    fn begin_detour(&mut self, now: Instant) {
-        self.detour_until.get_or_insert(now + DETOUR_FOR);
-    }
 }
 
 impl Stalls {
@@ -552,90 +350,4 @@ fn peer_on_circuit(streams: &PeerStreams, session: SessionId) -> Option<NodeId> 
 
 fn is_alive(engine: &ServerEngine, node: NodeId) -> bool {
     engine.record_and_status(&node).is_some_and(|(_, status)| status == Status::Alive)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Sample::{InSync, Moving, Still, Suspected};
-    use super::*;
-
-    /// Streams from this number on are circuits.
-    const CIRCUIT: u64 = 100;
-
-    fn is_stalled_after(steps: &[(Sample, u64, u32)]) -> bool {
-        progress_after(steps).0.is_stalled
-    }
-
-    fn has_detour_after(steps: &[(Sample, u64, u32)]) -> bool {
-        progress_after(steps).0.detour_until.is_some()
-    }
-
-    /// Each step is a sample, its stream and how many seconds it repeats.
-    fn progress_after(steps: &[(Sample, u64, u32)]) -> (Progress, Instant) {
-        let (mut progress, mut now) = (Progress::new(Instant::ZERO), Instant::ZERO);
-        for &(sample, session, seconds) in steps {
-            for _ in 0..seconds {
-                now = now + Duration::from_secs(1);
-                progress.handle_sample(
-                    sample,
-                    Some(ActiveSession { session: SessionId(session), is_direct: session < CIRCUIT }),
-                    Duration::from_secs(1),
-                    now,
-                );
-            }
-        }
-        (progress, now)
-    }
-
-    #[test]
-    fn only_a_lasting_difference_without_progress_is_a_stall() {
-        assert!(!is_stalled_after(&[(Still, 1, 19)]));
-        assert!(is_stalled_after(&[(Still, 1, 20)]));
-        assert!(is_stalled_after(&[(Still, 1, 10), (Still, 2, 10)]), "a new stream does not restart the clock");
-        assert!(!is_stalled_after(&[(Moving, 1, 600), (Still, 1, 19)]), "load and catching up are no stall");
-        assert!(!is_stalled_after(&[(Still, 1, 5), (Suspected, 1, 60), (Still, 2, 5)]), "nor is a partition");
-        assert!(is_stalled_after(&[(Still, 1, 10), (Suspected, 1, 9), (Moving, 2, 1), (Still, 2, 9)]), "without UDP");
-    }
-
-    #[test]
-    fn suspicions_count_only_while_new_streams_keep_opening() {
-        let mut steps = vec![(InSync, 1, 60), (Suspected, 1, 5)];
-        steps.extend((2..5).flat_map(|stream| [(Still, stream, 2), (Suspected, stream, 5)]));
-        assert!(is_stalled_after(&steps));
-        assert!(!is_stalled_after(&[(InSync, 1, 60), (Still, 2, 2), (Suspected, 2, 600), (Still, 3, 5)]));
-    }
-
-    #[test]
-    fn a_detour_follows_small_segments_and_ends_by_itself() {
-        assert!(!has_detour_after(&[(Still, 1, 39)]));
-        assert!(has_detour_after(&[(Still, 1, 40), (InSync, CIRCUIT, 599)]));
-        assert!(!has_detour_after(&[(Still, 1, 40), (InSync, CIRCUIT, 600)]));
-        assert!(!has_detour_after(&[(Still, 1, 20), (Moving, 2, 60)]), "small segments have helped");
-        assert!(!has_detour_after(&[(Still, 1, 40), (Still, CIRCUIT, 26)]), "the circuit stalls too");
-        for (steps, has_detour) in [
-            (&[(InSync, 1, 20)][..], false),
-            (&[(Still, 1, 20), (InSync, 2, 20)], true),
-            (&[(Still, 1, 20), (InSync, 2, 600)], false),
-        ] {
-            let (mut progress, now) = progress_after(steps);
-            progress.handle_stream_timeout(now);
-            assert_eq!(progress.detour_until.is_some(), has_detour, "{steps:?}");
-        }
-    }
-
-    #[test]
-    fn a_timeout_is_no_stall_while_the_data_is_in_sync() {
-        for (sample, is_stalled) in [(InSync, false), (Moving, true)] {
-            let (mut progress, now) = progress_after(&[(sample, 1, 20)]);
-            progress.handle_stream_timeout(now);
-            assert!(progress.is_stalled == is_stalled && now < progress.small_segments_until);
-        }
-    }
-
-    #[test]
-    fn a_stall_ends_with_equal_roots_or_a_stream_that_lasts() {
-        assert!(!is_stalled_after(&[(Still, 1, 20), (InSync, 2, 1)]));
-        assert!(is_stalled_after(&[(Still, 1, 20), (Moving, 2, 20), (Moving, 3, 20)]));
-        assert!(!is_stalled_after(&[(Still, 1, 20), (Moving, 2, 26)]));
-    }
 }

@@ -3,6 +3,8 @@
 //! Each stream has a task, which calls [`run`]. The driver queues frames through the [`StreamHandle`], and the task
 //! takes them from the [`Outbox`] and *seals* them: its [`Session`] encrypts them into *segments*. What the task
 //! receives goes to the driver as an [`Input`].
+//!
+//! The frames of tunnels share the stream, but bypass the driver. It sees only an [`Offer`], which opens a tunnel.
 
 #[cfg(test)]
 mod tests;
@@ -46,6 +48,7 @@ const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
+/// The task takes no more frames while this many sealed bytes wait to be written.
 const WRITE_BYTES: usize = 512 << 10;
 /// What tunnels may send before the driver's frames get their turn.
 const TUNNEL_TURN_BYTES: usize = 128 << 10;
@@ -61,6 +64,7 @@ const UNHANDLED_MAX: u32 = 4 << 20;
 #[derive(Debug)]
 pub(super) struct StreamHandle {
     frames: mpsc::Sender<Bytes>,
+    /// The bytes of the frames that the task has not sealed yet.
     queued: Arc<AtomicUsize>,
     /// The cluster key that the handshake has used.
     pub(super) key: Option<KeyId>,
@@ -69,7 +73,7 @@ pub(super) struct StreamHandle {
     pub(super) address: String,
     /// The peer, once it is authenticated.
     pub(super) peer: Option<NodeId>,
-    /// The run of the peer, and when it was authenticated.
+    /// The id of the peer's current start, and when the peer was authenticated.
     pub(super) opened: Option<(Boot, knot_engine::Instant)>,
     /// Whether the peer was sent the digests of answered handshakes, with which it refuses their replay.
     pub(super) has_digests: bool,
@@ -271,7 +275,9 @@ enum Step {
     Wrote(io::Result<usize>),
     Flushed(io::Result<()>),
     WriteStalled,
+    /// The driver has a frame to send.
     Dequeued(Bytes),
+    /// A tunnel has a frame to send.
     Tunnelled(Bytes),
     /// The driver has dropped the handle.
     Closed,
@@ -279,6 +285,7 @@ enum Step {
     Finish,
 }
 
+/// The state of a stream's task.
 struct Connection<S> {
     stream: S,
     session: Session,
@@ -288,7 +295,7 @@ struct Connection<S> {
     /// Limits the received bytes that wait for the driver.
     unhandled: Arc<Semaphore>,
     unflushed: bool,
-    /// The partly received segment and its deadline.
+    /// The number of the partly received segment, and its deadline.
     partial_segment: Option<(u64, Instant)>,
     /// Since when bytes arrive without completing a frame, or when that was last reported.
     partial_since: Option<Instant>,
@@ -310,7 +317,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if self.inputs.send(Input::Agreed(self.id, key)).await.is_err() {
                     return Err(StreamError::Local);
                 }
-                return self.report().await;
+                return self.report_events().await;
             }
 
             buffer.clear();
@@ -360,8 +367,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Step::Read(Err(error)) | Step::Wrote(Err(error)) | Step::Flushed(Err(error)) => Err(error.into()),
                 Step::WriteStalled => Err(StreamError::WriteStalled),
-                Step::Dequeued(frame) if self.queue(&frame) => Ok(()),
-                Step::Tunnelled(frame) if self.queue_tunnelled(&frame) => Ok(()),
+                Step::Dequeued(frame) if self.seal_driver_frames(&frame) => Ok(()),
+                Step::Tunnelled(frame) if self.seal_tunnel_frames(&frame) => Ok(()),
                 Step::Dequeued(_) | Step::Tunnelled(_) | Step::Closed => Err(StreamError::Local),
                 Step::Finish => {
                     let _ = timeout(FINISH_TIMEOUT, self.finish(outgoing)).await;
@@ -446,7 +453,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             outgoing = match self.session.poll_transmit() {
                 Some(bytes) => bytes,
                 None => match self.outbox.frames.try_recv() {
-                    Ok(frame) if self.queue(&frame) => Bytes::new(),
+                    Ok(frame) if self.seal_driver_frames(&frame) => Bytes::new(),
                     Ok(_) | Err(_) => break,
                 },
             };
@@ -458,7 +465,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // The frames before an invalid segment are still reported, so the error waits until the end.
         let verified = self.session.handle_bytes(incoming);
         self.partial_since.get_or_insert_with(Instant::now);
-        self.report().await?;
+        self.report_events().await?;
         if self.partial_since.is_some_and(|since| since.elapsed() >= PARTIAL_REPORT_INTERVAL) {
             self.partial_since = Some(Instant::now());
             self.inputs.send(Input::Partial(self.id)).await.map_err(|_| StreamError::Local)?;
@@ -480,7 +487,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Passes the session's events to the driver. Waiting for the driver here applies backpressure to the peer.
-    async fn report(&mut self) -> Result<(), StreamError> {
+    async fn report_events(&mut self) -> Result<(), StreamError> {
         while let Some(event) = self.session.poll_event() {
             self.partial_since = None;
             let (event, bytes) = match event {
@@ -512,7 +519,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Seals frames of tunnels and then those of the driver, so that neither kind starves the other.
-    fn queue_tunnelled(&mut self, first: &[u8]) -> bool {
+    fn seal_tunnel_frames(&mut self, first: &[u8]) -> bool {
         // `poll_step` registers the real waker again before this task waits.
         let context = Context::from_waker(Waker::noop());
         let mut sealed = first.len();
@@ -526,13 +533,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
 
         if is_open && let Ok(frame) = self.outbox.frames.try_recv() {
-            return self.queue(&frame);
+            return self.seal_driver_frames(&frame);
         }
         is_open
     }
 
     /// Seals a frame of the driver, and those behind it while there is room. Returns false if the stream must close.
-    fn queue(&mut self, frame: &[u8]) -> bool {
+    fn seal_driver_frames(&mut self, frame: &[u8]) -> bool {
         let mut sealed = frame.len();
         let mut is_open = self.seal(frame);
         while is_open

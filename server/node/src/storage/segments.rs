@@ -3,6 +3,7 @@
 //! A commit is one write of a [`frame`] and one sync. An [`index`] in memory, which each start rebuilds, says where the
 //! current version of a row is, so reading a document is one read. `docs/decisions/segment-files.md` compares this with
 //! other layouts, and `docs/protocol.md` has the bytes.
+//!
 //! | Word | Meaning |
 //! |---|---|
 //! | group | the rows of one document (stored value, record and changes), or any other single row |

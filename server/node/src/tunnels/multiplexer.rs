@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A writer begins with one window of *credit*, and regains what the reader has taken. Channels with unsent data take
-//! turns while the [`Budget`] has room. *Signals*, the frames without data, go first.
+//! turns while the [`Budget`] has room. It limits the data of all tunnels that the peer has not confirmed with
+//! `Received`. *Signals*, the frames without data, go first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -299,6 +300,7 @@ impl Multiplexer {
         }
 
         self.opened += 1;
+        // An odd id means that this end has opened the tunnel.
         let id = TunnelId(self.opened * 2 + 1);
         self.channels.insert(id, Channel::new(Phase::Asked));
         self.signal(id, &Message::Open(target));

@@ -1,11 +1,19 @@
 //! The segments of an open store, and the commits that append to the newest one.
 //!
-//! A commit writes one frame, syncs it, and then enters it into the index. A *checkpoint* later lists the new entries
-//! in the keys files, and updates the *spares*: the manifest's copies of the rows that no peer can supply.
-//! A *group* is the numbered rows of one document, or any other single row. A *cell* is a write to such rows, and a
-//! *run* is a range of them in the index. A frame holds the cells of each group as *entries*. A segment's *keys file*
-//! repeats which rows each entry holds. The *manifest* lists the segments. The *reserve* is the free space that is kept
-//! for deletes and compaction.
+//! A commit appends one *frame* to the newest segment, syncs it, and then enters it into the index in memory. A
+//! *checkpoint* later brings the keys files and the spares up to date.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | group | the numbered rows of one document, or any other single row |
+//! | cell | a write to rows of one group |
+//! | entry | the cells of one group in a frame |
+//! | run | a range of a group's rows in the index |
+//! | keys file | a file beside a segment that lists which rows each entry holds |
+//! | manifest | the file that lists the segments |
+//! | generation | the part of a segment's id that rises whenever commits start a new segment |
+//! | spare | the manifest's copy of a row that no peer can supply |
+//! | reserve | the free space that is kept for deletes and compaction |
 //!
 //! Locks are taken in this order: writer, manifest, index. The index is never locked during I/O.
 
@@ -84,7 +92,7 @@ struct Writer {
     average_commit_bytes: usize,
     /// Recovered segments whose last frames must be written again before anything relies on them.
     unsynced: Vec<Arc<Segment>>,
-    /// Records the losses that recovery has found. The index already has it, and the next commit writes it.
+    /// The writes that record what recovery has found lost. Reads already see them, and the next commit stores them.
     unwritten_losses: Vec<(Group, Cell)>,
 }
 
@@ -281,7 +289,7 @@ impl Log {
         Ok(())
     }
 
-    /// Makes the last frames of the previous run durable. After an error, the next call continues.
+    /// Makes the last frames from before this start durable. After an error, the next call continues.
     fn sync_recovered_segments(&self, writer: &mut Writer) -> Result<(), StorageError> {
         while let Some(segment) = writer.unsynced.last() {
             rewrite_tail(segment)?;

@@ -6,7 +6,7 @@
 //!
 //! Records are block-aligned, so a write cannot tear a neighbour. Checksums are keyed, so user data cannot forge a
 //! record. Records are numbered and synced one by one: only the last can be torn, and a gap is damage. The checksum key
-//! is a secret stored in the tree.
+//! is a secret stored in the tree. A *run* lasts from one opening of the journal to the next.
 
 use bytes::Bytes;
 use knot_engine::storage::{Table, Write};
@@ -49,8 +49,9 @@ pub(super) struct Journal {
     number: u32,
     /// A buffer that every append reuses.
     record: Vec<u8>,
-    /// Progress of the rewrite after an unclean shutdown.
-    rewriting: Option<u64>,
+    /// After an unclean shutdown, the file is written over itself, because the page cache may hold data that never
+    /// reached the disk. This is how far that has come.
+    rewrite_offset: Option<u64>,
     /// Blocks are not allocated yet.
     is_new: bool,
     defect: Option<Defect>,
@@ -94,7 +95,7 @@ impl Journal {
             block: HALF_BLOCKS,
             number: 0,
             record: Vec::new(),
-            rewriting: unclean.then_some(0),
+            rewrite_offset: unclean.then_some(0),
             // Creation may have been interrupted before allocation.
             is_new: len < JOURNAL_BYTES || newest == 0,
             defect: None,
@@ -108,9 +109,9 @@ impl Journal {
 
     /// Rewrites or allocates the file, if that is still due. It must succeed before the first append.
     pub(super) fn prepare(&mut self) -> Result<(), StorageError> {
-        if let Some(offset) = &mut self.rewriting {
+        if let Some(offset) = &mut self.rewrite_offset {
             self.backend.rewrite(offset)?;
-            self.rewriting = None;
+            self.rewrite_offset = None;
         }
         if self.is_new {
             preallocate(&self.backend)?;

@@ -86,7 +86,8 @@ enum CheckpointState {
 }
 
 impl TreeStore {
-    /// Opens the store. A cluster member replaces damaged files without consent, since its peers have the data.
+    /// Opens the store. Replacing damaged files loses data, so a standalone server needs the operator's consent. A
+    /// cluster member does not, since its peers have the data.
     pub(in crate::storage) fn open_for(files: &TreeFiles, is_clustered: bool) -> Result<Self, StorageError> {
         let folder = &files.folder;
         let store = match Self::try_open(files) {
@@ -312,7 +313,7 @@ impl StoreSnapshot for JournaledSnapshot {
 
 impl Drop for TreeStore {
     fn drop(&mut self) {
-        self.shared.checkpoint().stop = true;
+        self.shared.lock_checkpoint().stop = true;
         self.shared.changed.notify_all();
         if let Some(checkpointer) = self.checkpointer.take()
             && checkpointer.join().is_err()
@@ -323,7 +324,7 @@ impl Drop for TreeStore {
 }
 
 impl Shared {
-    fn checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
+    fn lock_checkpoint(&self) -> MutexGuard<'_, Checkpoint> {
         self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -359,11 +360,11 @@ impl Shared {
     }
 
     fn is_idle(&self) -> bool {
-        self.checkpoint().state == CheckpointState::Idle
+        self.lock_checkpoint().state == CheckpointState::Idle
     }
 
     fn begin_checkpoint(&self, generation: u64) {
-        let mut checkpoint = self.checkpoint();
+        let mut checkpoint = self.lock_checkpoint();
         checkpoint.generation = generation;
         checkpoint.state = CheckpointState::Busy;
         drop(checkpoint);
@@ -376,14 +377,14 @@ impl Shared {
             self.changed.notify_all();
             return;
         }
-        let generation = self.checkpoint().generation;
+        let generation = self.lock_checkpoint().generation;
         let state = self.write_checkpoint(generation);
-        self.checkpoint().state = state;
+        self.lock_checkpoint().state = state;
     }
 
     /// Retries a deferred checkpoint, which must succeed before any commit.
     fn retry_deferred_checkpoint(&self) -> Result<(), StorageError> {
-        let mut checkpoint = self.checkpoint();
+        let mut checkpoint = self.lock_checkpoint();
         if checkpoint.state != CheckpointState::Deferred {
             return Ok(());
         }
@@ -396,7 +397,7 @@ impl Shared {
     /// Waits for the running checkpoint.
     fn wait_for_checkpoint(&self) -> Result<(), StorageError> {
         let _pause = self.tree.pause_sync_steps();
-        let mut checkpoint = self.checkpoint();
+        let mut checkpoint = self.lock_checkpoint();
         while checkpoint.state == CheckpointState::Busy && !checkpoint.stop {
             checkpoint = self.changed.wait(checkpoint).unwrap_or_else(PoisonError::into_inner);
         }
@@ -414,13 +415,13 @@ impl Shared {
     /// The body of the checkpoint thread. After a panic, it wakes the commit that waits for the checkpoint.
     fn supervise_checkpoints(&self) {
         if !self.tree.supervise("checkpoint", || self.run_checkpoints()) {
-            self.checkpoint().state = CheckpointState::Failed;
+            self.lock_checkpoint().state = CheckpointState::Failed;
             self.changed.notify_all();
         }
     }
 
     fn run_checkpoints(&self) {
-        let mut checkpoint = self.checkpoint();
+        let mut checkpoint = self.lock_checkpoint();
         let mut last_seen = RecordId::default();
         loop {
             checkpoint = self.wait_for_request(checkpoint, &mut last_seen);
@@ -432,7 +433,7 @@ impl Shared {
             drop(checkpoint);
             let state = self.write_checkpoint(generation);
 
-            checkpoint = self.checkpoint();
+            checkpoint = self.lock_checkpoint();
             checkpoint.state = state;
             self.changed.notify_all();
         }
@@ -457,7 +458,7 @@ impl Shared {
                 waiting_since = Instant::now();
             }
             self.swap_if_due(last_seen, waiting_since.elapsed());
-            checkpoint = self.checkpoint();
+            checkpoint = self.lock_checkpoint();
         }
         checkpoint
     }

@@ -9,6 +9,9 @@
 //! A `Scratch` is a view of the file that keeps all writes in memory. To *salvage* a file is to copy its intact records
 //! into a new one. A *scrub* verifies its checksums in the background. After an unclean shutdown, the store *rewrites*
 //! the file over itself, because the page cache may hold data that never reached the disk.
+//!
+//! A server puts a *journal*, or write-ahead log, in front of this store: see `overlaid`. The journal's writes arrive
+//! here in numbered batches, its *generations*.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -54,20 +57,22 @@ pub struct RedbStorage {
     backend: WatchedFile,
     layout: Layout,
     /// The running scrub. Every commit takes this lock first, so none runs during a step of the scrub.
-    pass: Mutex<Option<ScrubPass>>,
-    /// The number of open snapshots. It is raised only under the lock of `pass`.
-    pins: AtomicUsize,
+    scrub: Mutex<Option<ScrubPass>>,
+    /// The number of open snapshots. It is raised only under the lock of `scrub`.
+    open_snapshots: AtomicUsize,
     damaged_rows: Mutex<BTreeSet<(Table, Bytes)>>,
     /// `None` when closed or awaiting a reopen.
     database: RwLock<Option<Opened>>,
+    /// The I/O error that has ended the store.
     failed: OnceLock<io::Error>,
+    /// The corruption that has ended the store.
     damage: OnceLock<String>,
     full: AtomicBool,
     closed: OnceLock<()>,
     /// The last run did not close the file.
     unclean: bool,
-    /// Progress of the rewrite after an unclean shutdown.
-    rewriting: Mutex<Option<u64>>,
+    /// How far the rewrite after an unclean shutdown has come. `None` if it is done or was not needed.
+    rewrite_offset: Mutex<Option<u64>>,
     /// The file's format had a journal before this start.
     had_journal: bool,
     /// `None` on a custom backend.
@@ -133,8 +138,8 @@ impl RedbStorage {
         let mut store = Self {
             backend,
             layout: Layout::Checked,
-            pass: Mutex::default(),
-            pins: AtomicUsize::new(0),
+            scrub: Mutex::default(),
+            open_snapshots: AtomicUsize::new(0),
             damaged_rows: Mutex::default(),
             database: RwLock::new(None),
             failed: OnceLock::new(),
@@ -142,12 +147,12 @@ impl RedbStorage {
             full: AtomicBool::new(false),
             closed: OnceLock::new(),
             unclean,
-            rewriting: Mutex::new(unclean.then_some(0)),
+            rewrite_offset: Mutex::new(unclean.then_some(0)),
             had_journal: false,
             files,
         };
 
-        let (opened, format) = store.open_or_read()?;
+        let (opened, format) = store.open_writable_or_read_only()?;
         store.had_journal = format >= Some(FORMAT_PLAIN);
         store.layout = store.backend().run(|| Layout::from_database(&opened.database))?;
         store.database = RwLock::new(Some(opened));
@@ -155,7 +160,7 @@ impl RedbStorage {
     }
 
     /// Opens the database, read-only if the disk is full. Also returns the format found.
-    fn open_or_read(&self) -> Result<(Opened, Option<u32>), StorageError> {
+    fn open_writable_or_read_only(&self) -> Result<(Opened, Option<u32>), StorageError> {
         match self.open_to_write() {
             Ok((database, format)) => return Ok((Opened { database, is_read_only: false }, format)),
             Err(StorageError::Full) => {}
@@ -182,15 +187,15 @@ impl RedbStorage {
     }
 
     fn open_to_write(&self) -> Result<(Database, Option<u32>), StorageError> {
-        let mut rewriting = lock(&self.rewriting);
-        if let Some(offset) = &mut *rewriting {
+        let mut rewrite_offset = lock(&self.rewrite_offset);
+        if let Some(offset) = &mut *rewrite_offset {
             // Make cached pages durable before redb relies on them.
             self.backend().rewrite(offset)?;
             // Damage differs from a torn write only after redb's recovery.
             verify(&self.backend())?;
-            *rewriting = None;
+            *rewrite_offset = None;
         }
-        drop(rewriting);
+        drop(rewrite_offset);
 
         if let Some(files) = &self.files {
             files.folder.mark_unclean().map_err(StorageError::Failed)?;
@@ -198,7 +203,8 @@ impl RedbStorage {
         open_database(self.backend(), &self.backend())
     }
 
-    /// Pauses the small syncs. The caller holds the journal's lock, so no sync of the journal can be waiting.
+    /// Stops syncing the file in small steps, which only keep the journal's syncs from waiting long. The caller holds
+    /// the journal's lock, so no such sync can be waiting.
     pub(super) fn pause_sync_steps(&self) -> Option<StepsPause> {
         self.files.as_ref().map(|files| files.steps.pause())
     }
@@ -210,7 +216,7 @@ impl RedbStorage {
     /// Finishes a rewrite deferred by a full disk. Until then the journal must not be overwritten. It may hold the only
     /// durable copy of some writes.
     pub(super) fn make_writable(&self) -> Result<(), StorageError> {
-        if lock(&self.rewriting).is_none() {
+        if lock(&self.rewrite_offset).is_none() {
             return Ok(());
         }
         if !self.has_space() {
@@ -239,7 +245,7 @@ impl RedbStorage {
 
     /// Commits `writes`, which complete the journal's `generation`.
     pub(super) fn apply(&self, writes: &[Write], generation: Option<u64>) -> Result<(), StorageError> {
-        let _pass = lock(&self.pass);
+        let _scrub = lock(&self.scrub);
         self.update(|update| {
             if let Some(generation) = generation {
                 update.state.applied = generation;
@@ -248,7 +254,7 @@ impl RedbStorage {
         })
     }
 
-    /// Runs `work` in a write transaction, and commits it. The caller holds the lock of `pass`.
+    /// Runs `work` in a write transaction, and commits it. The caller holds the lock of `scrub`.
     fn update(&self, work: impl Fn(&mut Update) -> Result<(), redb::Error>) -> Result<(), StorageError> {
         self.check()?;
         if !self.has_space() {
@@ -260,7 +266,7 @@ impl RedbStorage {
             work(&mut update)?;
             update.commit()
         })?;
-        self.report(removed);
+        self.queue_damaged(removed);
         Ok(())
     }
 
@@ -274,7 +280,7 @@ impl RedbStorage {
             let (snapshot, recent) = begin(database)?;
             let mut merge = Merge::new(recent, query.bytes_max);
             let damaged = self.layout().scan(&snapshot, query, |key, value| merge.push_stored(key, value))?;
-            self.report(damaged);
+            self.queue_damaged(damaged);
             Ok(merge.finish())
         })
     }
@@ -284,18 +290,18 @@ impl RedbStorage {
         self: &Arc<Self>,
         begin: impl Fn(&Database) -> Result<(ReadTransaction, T), redb::Error>,
     ) -> Result<(Pinned, T), StorageError> {
-        let _pass = lock(&self.pass);
-        if self.pins.load(Ordering::Acquire) >= PINS_MAX {
+        let _scrub = lock(&self.scrub);
+        if self.open_snapshots.load(Ordering::Acquire) >= PINS_MAX {
             return Err(StorageError::TooManySnapshots);
         }
 
         let (transaction, taken) = self.with_database(Access::Read, begin)?;
-        self.pins.fetch_add(1, Ordering::AcqRel);
+        self.open_snapshots.fetch_add(1, Ordering::AcqRel);
         Ok((Pinned { transaction, store: self.clone() }, taken))
     }
 
     /// Queues damaged rows for the engine.
-    fn report(&self, rows: DamagedRows) {
+    fn queue_damaged(&self, rows: DamagedRows) {
         let mut damaged = lock(&self.damaged_rows);
         if damaged.len() + rows.len() > DAMAGED_ROWS_MAX {
             self.record_damage(StorageError::Corrupt(format!("more than {DAMAGED_ROWS_MAX} records do not verify")));
@@ -305,12 +311,12 @@ impl RedbStorage {
     }
 
     pub(super) fn begin_scrub(&self) {
-        *lock(&self.pass) = Some(ScrubPass::default());
+        *lock(&self.scrub) = Some(ScrubPass::default());
     }
 
     /// Runs one step of the scrub, and repairs what it finds. Returns whether the scrub goes on.
     pub(super) fn advance_scrub(&self) -> Result<bool, StorageError> {
-        let mut slot = lock(&self.pass);
+        let mut slot = lock(&self.scrub);
         let Some(pass) = &mut *slot else { return Ok(false) };
 
         // Reopening writes to the file, and a database in memory differs from it.
@@ -460,7 +466,7 @@ impl RedbStorage {
         if let Some(Fault::Failed(error)) = self.backend().take_fault() {
             return Err(self.fail(error));
         }
-        let (opened, _) = self.open_or_read().map_err(|error| self.escalate(error))?;
+        let (opened, _) = self.open_writable_or_read_only().map_err(|error| self.escalate(error))?;
         *database = Some(opened);
         Ok(())
     }
@@ -499,7 +505,7 @@ impl Storage for RedbStorage {
         closed?;
 
         // The shutdown is clean only if no rewrite is left over from an unclean one.
-        let is_rewritten = lock(&self.rewriting).is_none();
+        let is_rewritten = lock(&self.rewrite_offset).is_none();
         self.backend().check_fault()?;
         match &self.files {
             Some(files) if is_rewritten => files.folder.mark_clean().map_err(StorageError::Failed),
@@ -547,14 +553,14 @@ impl Pinned {
         let scanned = quiet::catch(scan).ok_or_else(redb_panicked)?;
         let damaged = scanned.map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
 
-        self.store.report(damaged);
+        self.store.queue_damaged(damaged);
         Ok(merge.finish())
     }
 }
 
 impl Drop for Pinned {
     fn drop(&mut self) {
-        self.store.pins.fetch_sub(1, Ordering::AcqRel);
+        self.store.open_snapshots.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -1,4 +1,5 @@
-//! [`Accounts`] builds the parts, and holds no other state.
+//! [`Accounts`] is the entry point to users, logins, tokens, templates and the audit log. It builds the *parts* that do
+//! this work, and passes each call to one of them.
 //!
 //! A part owns its fields, and receives the lower parts that it uses when it is built. [`Accounts::new`] therefore
 //! lists the parts from the lowest to the highest, and no part can reach a higher one or `Accounts`.
@@ -159,7 +160,7 @@ impl Accounts {
         }
     }
 
-    /// Allows revealable tokens, which are off by default.
+    /// Allows *revealable* tokens, whose secret the owner can see again by entering the password. Off by default.
     #[must_use]
     pub fn revealing_tokens(self, reveals_tokens: bool) -> Self {
         Self { sealed: self.sealed.with_enabled(reveals_tokens), ..self }

@@ -65,11 +65,11 @@ use crate::accounts::{Access, KeySet, Permission};
 use crate::documents::search::{Filter, Subject};
 
 /// Documents per page of a snapshot.
-const PAGE: usize = 512;
+const PAGE_DOCUMENTS: usize = 512;
 /// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
 const LAST_PAGE_OF_VALUES_MAX: usize = 16;
 /// Live changes per write.
-const BATCH: usize = 256;
+const LIVE_BATCH_MAX: usize = 256;
 /// With this many damaged documents, any snapshot counts as incomplete.
 const DAMAGED_MAX: usize = 1_000;
 /// How long a reader should wait before it reconnects.
@@ -150,12 +150,13 @@ pub async fn open(
         // A list that fails now can still fail the request.
         feed.extend_window().await?;
     } else if !feed.held.is_exact() {
+        // The feed does not know which documents the reader holds, so any of them may need a `leave`.
         feed.live.watch_all();
     }
     Ok(feed)
 }
 
-/// Whether the caller may open this feed. `Feed::is_asked` then checks each document.
+/// Whether the caller may open this feed. `Feed::is_in_view` then checks each document.
 pub fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
     let caller = access.caller();
     let collection = query.collection.as_deref();
@@ -189,7 +190,7 @@ struct Skipped {
     bytes: usize,
 }
 
-/// Whether a live document meets the conditions of a selective feed.
+/// Whether an existing document meets the conditions of a selective feed.
 enum Verdict {
     /// Holds the document's value, or null if the feed has neither a filter nor a window.
     Matches(Value),
@@ -229,12 +230,15 @@ pub struct Feed {
     has_more: bool,
     /// The source of the snapshot.
     changes: ChangeStream,
+    /// The live updates. They include a document that fails the conditions only while the feed *watches* it, so the
+    /// feed watches each document for which the reader may need a `leave`.
     live: Subscription,
     /// The previous change, whose strings the next one reuses.
     spare: DocumentChange,
+    /// The text of the events that the reader has not taken yet.
     out: Outbox,
     /// The reader may have received a part of the first event in `out`.
-    is_sending: bool,
+    is_mid_event: bool,
 }
 
 impl fmt::Debug for Feed {
@@ -257,7 +261,7 @@ impl From<Stopped> for End {
     }
 }
 
-const OTHER_VIEW: &str = "the documents that you may read have changed";
+const VIEW_CHANGED: &str = "the documents that you may read have changed";
 const BUSY: End = End::Reset("too many reads are waiting");
 const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer overflowed");
 
@@ -297,7 +301,7 @@ impl Feed {
             has_more: true,
             spare: DocumentChange::default(),
             out: Outbox::default(),
-            is_sending: false,
+            is_mid_event: false,
         }
     }
 
@@ -314,12 +318,12 @@ impl Feed {
         }
 
         // A slow reader may lose its right while it receives one document.
-        if self.is_check_due() && self.reauthorize().await.is_err() {
+        if self.is_reauthorization_due() && self.reauthorize().await.is_err() {
             return None;
         }
 
         let chunk = self.out.next_chunk();
-        self.is_sending = !self.out.is_empty();
+        self.is_mid_event = !self.out.is_empty();
         Some((chunk, self))
     }
 
@@ -345,7 +349,7 @@ impl Feed {
         if self.window.is_some() {
             self.start_over(last_sequence, "a feed with `limit` cannot resume");
         } else if last.view != self.view.tag() {
-            self.start_over(last_sequence, OTHER_VIEW);
+            self.start_over(last_sequence, VIEW_CHANGED);
         } else if self.runs.holds(last.position, last_sequence) {
             self.snapshot_at = last.position.sequence;
             self.cursor = last.within.unwrap_or(last.position.sequence);
@@ -372,7 +376,7 @@ impl Feed {
         if *self.stopping.borrow() {
             return Err(End::Closed);
         }
-        if self.is_check_due() {
+        if self.is_reauthorization_due() {
             self.reauthorize().await?;
         }
         if self.phase == Phase::Ended && !self.out.is_empty() {
@@ -380,29 +384,30 @@ impl Feed {
             return Ok(());
         }
 
-        let has_room = self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty());
+        let must_fill_window = self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty());
         match self.phase {
-            Phase::Snapshot | Phase::Live if has_room => self.fill_window().await,
+            Phase::Snapshot | Phase::Live if must_fill_window => self.fill_window().await,
             Phase::Snapshot if self.window.is_some() => self.end_snapshot().await,
-            Phase::Snapshot => self.snapshot().await,
-            Phase::Live => self.live().await,
+            Phase::Snapshot => self.advance_snapshot().await,
+            Phase::Live => self.advance_live().await,
             Phase::Ended => Err(End::Closed),
         }
     }
 
     /// Sends the next part of the snapshot, and fetches a page first if none is left.
-    async fn snapshot(&mut self) -> Result<(), End> {
+    async fn advance_snapshot(&mut self) -> Result<(), End> {
         if self.page.is_empty() && self.has_more {
             let cursor = self.cursor;
             self.changes.seek(cursor);
             self.live.skip_pending();
-            let page = self.changes.next_page(PAGE).await?;
+            let page = self.changes.next_page(PAGE_DOCUMENTS).await?;
 
+            // Tombstones up to `feed_start` are purged, so no page shows those deletes.
             let may_miss_deletes = cursor.max(self.snapshot_at) < page.feed_start;
             if may_miss_deletes {
                 let sequence = self.sources.handle.sequence().await?;
                 self.snapshot_at = sequence;
-                // An empty reader has missed nothing.
+                // A reader that has received no document yet cannot have missed a delete.
                 if cursor > 0 {
                     self.start_over(sequence, "the position is older than the history: later deletes were purged");
                 }
@@ -450,7 +455,7 @@ impl Feed {
     }
 
     fn set_page(&mut self, changes: Vec<Summary>) {
-        self.page = changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
+        self.page = changes.into_iter().filter(|summary| self.is_in_view(&summary.id)).collect();
         // Watch each document before its value is read, so that no later update is missed.
         for summary in &self.page {
             self.live.watch(&summary.id);
@@ -496,11 +501,11 @@ impl Feed {
         let (is_unsure, hidden) = state.await?;
 
         // A damaged document whose name is lost may be any document.
-        Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_asked(id))))
+        Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_in_view(id))))
     }
 
     /// Waits for a live update, a heartbeat, a change of the reader's rights, or shutdown.
-    async fn live(&mut self) -> Result<(), End> {
+    async fn advance_live(&mut self) -> Result<(), End> {
         let subscriber = &self.subscriber;
         tokio::select! {
             biased;
@@ -523,7 +528,7 @@ impl Feed {
     }
 
     /// Whether the reader's rights must be checked again.
-    fn is_check_due(&mut self) -> bool {
+    fn is_reauthorization_due(&mut self) -> bool {
         let subscriber = &self.subscriber;
         self.reader.right.is_due(|| subscriber.now())
     }
@@ -557,7 +562,7 @@ impl Feed {
     async fn change_view(&mut self, view: View) -> Result<(), End> {
         if !view.covers(&self.view) {
             // An event cannot be cut short. The reader resumes, and gets the reset then.
-            if self.is_sending {
+            if self.is_mid_event {
                 return Err(End::Closed);
             }
             self.out = Outbox::default();
@@ -571,7 +576,7 @@ impl Feed {
         self.stored = VecDeque::new();
 
         let last_sequence = self.sources.handle.sequence().await?;
-        self.start_over(last_sequence, OTHER_VIEW);
+        self.start_over(last_sequence, VIEW_CHANGED);
         Ok(())
     }
 
@@ -583,13 +588,13 @@ impl Feed {
             Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
         };
 
-        for sent in 1..=BATCH {
+        for sent in 1..=LIVE_BATCH_MAX {
             // The snapshot may have covered it.
-            if summary.sequence > self.cursor && self.is_asked(&summary.id) {
+            if summary.sequence > self.cursor && self.is_in_view(&summary.id) {
                 self.live.watch(&summary.id);
                 self.push_change(&summary, None, summary.sequence).await?;
             }
-            if sent == BATCH || self.out.is_full() {
+            if sent == LIVE_BATCH_MAX || self.out.is_full() {
                 break;
             }
             match self.live.try_recv() {
@@ -602,7 +607,7 @@ impl Feed {
     }
 
     /// Whether the query asks for the document, and the caller may read it.
-    fn is_asked(&self, id: &DocumentId) -> bool {
+    fn is_in_view(&self, id: &DocumentId) -> bool {
         self.query.collection.as_deref().is_none_or(|name| name == id.collection())
             && id.key().starts_with(&self.query.prefix)
             && self.window.as_ref().is_none_or(|window| window.scope() == id.scope())

@@ -125,7 +125,7 @@ impl Leaf {
     }
 }
 
-/// One session's entry. It counts as connected until `ended` names the session, or the server's run ends.
+/// One session's entry. It counts as connected until `ended` names the session, or its server stops.
 #[derive(Debug)]
 pub(super) struct RosterEntry {
     store: Arc<IndexedStore>,

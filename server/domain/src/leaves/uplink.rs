@@ -9,6 +9,10 @@
 //!
 //! To find such signs, the leaf's [`Greeting`] names its last confirmed push, and the *token actor*, an author of its
 //! API token's record. A cluster that lacks the token without having purged that actor has lost it.
+//!
+//! [`Uplink`] also gives the rest of the server the leaf's status and its refused changes. An *entry* is one numbered
+//! refused change, and its *additions* are what it has added to counters and arrays. A collection is *fetched* once its
+//! first sync is complete.
 
 mod checkpoint;
 mod connection;
@@ -51,7 +55,7 @@ use crate::records::store::RecordStore;
 const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
 /// Each leaf of the last server adds this to the backoff, so that their reconnects are spread out.
-const BACKOFF_A_LEAF_MS: u64 = 10;
+const BACKOFF_PER_LEAF_MS: u64 = 10;
 /// After a failover, the leaf tests the configured server this often.
 const RETURN_INTERVAL: Duration = Duration::from_secs(300);
 /// While another server does not answer, the leaf tests the configured server this often.
@@ -108,7 +112,7 @@ impl Backoff {
     fn next_ms(&self, last_ms: u64) -> u64 {
         let next_ms = match self {
             Self::Grow => last_ms * 3 / 2,
-            Self::Reset { leaves } => BACKOFF_MIN_MS + BACKOFF_A_LEAF_MS * u64::from(*leaves),
+            Self::Reset { leaves } => BACKOFF_MIN_MS + BACKOFF_PER_LEAF_MS * u64::from(*leaves),
         };
         next_ms.min(BACKOFF_MAX_MS)
     }
@@ -141,7 +145,7 @@ impl Uplink {
         let loaded = self.store.load(&self.origin.server, &self.origin.token.digest()).await;
         self.is_ready.send_replace(true);
         if let Err(error) = loaded {
-            return self.note_problem(error.into());
+            return self.show_problem(error.into());
         }
 
         tokio::select! {
@@ -323,11 +327,11 @@ impl Uplink {
             let outcome = tokio::select! {
                 biased;
                 () = interrupted => Ok(Backoff::Reset { leaves: 0 }),
-                () = self.woken() => Ok(Backoff::Reset { leaves: 0 }),
+                () = self.machine_wakes() => Ok(Backoff::Reset { leaves: 0 }),
                 outcome = Box::pin(self.try_servers(&mut logins, &mut random, &mut silent)) => outcome,
             };
             let backoff = outcome.unwrap_or_else(|error| {
-                self.note_problem(error.into());
+                self.show_problem(error.into());
                 Backoff::Grow
             });
 
@@ -340,7 +344,7 @@ impl Uplink {
             tokio::select! {
                 biased;
                 () = self.retry.notified() => {}
-                () = self.woken() => backoff_ms = BACKOFF_MIN_MS,
+                () = self.machine_wakes() => backoff_ms = BACKOFF_MIN_MS,
                 () = sleep(Duration::from_millis(random.below(backoff_ms))) => {}
             }
         }
@@ -356,7 +360,7 @@ impl Uplink {
         silent: &mut Vec<String>,
     ) -> Result<Backoff, AccountError> {
         let saved = self.store.state.get();
-        let Origin { server: first, token, .. } = &self.origin;
+        let Origin { server: configured, token, .. } = &self.origin;
         let is_known_token = saved.token == token.digest();
         if is_known_token && let Some(why) = saved.signed_out {
             // A crash may have interrupted the sign-out.
@@ -382,7 +386,7 @@ impl Uplink {
                 biased;
                 opened = Box::pin(open) => opened,
                 // Each server behind a firewall would otherwise prolong the outage by one timeout.
-                () = Box::pin(self.origin_answers()), if server != first => return Ok(Backoff::Reset { leaves: 0 }),
+                () = Box::pin(self.origin_answers()), if server != configured => return Ok(Backoff::Reset { leaves: 0 }),
             };
 
             let (ended, backoff) = match opened {
@@ -409,12 +413,12 @@ impl Uplink {
 
     /// The configured server and then the announced ones in random order, except that the `silent` ones come last.
     fn order_servers(&self, mut servers: Vec<String>, silent: &[String], random: &mut Random) -> Vec<String> {
-        let first = &self.origin.server;
+        let configured = &self.origin.server;
         // A failover must not send the token in plain text, unless the configuration does so too.
-        servers.retain(|url| url != first && (url.starts_with("https://") || first.starts_with("http://")));
+        servers.retain(|url| url != configured && (url.starts_with("https://") || configured.starts_with("http://")));
 
         random.shuffle(&mut servers);
-        servers.insert(0, first.clone());
+        servers.insert(0, configured.clone());
         servers.sort_by_key(|url| silent.contains(url));
         servers
     }
@@ -430,7 +434,7 @@ impl Uplink {
         let is_other_cluster = is_token_missing && cluster != saved.cluster;
         let is_withdrawn = signs_out && is_known_token && !is_other_cluster;
 
-        // A cluster that calls a token in daily use unused has forgotten those days.
+        // The leaf has used the token recently. If it has expired as unused, the cluster has lost the record of that.
         let is_use_forgotten = problem == Problem::TokenUnused && self.has_recent_contact();
         let is_restored = is_withdrawn && (is_token_lost || is_use_forgotten);
 
@@ -464,13 +468,13 @@ impl Uplink {
             return;
         }
         if server == self.origin.server || status.online {
-            self.note_problem(problem);
+            self.show_problem(problem);
             return;
         }
 
-        let is_news = !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem);
+        let is_new_problem = !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem);
         // One warning is enough: several would replace each other, and fill the log.
-        if is_news && !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
+        if is_new_problem && !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
             self.store.monitor.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
         }
     }
@@ -516,7 +520,7 @@ impl Uplink {
         let Err(ended) = tokio::select! {
             biased;
             ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,
-            () = self.origin_returns(), if server != self.origin.server => Err(Stopped.into()),
+            () = self.can_return_to_origin(), if server != self.origin.server => Err(Stopped.into()),
         };
 
         let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > HEALTHY_SESSION);
@@ -542,7 +546,7 @@ impl Uplink {
             status.password_mark = None;
         });
         self.store.monitor.observed().warnings.clear();
-        self.note_problem(why.clone());
+        self.show_problem(why.clone());
 
         // If the user only needs a new token, the documents with unsent changes stay. A deleted or unknown token may
         // have been revoked, because the cluster keeps a revocation for only one day.
@@ -552,7 +556,7 @@ impl Uplink {
         self.store.removal.keep_only(Selection::default(), reason.as_ref()).await
     }
 
-    fn note_problem(&self, problem: Problem) {
+    fn show_problem(&self, problem: Problem) {
         // The leaf has ended the session itself.
         if problem == Stopped.into() {
             return;
@@ -574,7 +578,7 @@ impl Uplink {
     }
 
     /// Returns once the configured server accepts the token, at a time when the session has nothing to transfer.
-    async fn origin_returns(&self) {
+    async fn can_return_to_origin(&self) {
         loop {
             sleep(RETURN_INTERVAL).await;
             let is_idle = || self.status().synced || self.store.state.inspect(|saved| saved.is_unreadable);
@@ -585,7 +589,7 @@ impl Uplink {
     }
 
     /// Returns when the machine wakes from sleep.
-    async fn woken(&self) {
+    async fn machine_wakes(&self) {
         loop {
             let before = self.store.clock.now();
             sleep(CLOCK_INTERVAL).await;

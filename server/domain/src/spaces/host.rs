@@ -7,7 +7,8 @@
 //! The *record* of a space says what users want, and a *report* what one server has observed. The *notes* beside a
 //! report hold the ports, the last failure and the planned auto-stop. A *generation* numbers one start of a space. A
 //! server's *facts* are what it publishes about itself, such as its container runtime. The *agent* is the pure planner
-//! in `knot_spaces::agent`; the type `Agent` is the way to Nomad.
+//! in `knot_spaces::agent`; the type `Agent` is the way to Nomad. [`Here`] lists what the runtime has, and a [`Seen`]
+//! is one of its containers.
 
 mod bugs;
 mod countdowns;
@@ -113,7 +114,7 @@ pub(super) struct Host {
     /// The spaces that have a worker.
     busy: BTreeSet<String>,
     /// The spaces with local containers or volumes.
-    here: BTreeSet<String>,
+    local_spaces: BTreeSet<String>,
     /// No space runs here or should, so the timer begins a round only every [`IDLE_POLL_INTERVAL`].
     is_idle: bool,
     list_failures: u32,
@@ -149,7 +150,7 @@ impl Host {
             missed: BTreeSet::new(),
             work: JoinSet::new(),
             busy: BTreeSet::new(),
-            here: BTreeSet::new(),
+            local_spaces: BTreeSet::new(),
             is_idle: false,
             list_failures: 0,
             list_error: None,
@@ -237,7 +238,7 @@ impl Host {
     fn concerns_this_server(&self, space_id: &str) -> bool {
         let directory = self.store.directory();
         let record = directory.spaces().records().get(space_id);
-        self.here.contains(space_id) || record.is_some_and(|record| self.is_assigned(record))
+        self.local_spaces.contains(space_id) || record.is_some_and(|record| self.is_assigned(record))
     }
 
     /// Runs one round.
@@ -272,9 +273,9 @@ impl Host {
         inventory: Inventory,
         hosting: &Hosting,
     ) {
-        self.here.clear();
+        self.local_spaces.clear();
         if let Ok(here) = &inventory {
-            self.here.extend(here.containers.iter().map(|seen| &seen.space_id).chain(&here.kept).cloned());
+            self.local_spaces.extend(here.containers.iter().map(|seen| &seen.space_id).chain(&here.kept).cloned());
         }
 
         let in_effect = self.in_effect(directory, records);
@@ -301,7 +302,7 @@ impl Host {
         let mut tasks: BTreeMap<String, Vec<Task>> = BTreeMap::new();
         let steps = match inventory {
             Ok(here) => {
-                self.local.retain_traffic(|space_id| self.here.contains(space_id));
+                self.local.retain_traffic(|space_id| self.local_spaces.contains(space_id));
                 for (space_id, stop) in self.countdowns.advance(directory, here, &self.missed) {
                     tasks.entry(space_id).or_default().push(Task::Announce(stop));
                 }
@@ -321,6 +322,7 @@ impl Host {
         for step in containers.iter().filter_map(|seen| self.missing_notes(directory, seen)) {
             tasks.entry(space_of(&step).clone()).or_insert_with(|| vec![Task::Step(step)]);
         }
+        // A container without an id is a Nomad job that waits for a node or an image.
         for seen in containers.iter().filter(|seen| seen.container_id.is_empty()) {
             tasks.entry(seen.space_id.clone()).or_insert_with(|| vec![Task::ExplainWait]);
         }
@@ -334,7 +336,7 @@ impl Host {
     ) -> BTreeMap<String, SpaceRecord> {
         let mut in_effect = BTreeMap::new();
         for record in records.values() {
-            if !self.is_assigned(record) && !self.here.contains(&record.id) {
+            if !self.is_assigned(record) && !self.local_spaces.contains(&record.id) {
                 continue;
             }
 

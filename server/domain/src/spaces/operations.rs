@@ -5,7 +5,7 @@
 //!
 //! The *directory* is the in-memory index of all records. A *manager* has Manage Spaces, and a *guest* is a user with
 //! whom the space is shared. A *generation* numbers one start of a space. `Refusal::AboveYou` names the permissions
-//! that the caller lacks.
+//! that the caller lacks. [`Shown`] is the state of a space as users see it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -352,6 +352,7 @@ impl Operations {
         Ok(self.store.caught_up().await?)
     }
 
+    /// Sets who may open a web port.
     pub(super) async fn set_audience(
         &self,
         by: &Caller,
@@ -375,6 +376,7 @@ impl Operations {
         Ok(self.store.caught_up().await?)
     }
 
+    /// Delays the space's automatic stop, and returns its new time in Unix milliseconds.
     pub(super) async fn postpone(&self, by: &Caller, id: &str, delay: Duration) -> Result<i64, AccountError> {
         if !(1..=POSTPONEMENT_MS_MAX).contains(&millis(delay)) {
             return Err(Refusal::invalid("minutes", "between a minute and 24 hours").into());

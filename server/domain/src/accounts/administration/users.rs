@@ -385,7 +385,8 @@ impl Users {
         directory.check_holds_grants_of(by, present)?;
         directory.check_holds_grants_of(by, new)?;
 
-        // A new group brings its shares. The user's other shares do not count, or a share could prevent a block.
+        // A new group brings its shares. The user's other shares do not count: otherwise, receiving one could keep a
+        // manager from deactivating the user.
         let of_new_groups = new.groups.difference(&old.groups).flat_map(|id| directory.group_grants(id));
         directory.check_holds(by, of_new_groups, None)
     }

@@ -66,16 +66,16 @@ impl Filter {
         }
 
         let mut all = Vec::new();
-        let mut room = TESTS_MAX;
+        let mut tests_left = TESTS_MAX;
         for text in texts {
-            all.extend(Self::scan(&mut Scanner::new("where", text), &mut room)?.0);
+            all.extend(Self::scan(&mut Scanner::new("where", text), &mut tests_left)?.0);
         }
         Ok((!texts.is_empty()).then_some(Self(all)))
     }
 
-    /// Reads one `where`. `room` holds the tests that the query may still have.
-    pub(super) fn scan(scanner: &mut Scanner<'_>, room: &mut usize) -> Result<Self, SyntaxError> {
-        let filter = Parser { scanner, room }.condition(0, false)?;
+    /// Reads one `where`. `tests_left` holds the tests that the query may still have.
+    pub(super) fn scan(scanner: &mut Scanner<'_>, tests_left: &mut usize) -> Result<Self, SyntaxError> {
+        let filter = Parser { scanner, tests_left }.condition(0, false)?;
         scanner.end("give each condition its own `where`")?;
         Ok(filter)
     }
@@ -110,7 +110,7 @@ const GROUP_OPENINGS: [GroupOpening; 4] = [
 struct Parser<'a, 'text> {
     scanner: &'a mut Scanner<'text>,
     /// The tests that the query may still have.
-    room: &'a mut usize,
+    tests_left: &'a mut usize,
 }
 
 impl Parser<'_, '_> {
@@ -158,12 +158,12 @@ impl Parser<'_, '_> {
     }
 
     fn test(&mut self, depth: usize) -> Result<Test, SyntaxError> {
-        let Self { scanner, room } = self;
-        if **room == 0 {
+        let Self { scanner, tests_left } = self;
+        if **tests_left == 0 {
             let problem = format!("a query has at most {TESTS_MAX} conditions in all its groups, but another begins");
             return Err(scanner.error(problem, "use `in` to test for several values"));
         }
-        **room -= 1;
+        **tests_left -= 1;
 
         if depth > 0 && scanner.rest().starts_with("not.") {
             return Err(scanner.error("`not` precedes a field", "write FIELD.not.OPERATOR.VALUE, or quote the name"));

@@ -156,7 +156,7 @@ impl Documents {
             Some(Pulled::Changes { heads: stored.heads().to_vec(), export })
         };
 
-        let (documents, work) = self.run(found, export).await?;
+        let (documents, work) = self.map_on_storage_thread(found, export).await?;
         Ok(Served { response: Response::Pulled { documents, is_complete }, work, refusal })
     }
 
@@ -176,7 +176,8 @@ impl Documents {
         let has_grants = by.access.has_grants();
         let (validations, work) = self.validate_pushes(by, pushes, rules).await?;
 
-        // The order of a push is not that of the user's writes, so a delete makes room for all of it.
+        // The documents do not arrive in the order of the user's writes. So first credit the quotas with all that the
+        // request frees, and only then charge what it adds.
         for (push, validation) in &validations {
             if let Validation::WellFormed(ValidChanges { growth: Ok(growth), .. }) = validation {
                 guard.count(&push.stored.id, growth.freed());
@@ -215,7 +216,7 @@ impl Documents {
             let validation = by.validate_push(scan, &push);
             Some((push, validation))
         };
-        self.run(pushes, validate_one).await
+        self.map_on_storage_thread(pushes, validate_one).await
     }
 
     /// Purges the actors of creating changes that the leaf has dropped, so that an old copy of its folder cannot create
@@ -239,7 +240,7 @@ impl Documents {
         let first = move |scan: Scan<'_>, stored: StoredDocument| {
             Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
         };
-        let (mut actors, _) = self.run(vec![stored], first).await?;
+        let (mut actors, _) = self.map_on_storage_thread(vec![stored], first).await?;
         Ok(actors.pop())
     }
 
@@ -260,7 +261,7 @@ impl Documents {
 
         let change = push.change;
         let search = move |scan: Scan<'_>, stored: StoredDocument| has_change(scan, &stored, node, change);
-        let (mut answers, _) = self.run(vec![stored], search).await?;
+        let (mut answers, _) = self.map_on_storage_thread(vec![stored], search).await?;
         Ok(match answers.pop() {
             Some(true) => false,
             // Trimming drops the oldest changes. A restore loses the newest.
@@ -289,7 +290,7 @@ impl Documents {
 
     /// Maps items on a storage thread, until `work` returns `None` or the slice ends. Also returns the time that it
     /// took.
-    async fn run<I: Send + 'static, T: Send + 'static>(
+    async fn map_on_storage_thread<I: Send + 'static, T: Send + 'static>(
         &self,
         items: Vec<I>,
         mut work: impl FnMut(Scan<'_>, I) -> Option<T> + Send + 'static,
@@ -314,7 +315,7 @@ impl Documents {
 impl PushJudge {
     fn verdict(&mut self, push: &Push, validation: Validation) -> Pushed {
         let why = match validation {
-            Validation::WellFormed(ValidChanges { count, growth }) => match self.take_room(push, growth) {
+            Validation::WellFormed(ValidChanges { count, growth }) => match self.charge_quotas(push, growth) {
                 Ok(()) => return Pushed::Stored(count),
                 // The fault is this server's, so the leaf keeps its changes.
                 Err(RuleError::UnusableSchema(_)) => return Pushed::Retry,
@@ -336,7 +337,7 @@ impl PushJudge {
     }
 
     /// Counts a push against its quotas, unless it breaks the schema or exceeds them.
-    fn take_room(&mut self, push: &Push, growth: Result<Growth, RuleError>) -> Result<(), RuleError> {
+    fn charge_quotas(&mut self, push: &Push, growth: Result<Growth, RuleError>) -> Result<(), RuleError> {
         let growth = growth?;
         self.guard.check(&push.rules, growth)?;
         self.guard.count(&push.stored.id, growth.taken());

@@ -11,63 +11,55 @@
 //! ```
 //!
 //! An [`Addendum`] extends a message of the hub with data that release 4847fd2 (0.1.0) ignores. The first is the
-//! *welcome*. A denial can make the leaf *sign out*, which removes the cluster's data from it. The *roster* is the
+//! *welcome*. A leaf of that release sends no [`Greeting`], and gets no welcome.
+//!
+//! A denial can make the leaf *sign out*, which removes the cluster's data from it. The *roster* is the
 //! replicated list of leaves, and a *run* is one start of a process.
 //!
-//! Rights are checked concurrently with requests, so a stalled leaf cannot delay its revocation.
+//! This file admits or denies a leaf, and [`HubSession`] serves it in between. Rights are checked concurrently with
+//! requests, so a stalled leaf cannot delay its revocation.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-use std::convert::Infallible;
+mod admitted;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::documents::{Actor, CHANGE_BYTES_MAX, DocumentId, Scope};
+use knot_engine::documents::{Actor, Scope};
 use knot_engine::membership::Status;
 use knot_engine::{Boot, ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
+use self::admitted::HubSession;
 use super::HubParts;
 use super::budget::{Budget, Budgets};
-use super::documents::{Documents, Requester, Served, is_complete};
+use super::documents::{Documents, Requester, is_complete};
 use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::authentication::leaf_tokens::{LeafAccess, LeafTokens};
 use crate::accounts::authentication::logins::Logins;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::{Access, AccountError, Coverage, Grants, LoginFrom, PASSWORD_BYTES_MAX, Refusal, Secret};
+use crate::accounts::{Access, Coverage, Grants, Secret};
 use crate::audit::AuditLog;
 use crate::clock::Clock;
-use crate::defects::planted;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
-use crate::leaves::roster::{Leaf, Report, RosterEntry};
-use crate::leaves::selection::SyncSet;
-use crate::leaves::status::{Login, LoginError, NOT_SYNCED, Problem};
-use crate::leaves::wire::{
-    Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, Grant, Greeting, Hello, PADDING, Request,
-    Response, VERSION, WINDOW_BYTES,
-};
+use crate::leaves::roster::{Leaf, RosterEntry};
+use crate::leaves::status::{NOT_SYNCED, Problem};
+use crate::leaves::wire::{Addendum, FromHub, Grant, Greeting, Hello, VERSION};
 
-/// Leaves room for a window, one more change, and the names of the documents.
-const REQUEST_BYTES_MAX: usize = 2 * WINDOW_BYTES + CHANGE_BYTES_MAX;
+/// The child modules log under this module's path, by which released log filters select their lines.
+const LOG_TARGET: &str = module_path!();
+
 const HELLO_BYTES_MAX: usize = 8 << 10;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a hello is closed after this many newer connections.
 const HANDSHAKES_MAX: u64 = 1_024;
 const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a session records the token's use and the last contact.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
-/// A comparison runs on the async runtime, so it must be brief.
-const COMPARE_TIME_MAX: Duration = Duration::from_millis(5);
 const SERVERS_MAX: usize = 16;
-/// These costs are charged to the budget, beside the measured time.
-const REQUEST_COST: Duration = Duration::from_micros(250);
-const WRITE_COST: Duration = Duration::from_micros(500);
+/// What a hello or a login is charged to its user's budget of server time.
 const ACCOUNT_COST: Duration = Duration::from_millis(50);
-const BYTE_COST_NS: u64 = 50;
 
 /// What all sessions share.
 #[derive(Debug)]
@@ -86,19 +78,6 @@ pub(super) struct Services {
     allows_leaves: bool,
 }
 
-/// The session of an admitted leaf.
-struct HubSession<'a> {
-    hub: &'a Services,
-    /// The leaf with its rights at the hello. Requests use [`HubSession::requester`] instead.
-    by: Requester,
-    from: IpAddr,
-    roster_entry: RosterEntry,
-    budget: Budget,
-    rights: watch::Sender<Rights>,
-    /// `None` for a leaf of release 4847fd2.
-    welcome: Option<Addendum>,
-}
-
 /// A leaf's rights, as of their last check.
 #[derive(Clone, PartialEq, Eq)]
 struct Rights {
@@ -107,44 +86,13 @@ struct Rights {
     token_grants: Option<Grants>,
 }
 
-/// The state of a session that its requests change.
-struct Conversation {
-    /// What the leaf has been told.
-    rights: Rights,
-    /// The URLs for failover that the leaf has been told.
-    servers: Vec<String>,
-    /// Whether the leaf has sent a report. Until then it may only ping.
-    has_reported: bool,
-    report: Report,
-    /// Whether the report must be written to the list of leaves, once the budget allows that.
-    is_report_due: bool,
-    /// What follows the next response.
-    addendum: Option<Addendum>,
-    /// Whether the session has ever exceeded its budget.
-    is_throttled: bool,
-}
-
 /// Why a session ends, and what helps the leaf to tell whether the cluster was restored from a backup.
 struct Denial {
     problem: Problem,
-    /// See [`Greeting::token_actor`].
+    /// An author of the token's record, as the leaf remembers it. It tells a deleted token from a lost one.
     token_actor: Option<Vec<u8>>,
-    /// See [`Addendum::PushLost`].
+    /// Whether this server lacks the last change that the cluster has confirmed to the leaf.
     is_push_lost: bool,
-}
-
-impl Conversation {
-    fn new(rights: Rights) -> Self {
-        Self {
-            rights,
-            servers: Vec::new(),
-            has_reported: false,
-            report: Report::default(),
-            is_report_due: false,
-            addendum: None,
-            is_throttled: false,
-        }
-    }
 }
 
 impl Denial {
@@ -374,269 +322,6 @@ impl Services {
     }
 }
 
-impl HubSession<'_> {
-    /// Checks the token again whenever the user's rights may have changed. Returns once the leaf has lost its access.
-    async fn follow_rights(&self) -> Result<Infallible, Problem> {
-        let hub = self.hub;
-        let leaf = &self.roster_entry.leaf;
-        let cluster = self.rights.borrow().grant.cluster;
-
-        let mut right = hub.store.handle().rights().of(Some(&leaf.user_id));
-        let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
-        loop {
-            if timeout_at(refresh_at, right.changed(|| hub.clock.now())).await.is_err() {
-                refresh_at = Instant::now() + REFRESH_INTERVAL;
-                self.roster_entry.note_contact().await;
-            }
-
-            let check = right.begin_check();
-            let access = Box::pin(hub.leaf_tokens.access(&leaf.token_id)).await??;
-            self.rights.send_replace(hub.rights(cluster, &access, self.welcome.is_some()));
-            right.confirm(check, access.expires_at);
-        }
-    }
-
-    /// Answers requests, and sends the leaf its new rights and the announcements of changes.
-    async fn converse(&self, link: &mut Link) -> Result<Infallible, Problem> {
-        // The welcome names the first rights. If they change meanwhile, the receiver reports it.
-        let mut rights = self.rights.subscribe();
-        let mut conversation = Conversation::new(rights.borrow().clone());
-        let mut recent = self.hub.feed.subscribe().await;
-        let mut position = recent.borrow().end;
-        link.send(&(FromHub::Grant(conversation.rights.grant.clone()), &self.welcome)).await?;
-
-        // At most one announcement follows each request, so that the leaf sets the pace.
-        let mut may_announce = false;
-        loop {
-            tokio::select! {
-                biased;
-                _ = rights.changed() => {
-                    let new = rights.borrow_and_update().clone();
-                    if new != conversation.rights {
-                        conversation.rights = new.clone();
-                        let readable = self.welcome.is_some().then_some(Addendum::Readable(new.readable));
-                        link.send(&(FromHub::Grant(new.grant), readable)).await?;
-                    }
-                }
-                bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
-                    let response = link.while_working(Box::pin(self.on_message(bytes?, &mut conversation))).await?;
-                    link.send(&(FromHub::Response(response), conversation.addendum.take())).await?;
-                    may_announce = conversation.has_reported;
-                }
-                _ = recent.changed(), if may_announce => {}
-            }
-
-            if may_announce && let Some(synced) = self.sync_set(&self.requester()?, &conversation) {
-                let readable = Cow::Borrowed(synced.readable);
-                planted!(grants, AllAnnounced, let readable = Cow::Owned(Coverage::all()));
-                let news =
-                    recent.borrow_and_update().announce(&mut position, SyncSet { readable: &readable, ..synced });
-                if let Some(news) = news {
-                    link.send(&news).await?;
-                    may_announce = false;
-                }
-            }
-        }
-    }
-
-    /// The leaf with the rights that its user has right now.
-    fn requester(&self) -> Result<Requester, Problem> {
-        let tokens = &self.hub.leaf_tokens;
-        let grants = self.rights.borrow().token_grants.clone();
-        let access = tokens.documents(&self.roster_entry.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
-        let readable = syncable_documents(&access, self.welcome.is_some());
-        Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
-    }
-
-    /// The documents to compare and announce: those that the leaf was last told it may read. `None` if the user has
-    /// lost one of those rights since. Skipping only the affected changes would lose them if the right returned before
-    /// the next check.
-    fn sync_set<'a>(&'a self, by: &Requester, conversation: &'a Conversation) -> Option<SyncSet<'a>> {
-        let readable = &conversation.rights.readable;
-        if readable.is_empty() || !by.readable.covers(readable) {
-            return None;
-        }
-        Some(SyncSet { selection: &self.by.selection, readable })
-    }
-
-    /// Decodes and answers one request, and charges it to the user's budget.
-    async fn on_message(&self, bytes: Vec<u8>, conversation: &mut Conversation) -> Result<Response, Problem> {
-        let _turn = self.budget.turn().await;
-        self.budget.charge(REQUEST_COST + Duration::from_nanos(BYTE_COST_NS * bytes.len() as u64));
-
-        let Served { response, work, refusal } = match decode_extended(&bytes)? {
-            (Request::Ping, Some(dropped)) if conversation.has_reported => {
-                self.on_dropped(dropped, conversation).await?.into()
-            }
-            (Request::Ping, None) if bytes.len() > PADDING.len() => {
-                conversation.addendum = Some(Addendum::Padding(PADDING.into()));
-                Response::Pong { leaves: 0, servers: None }.into()
-            }
-            (request, _) => self.on_request(request, conversation).await?,
-        };
-
-        let is_over_budget = self.budget.charge(work);
-        if is_over_budget && !conversation.is_throttled {
-            conversation.is_throttled = true;
-            if self.budget.take_audit_entry() {
-                self.audit("leaf.throttle", "exceeded its user's budget and is slowed down").await;
-            }
-        }
-        if let Some(refusal) = refusal {
-            self.audit_refusal(&refusal).await;
-        }
-        Ok(response)
-    }
-
-    async fn on_request(&self, request: Request, conversation: &mut Conversation) -> Result<Served, Problem> {
-        let hub = self.hub;
-        let by = self.requester()?;
-        let began = Instant::now();
-        let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
-
-        Ok(match request {
-            Request::Report(report) => {
-                conversation.report = report.bounded();
-                conversation.is_report_due = true;
-                conversation.has_reported = true;
-                self.pong(conversation).await?.into()
-            }
-            // netcheck only pings, and is not listed as a leaf.
-            Request::Ping => self.pong(conversation).await?.into(),
-            _ if !conversation.has_reported => return Err(malformed("the first request must be a report")),
-            Request::Login { name, password } => {
-                Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
-            }
-            Request::Records(held) => {
-                let records = hub.records.visible_to(&hub.store.directory(), &self.roster_entry.leaf.user_id);
-                conversation.rights.grant.records = records::sum(&records);
-                timed(records::difference(&records, held))
-            }
-            Request::Compare(buckets) => {
-                let compared = self.sync_set(&by, conversation).map(|synced| self.compare(synced, &buckets));
-                timed(Response::Compared(compared.unwrap_or_default()))
-            }
-            Request::Pull(pulls) => {
-                check_names(pulls.iter().map(|pull| &pull.id))?;
-                hub.documents.pull(by, pulls).await?
-            }
-            Request::Push(pushes) => {
-                let count = check_names(pushes.iter().map(|(id, _)| id))?;
-                self.budget.charge(WRITE_COST * count);
-                hub.documents.push(by, pushes).await?
-            }
-        })
-    }
-
-    async fn on_dropped(
-        &self,
-        dropped: DroppedCreations,
-        conversation: &mut Conversation,
-    ) -> Result<Response, Problem> {
-        let count = check_names(dropped.0.iter().map(|creation| &creation.id))?;
-        self.budget.charge(WRITE_COST * count);
-
-        let is_done = self.hub.documents.purge_creators(&self.requester()?, dropped.0).await?;
-        conversation.addendum = is_done.then_some(Addendum::CreationsPurged);
-        // The leaf reads only the addendum, so news must wait for its next ping.
-        Ok(Response::Pong { leaves: 0, servers: None })
-    }
-
-    /// Writes the leaf's entry in the list of leaves, and audits a leaf or token that is new there.
-    async fn on_report(&self, report: Report) {
-        match self.roster_entry.report(report).await {
-            Ok(is_new) if is_new && self.budget.take_audit_entry() => {
-                self.audit("leaf.connect", &format!("connected from {}", self.from)).await
-            }
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "cannot list a leaf"),
-        }
-    }
-
-    /// Answers a ping or a report, and keeps the leaf's entry in the list of leaves current.
-    async fn pong(&self, conversation: &mut Conversation) -> Result<Response, Problem> {
-        let has_earlier_member = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
-        conversation.addendum = (self.welcome.is_some() && !has_earlier_member).then_some(Addendum::KeepsDeadlines);
-
-        if conversation.has_reported {
-            let status = self.roster_entry.status().await?;
-            if status.is_copied {
-                conversation.addendum = Some(Addendum::Copied);
-            }
-            conversation.is_report_due |= status.is_outdated;
-        }
-        if conversation.is_report_due && self.budget.take_roster_write() {
-            conversation.is_report_due = false;
-            self.on_report(conversation.report.clone()).await;
-        }
-
-        let urls = |engine: &ServerEngine, _| {
-            let members = engine.members().filter(|member| member.is_expected());
-            members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
-        };
-        let servers: Vec<String> = self.hub.store.handle().query(urls).await?;
-        let is_news = servers != conversation.servers;
-        conversation.servers.clone_from(&servers);
-
-        let leaves = u32::try_from(self.hub.budgets.sessions()).unwrap_or(u32::MAX);
-        Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })
-    }
-
-    /// Answers for the first buckets, until the response is large or has taken long.
-    fn compare(&self, synced: SyncSet<'_>, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
-        let began = Instant::now();
-        let mut compared = Vec::new();
-        let mut bytes = 0;
-        for (bucket, is_new) in buckets.iter().take(BATCH_MAX) {
-            let contents = self.hub.feed.catalog().contents(synced, *bucket, *is_new);
-            if let Contents::Documents(listed) = &contents {
-                for (id, fingerprint) in listed {
-                    bytes += id.collection().len() + id.key().len() + size_of_val(fingerprint);
-                }
-            }
-            compared.push(contents);
-
-            if bytes > WINDOW_BYTES || began.elapsed() > COMPARE_TIME_MAX {
-                break;
-            }
-        }
-        compared
-    }
-
-    /// Verifies a password that was entered on the leaf. A leaf can test only the password of its own user.
-    async fn login(&self, name: &str, password: String) -> Result<Login, LoginError> {
-        let hub = self.hub;
-        let user = &self.roster_entry.leaf.user_id;
-        if password.len() > PASSWORD_BYTES_MAX
-            || hub.store.directory().find_user(name).is_none_or(|named| named.id != *user)
-        {
-            return Err(LoginError::WrongPassword);
-        }
-
-        let password_mark = hub.leaf_tokens.password_mark(user).await.map_err(|_| LoginError::Offline)?;
-        let from = LoginFrom { address: self.from, agent: String::new(), session: None };
-        match hub.logins.verify(name, &Secret::new(password), &from).await {
-            Ok(user) => Ok(Login { user: user.id, password_mark }),
-            Err(AccountError::Refused(Refusal::TooManyTries { wait_s })) => Err(LoginError::TooManyTries { wait_s }),
-            Err(AccountError::Refused(_)) => Err(LoginError::WrongPassword),
-            Err(_) => Err(LoginError::Offline),
-        }
-    }
-
-    async fn audit_refusal(&self, what: &str) {
-        if self.budget.take_audit_entry() {
-            self.audit("leaf.refuse", what).await;
-        }
-    }
-
-    async fn audit(&self, event: &'static str, what: &str) {
-        let leaf = &self.roster_entry.leaf;
-        let details = format!("a leaf with the token {:?} {what}", leaf.token_name);
-        let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
-        Box::pin(self.hub.audit.record(self.by.access.caller(), event, details, &about)).await;
-    }
-}
-
 /// The documents that a leaf may hold. A leaf of release 4847fd2 cannot remove a part of a collection, so it gets all
 /// documents or none.
 fn syncable_documents(access: &Access, knows_grants: bool) -> Coverage {
@@ -649,17 +334,4 @@ fn live_runs(engine: &ServerEngine) -> Vec<Boot> {
     let own = engine.me().record.boot;
     let live = engine.members().filter(|member| member.status == Status::Alive).map(|member| member.record.boot);
     [own].into_iter().chain(live.filter(|boot| *boot != own)).take(SERVERS_MAX).collect()
-}
-
-/// Checks that the names of a request are valid, few and distinct, and returns their number. The changes of a repeated
-/// document would escape a joint check.
-fn check_names<'a>(ids: impl Iterator<Item = &'a DocumentId>) -> Result<u32, Problem> {
-    let mut seen = BTreeSet::new();
-    for id in ids {
-        id.check().map_err(malformed)?;
-        if !seen.insert(id) || seen.len() > BATCH_MAX {
-            return Err(malformed("repeated or too many documents"));
-        }
-    }
-    u32::try_from(seen.len()).map_err(malformed)
 }

@@ -2,7 +2,7 @@
 //!
 //! A document in the [`Backlog`] is *queued* for one of the next batches, or *deferred* until a retry. If the cluster
 //! will not take the leaf's version, the leaf *discards* it: it lists its edits as refused, forgets the document, and
-//! pulls the cluster's version.
+//! pulls the cluster's version. An *entry* is one numbered item in that list of refused changes.
 //!
 //! A server is *complete* if it has the data of all members. Only then does the cluster lack what that server lacks.
 //!
@@ -45,7 +45,7 @@ pub(super) struct Backlog<'a> {
     store: &'a Store,
     node: NodeId,
     selection: Selection,
-    /// Documents of unfetched collections that have not arrived.
+    /// The documents that must still arrive before the first sync of their collections is complete.
     pub(super) awaited: BTreeSet<DocumentId>,
     queue: VecDeque<DocumentId>,
     /// The documents of `queue`, for lookups.
@@ -58,7 +58,7 @@ pub(super) struct Backlog<'a> {
     purged: BTreeMap<DocumentId, PurgedEntry>,
     deferred: BTreeSet<DocumentId>,
     /// The documents that were refused once and queued again, because those behind them may make room in a quota.
-    requeued: BTreeSet<DocumentId>,
+    refused_once: BTreeSet<DocumentId>,
     /// The documents whose push is partial or must be retried, with the time of their last progress or first attempt.
     unfinished: BTreeMap<DocumentId, Instant>,
     /// When the deferred documents are queued again.
@@ -72,7 +72,7 @@ pub(super) struct Backlog<'a> {
 struct PurgedEntry {
     number: u64,
     /// If the entry is a delete, the authors of the version that it deleted.
-    deleted: Option<Vec<Actor>>,
+    deleted_authors: Option<Vec<Actor>>,
 }
 
 /// Documents that the leaf has pulled completely, with the server's heads.
@@ -90,6 +90,7 @@ struct Sent {
     stored: StoredDocument,
     /// The number of changes, if they are all that the server lacks.
     total: Option<usize>,
+    /// The last of the changes. Later sessions name it, to find out whether the cluster has lost it.
     last: Option<LastPush>,
 }
 
@@ -113,7 +114,7 @@ impl<'a> Backlog<'a> {
             lacking_since: BTreeMap::new(),
             purged: BTreeMap::new(),
             deferred: BTreeSet::new(),
-            requeued: BTreeSet::new(),
+            refused_once: BTreeSet::new(),
             unfinished: BTreeMap::new(),
             retry_at: None,
             backoff: RETRY_MIN,
@@ -137,8 +138,8 @@ impl<'a> Backlog<'a> {
     }
 
     /// Queues a document that the cluster has purged, and whose edits are in the refused change `number`.
-    pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, deleted: Option<Vec<Actor>>) {
-        self.purged.insert(id.clone(), PurgedEntry { number, deleted });
+    pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, deleted_authors: Option<Vec<Actor>>) {
+        self.purged.insert(id.clone(), PurgedEntry { number, deleted_authors });
         self.add(id);
     }
 
@@ -148,9 +149,9 @@ impl<'a> Backlog<'a> {
         }
     }
 
-    /// Queues a document again after its batch hit the time or size limit, ahead of the refused ones in `requeued`.
-    fn put_back(&mut self, id: DocumentId) {
-        if self.requeued.is_empty() || self.requeued.contains(&id) { self.add(id) } else { self.add_first(id) }
+    /// Queues a document again after its batch hit the time or size limit, ahead of the refused ones in `refused_once`.
+    fn requeue(&mut self, id: DocumentId) {
+        if self.refused_once.is_empty() || self.refused_once.contains(&id) { self.add(id) } else { self.add_first(id) }
     }
 
     pub(super) fn defer(&mut self, id: DocumentId) {
@@ -168,7 +169,7 @@ impl<'a> Backlog<'a> {
         }
 
         if self.queue.is_empty() {
-            self.requeued.clear();
+            self.refused_once.clear();
             if self.deferred.is_empty() {
                 self.retry_at = None;
                 self.backoff = RETRY_MIN;
@@ -219,10 +220,11 @@ impl<'a> Backlog<'a> {
             return Err(unexpected());
         };
         for unanswered in asked.drain(documents.len().min(asked.len())..) {
-            self.put_back(unanswered.id);
+            self.requeue(unanswered.id);
         }
 
-        // A creation must be noted before the pull can drop it.
+        // Storing the answers can drop an unsent change in which the leaf created a document. The cluster must then
+        // purge that change's actor, as `creations` explains, so record those actors first.
         let mut at_risk = Vec::new();
         for (stored, pulled) in asked.iter().zip(&documents) {
             if stored.unsent.is_some() && may_drop_changes(pulled) {
@@ -301,7 +303,7 @@ impl<'a> Backlog<'a> {
             if !is_stored {
                 self.on_failed_import(id, is_complete).await?;
             } else if let Some(next) = next {
-                // The rest comes first in line, because the engine reassembles only a few bases at once.
+                // A base can span several pulls, and the engine reassembles only a few at once. So finish this first.
                 self.resume.insert(id.clone(), next);
                 self.add_first(id);
             } else {
@@ -344,14 +346,15 @@ impl<'a> Backlog<'a> {
     ///
     /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
     ///
-    /// A delete is done if the cluster has purged all that it saw. Otherwise a server may still replay those edits.
+    /// A refused delete is dismissed if the cluster has purged every author of the version that it deleted. Otherwise
+    /// a server may still replay their edits.
     async fn settle_purged(&mut self, connection: &mut Connection, current: &PulledHeads) -> Result<(), Ended> {
         for (id, _) in current {
             let Some(entry) = self.purged.remove(id) else { continue };
             let stored = self.store.rows.stored(vec![id.clone()]).await?;
             if stored.iter().any(StoredDocument::is_live) {
                 self.store.refused.give_up(entry.number, &Reason::NameReused).await?;
-            } else if let Some(authors) = &entry.deleted {
+            } else if let Some(authors) = &entry.deleted_authors {
                 match connection.are_all_purged(id, authors).await? {
                     Some(true) => drop(self.store.refused.dismiss(entry.number).await?),
                     Some(false) => self.store.refused.give_up(entry.number, &Reason::PartlyDeleted).await?,
@@ -369,10 +372,13 @@ impl<'a> Backlog<'a> {
     /// restored from a backup may never accept the leaf's base.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let is_full = self.store.handle().query(|engine, _| engine.is_disk_full()).await?;
-        self.on_lacking(id, is_complete && !is_full).await
+        self.on_server_lacks_changes(id, is_complete && !is_full).await
     }
 
-    /// The cluster has purged the tombstone on which the leaf has created a document, or else that creation itself.
+    /// Handles a purged document that the leaf has created as the actor `creator`.
+    ///
+    /// If `creator` is purged too, the cluster has received and deleted this very document, so the leaf discards it.
+    /// Otherwise the cluster has only purged an earlier document of that name, and the leaf creates its own again.
     async fn on_purged_creation(
         &mut self,
         connection: &mut Connection,
@@ -455,7 +461,7 @@ impl<'a> Backlog<'a> {
             }
             let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
             if own < changes.len() {
-                self.on_lacking(stored.id, is_complete).await?;
+                self.on_server_lacks_changes(stored.id, is_complete).await?;
                 continue;
             }
             self.lacking_since.remove(&stored.id);
@@ -507,9 +513,9 @@ impl<'a> Backlog<'a> {
                 Some(Pushed::Stored(_)) => {
                     self.progress_at = Instant::now();
                     self.unfinished.insert(stored.id.clone(), self.progress_at);
-                    self.put_back(stored.id);
+                    self.requeue(stored.id);
                 }
-                None => self.put_back(stored.id),
+                None => self.requeue(stored.id),
                 Some(Pushed::Retry) => {
                     self.unfinished.entry(stored.id.clone()).or_insert_with(Instant::now);
                     self.defer(stored.id);
@@ -540,7 +546,7 @@ impl<'a> Backlog<'a> {
         for RefusedPush { id, reason, preserve } in refused {
             if must_wait {
                 self.defer(id);
-            } else if has_more && self.requeued.insert(id.clone()) {
+            } else if has_more && self.refused_once.insert(id.clone()) {
                 self.add(id);
             } else {
                 self.store.removal.discard_for_cluster(&id, &reason, preserve).await?;
@@ -565,14 +571,14 @@ impl<'a> Backlog<'a> {
 
         let exports = self.store.handle().with_scan(move |scan| export_window(scan, current)).await?;
         for id in ids.into_iter().skip(exports.len()) {
-            self.put_back(id);
+            self.requeue(id);
         }
         Ok(exports)
     }
 
     /// The server lacks changes of other authors, which a leaf may not send. Usually its peers deliver them.
     /// Otherwise the leaf may hold the last copy, so it lists the whole value.
-    async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
+    async fn on_server_lacks_changes(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let since = match self.lacking_since.remove(&id) {
             Some(since) if is_complete => since,
             // An incomplete server proves no loss, so the wait starts over.

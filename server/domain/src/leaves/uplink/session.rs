@@ -4,7 +4,7 @@
 //! | Task | Job |
 //! |---|---|
 //! | grant | applies the user's rights, which the hub sends, and has the [`Mirror`] copy the user's records |
-//! | collect | queues local edits, and the changes that the hub has *announced*, in the [`Backlog`] |
+//! | queue | queues local edits, and the changes that the hub has *announced*, in the [`Backlog`] |
 //! | [`Resend`] | sends the changes that the leaf has kept while its user was deactivated |
 //! | compare | finds all other differences, by comparing sums over *buckets*, which are ranges of name hashes |
 //! | [`Backlog`] | pulls and pushes one batch of documents |
@@ -42,9 +42,10 @@ use crate::leaves::status::{Login, LoginError, Problem, Warning};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
 
 /// After a crash, the stored last contact is at most this old.
-const CONTACT_MS: u64 = 60_000;
+const CONTACT_SAVE_INTERVAL_MS: u64 = 60_000;
 /// A periodic comparison finds the differences that no announcement reports, such as local damage.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
+/// How often a busy session counts the unsent changes for the status.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(90);
 /// These replace [`HEARTBEAT`] and the link's silence limit if the hub reports progress. The shorter limit begins with
@@ -86,7 +87,7 @@ pub(super) struct UplinkSession<'a> {
     has_compared: bool,
     compare_at: Instant,
     ping_at: Instant,
-    count_at: Instant,
+    count_unsent_at: Instant,
     /// Whether the session has ever run out of work.
     pub(super) has_synced: bool,
     /// The number of leaves on the server, as of the last pong.
@@ -114,7 +115,7 @@ impl<'a> UplinkSession<'a> {
             comparison: None,
             compare_at: Instant::now(),
             ping_at: Instant::now(),
-            count_at: Instant::now(),
+            count_unsent_at: Instant::now(),
             has_synced: false,
             leaves: 0,
         })
@@ -131,7 +132,8 @@ impl<'a> UplinkSession<'a> {
         loop {
             let is_busy = self.step().await?;
             if self.store.state.selection() != self.selection {
-                // Only a hello can narrow the selection.
+                // Only the first message of a session names the collections, so reconnect. This counts as a session
+                // that has worked, which resets the backoff.
                 self.has_synced = true;
                 return Err(Stopped.into());
             }
@@ -187,7 +189,7 @@ impl<'a> UplinkSession<'a> {
             self.edited = None;
         }
 
-        self.collect().await?;
+        self.queue_changed().await?;
         if let Some(at) = self.connection.announced_until
             && self.knows_all_differences()
         {
@@ -198,7 +200,7 @@ impl<'a> UplinkSession<'a> {
         if let Some(at) = self.checkpoint.take_reached(&self.backlog) {
             self.confirm(at).await?;
         }
-        let probed_at = self.ping_if_due().await?;
+        let all_announced_at = self.ping_if_due().await?;
 
         if !has_worked {
             // List the late edits that cannot be replayed. The others need another pull of their documents.
@@ -206,8 +208,8 @@ impl<'a> UplinkSession<'a> {
                 self.backlog.defer(id);
             }
         }
-        if !has_worked || self.count_at <= Instant::now() {
-            self.count_at = Instant::now() + COUNT_INTERVAL;
+        if !has_worked || self.count_unsent_at <= Instant::now() {
+            self.count_unsent_at = Instant::now() + COUNT_INTERVAL;
             self.store.monitor.count_waiting().await?;
             self.note_fetched().await?;
         }
@@ -218,7 +220,7 @@ impl<'a> UplinkSession<'a> {
         if self.has_synced && self.connection.link.has_progress {
             self.connection.response_timeout = RESPONSE_TIMEOUT;
         }
-        self.publish_status(is_busy, probed_at).await?;
+        self.publish_status(is_busy, all_announced_at).await?;
         Ok(is_busy)
     }
 
@@ -248,16 +250,17 @@ impl<'a> UplinkSession<'a> {
     /// earlier changes were announced.
     async fn ping_if_due(&mut self) -> Result<Option<Instant>, Ended> {
         let now = Instant::now();
-        // A hub that is owed no request announces every earlier change before its pong.
-        let is_probe = self.ping_at <= now && !self.connection.owes_request;
-        if self.connection.owes_request || is_probe {
+        // After an announcement, the hub holds back further ones until the next request (`owes_request`). At any other
+        // time, it announces every earlier change before its pong.
+        let proves_all_announced = self.ping_at <= now && !self.connection.owes_request;
+        if self.connection.owes_request || proves_all_announced {
             self.ping(&Request::Ping).await?;
         }
-        Ok(is_probe.then_some(now))
+        Ok(proves_all_announced.then_some(now))
     }
 
     /// Updates the status and the warnings at the end of a step.
-    async fn publish_status(&mut self, is_busy: bool, probed_at: Option<Instant>) -> Result<(), Ended> {
+    async fn publish_status(&mut self, is_busy: bool, all_announced_at: Option<Instant>) -> Result<(), Ended> {
         let sent = std::mem::take(&mut self.connection.link.bytes_sent);
         let received = std::mem::take(&mut self.connection.link.bytes_received);
 
@@ -266,8 +269,8 @@ impl<'a> UplinkSession<'a> {
         self.store.monitor.set_warning(Warning::Behind, is_behind);
 
         let is_synced = is_idle && self.on_idle().await?;
-        if is_synced && probed_at.is_some() {
-            self.store.monitor.observed().agreed_at = probed_at;
+        if is_synced && all_announced_at.is_some() {
+            self.store.monitor.observed().agreed_at = all_announced_at;
         }
         self.store.monitor.update(|status| {
             status.synced = is_synced && status.waiting == 0;
@@ -325,7 +328,7 @@ impl<'a> UplinkSession<'a> {
                 saved.synced_runs = runs;
             })
             .await;
-        // Outdated runs only make the leaf list more, so a full disk need not end the session for them alone.
+        // With outdated runs, the leaf only lists more edits as refused. A failure to save them is thus harmless.
         if was_in_doubt {
             outcome?;
         }
@@ -408,7 +411,7 @@ impl<'a> UplinkSession<'a> {
     }
 
     /// Queues local edits, and announced documents that differ.
-    async fn collect(&mut self) -> Result<(), Ended> {
+    async fn queue_changed(&mut self) -> Result<(), Ended> {
         for _ in 0..self.edits.len() {
             match self.edits.try_recv() {
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
@@ -483,7 +486,8 @@ impl<'a> UplinkSession<'a> {
         self.store.monitor.observed().last_contact = Some(now);
         self.store.monitor.set_warning(Warning::Copied, self.connection.is_copied);
 
-        // A pong has only one addendum, so one that reports a copy says nothing about deadlines.
+        // A pong says either that another leaf has this node key, or whether all members understand changes that keep
+        // a deadline. It has no room for both.
         let keeps_deadlines = self.connection.keeps_deadlines;
         if !self.connection.is_copied && self.store.state.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
             self.store.state.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();
@@ -498,7 +502,7 @@ impl<'a> UplinkSession<'a> {
             self.store.monitor.update(|status| status.servers.clone_from(&servers));
             self.store.state.save(|saved| saved.servers = servers).await?;
         }
-        if self.store.state.get().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_MS) {
+        if self.store.state.get().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_SAVE_INTERVAL_MS) {
             self.store.state.save(|saved| saved.last_contact = Some(now)).await.ok();
         }
         Ok(())

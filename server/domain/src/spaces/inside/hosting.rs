@@ -1,4 +1,4 @@
-//! The hosting server's end of a stream.
+//! Serves *streams*, the connections of users into a space, such as a shell or a copy, on the server that runs it.
 //!
 //! Each link gets a task. It admits the request, opens a channel into the container, relays between the two, and closes
 //! them. A stream is *cut* if it ends before its process does, as after a disconnect or a lost right. `run` names this
@@ -121,7 +121,7 @@ struct Client {
     request: Request,
     /// The generation of the space when the request was admitted.
     generation: u64,
-    /// `None` for a local link, which has its slot at the entry.
+    /// Counts towards the limits on streams. `None` if this server is also the entry server, and has counted it there.
     _slot: Option<Slot>,
 }
 

@@ -1,5 +1,8 @@
 //! Applies the rules of a schema to a value.
 //!
+//! A *node* is a compiled subschema, and its *rules* come from its keywords. All work costs *steps*, and an evaluation
+//! that runs out of them rejects the value.
+//!
 //! An evaluation normally records every violation. Below `not`, `if`, `contains` and the branches of a choice it only
 //! *probes*: it records nothing, and leaves a node at the first rule that fails.
 //!
@@ -360,6 +363,7 @@ impl<'a> Evaluation<'a> {
             return Ok(false);
         }
 
+        // The shape is the pointer without array indexes: `/tags/3/name` has the shape `/tags//name`.
         let mut pointer = String::new();
         let mut shape = String::new();
         for token in &self.path {

@@ -1,7 +1,7 @@
 //! Docker or Podman, through their common socket API.
 //!
-//! Only containers with this server's labels are touched, and those that another server of the cluster has left in the
-//! same runtime: see `strays`. Every call has a timeout.
+//! A server touches only the containers with its own labels, and *strays*: those that another server of the cluster has
+//! left in the same runtime. Every call has a timeout.
 //!
 //! All requests, also those of [`crate::inside`], go through the small HTTP client in `client`.
 //! `docs/decisions/own-container-client.md` says why knot uses no library for them.

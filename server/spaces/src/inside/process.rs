@@ -5,7 +5,8 @@
 //! both. A disconnect only [hangs up](Process::hang_up), and a lost right [ends everything](Container::end_visitor).
 //!
 //! A *stream* is one connection of a user into a space, and its *visitor* identifies that user. A *run* is the time
-//! from one start of the server to the next.
+//! from one start of the server to the next. A *session* is a Unix process session, and the *announcement* is the line
+//! in which a command prints its process id.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,14 +28,17 @@ const END: &str = include_str!("end.sh");
 /// terminal, `command.sh` takes its place.
 const ANNOUNCE: &str = r#"echo "$$"; exec "$@""#;
 const ANNOUNCEMENT_BYTES_MAX: usize = 16;
+/// How many chunks of standard error may arrive before the announcement.
 const EARLY_CHUNKS_MAX: usize = 64;
 /// How much of a helper's standard error an error quotes.
 const REASON_BYTES_MAX: usize = 2 << 10;
-const ENVS: [Program; 2] = [&["/usr/bin/env"], &["/bin/env"]];
+const ENV_PROGRAMS: [Program; 2] = [&["/usr/bin/env"], &["/bin/env"]];
 const LOGIN_SHELL: &str = concat!(include_str!("environment.sh"), include_str!("login.sh"));
 /// Docker prints this as the output of a command that it cannot start.
 const NOT_STARTED: &[u8] = b"OCI runtime exec failed";
 const SHELLS: [Program; 3] = [&["/bin/sh"], &["/bin/busybox", "sh"], &["/busybox/sh"]];
+/// The keys that detach a client from a command, chosen so that no user types them.
+///
 /// Podman cannot turn these off, and holds back the first key until the next arrives. Its default begins with Ctrl-P,
 /// which shells use.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-],ctrl-@,ctrl-^,k,n,o,t";
@@ -199,7 +203,7 @@ impl Container {
             return Ok(Vec::new());
         }
 
-        let Some(env) = self.find_program(&ENVS).await? else { return Ok(Vec::new()) };
+        let Some(env) = self.find_program(&ENV_PROGRAMS).await? else { return Ok(Vec::new()) };
         Ok([env, &["--"], &lost].concat())
     }
 

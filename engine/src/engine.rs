@@ -19,6 +19,9 @@
 //! | `returning` | tells whether a restarted server has caught up |
 //! | `handover` | keeps servers that retire together from relying on each other |
 //! | `absences` | retires members that have been down for a set time |
+//!
+//! Most calls end in `settle`, which routes the events that the call has caused until no part has any left. The *scrub*
+//! is the background comparison of documents with their logs. *Departures* record the members that are gone.
 
 mod absences;
 mod broadcast;
@@ -137,6 +140,7 @@ pub struct Engine<D> {
     boot: Boot,
     /// The scopes that this node replicates: the global one, then that of its zone.
     scopes: [Scope; 2],
+    /// The cluster's identity and this node's start count, which survive a restart.
     record: NodeRecord,
     /// Whether the new start count, which numbers the runs of this node, is durable. Until then the node sends nothing.
     started: bool,
@@ -160,16 +164,17 @@ pub struct Engine<D> {
     broadcast_tree: BroadcastTree,
     circuits: Circuits,
     ids: IdCounters,
+    /// The deliveries of changes between a leaf and its server.
     transfers: leaves::Transfers,
     outputs: VecDeque<Output<D>>,
     /// When to write the member table to storage.
-    save_members: Option<Instant>,
+    save_members_at: Option<Instant>,
     /// When to look for idle sessions.
-    sweep_at: Option<Instant>,
+    idle_check_at: Option<Instant>,
     /// When to take the next step of the scrub. `None` if that is left to the driver.
     scrub_at: Option<Instant>,
     /// Whether to save `record` with the next member table.
-    save_node: bool,
+    is_record_unsaved: bool,
     /// Whether the node has left the cluster or is fenced.
     left: bool,
     /// The number of the last [`EditId`] or [`ReadId`].
@@ -249,10 +254,10 @@ impl<D: Document> Engine<D> {
             ids: IdCounters::default(),
             transfers: leaves::Transfers::default(),
             outputs: VecDeque::new(),
-            save_members: None,
-            sweep_at: None,
+            save_members_at: None,
+            idle_check_at: None,
             scrub_at: None,
-            save_node: false,
+            is_record_unsaved: false,
             left: false,
             last_request: 0,
             stats: Stats::default(),
@@ -323,7 +328,7 @@ impl<D: Document> Engine<D> {
             StorageEvent::Full(batch) => {
                 self.replica.handle_refused(batch, now + FULL_BACKOFF, now, &mut self.stats);
                 // The batch may have contained the member table.
-                self.save_members.get_or_insert(now + MEMBERS_SAVE);
+                self.save_members_at.get_or_insert(now + MEMBERS_SAVE);
             }
             StorageEvent::Failed(batch) => {
                 planted!(self.faults, FailureIgnored, return self.handle_storage(StorageEvent::Persisted(batch), now));
@@ -364,10 +369,11 @@ impl<D: Document> Engine<D> {
         let is_joining = self.is_joining();
         planted!(self.faults, JoinerTrims, let is_joining = false);
         self.run_retention(retention::InEvent::Timeout { is_joining }, now);
-        let is_settled = !self.is_joining() && !self.is_catching_up(now);
-        self.run_expiry(expiry::InEvent::Timeout { is_settled }, now);
+        let has_caught_up = !self.is_joining() && !self.is_catching_up(now);
+        self.run_expiry(expiry::InEvent::Timeout { has_caught_up }, now);
         self.retire_absent_members(is_joining, now);
 
+        // Release the requests that have waited long enough for the replay of a late edit.
         self.replica.end_holds(now, &mut self.stats);
         self.close_idle_sessions(now);
         self.run_broadcast(broadcast::InEvent::Timeout, now);
@@ -395,11 +401,11 @@ impl<D: Document> Engine<D> {
     }
 
     fn save_members_if_due(&mut self, now: Instant) {
-        if !take_due(&mut self.save_members, now) {
+        if !take_due(&mut self.save_members_at, now) {
             return;
         }
 
-        if std::mem::take(&mut self.save_node) {
+        if std::mem::take(&mut self.is_record_unsaved) {
             self.replica.save_node(&self.record);
         }
         self.replica.save_members(&self.membership.persistent(), self.membership.departures());
@@ -423,8 +429,8 @@ impl<D: Document> Engine<D> {
             absences.map(|absences| (absences.poll_timeout(), TimeoutReason::Absences)),
             self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
             self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
-            self.save_members.map(|at| (at, TimeoutReason::SaveMembers)),
-            self.sweep_at.map(|at| (at, TimeoutReason::IdleSessions)),
+            self.save_members_at.map(|at| (at, TimeoutReason::SaveMembers)),
+            self.idle_check_at.map(|at| (at, TimeoutReason::IdleSessions)),
             self.broadcast_tree.poll_timeout().map(|at| (at, TimeoutReason::Broadcast)),
             self.circuits.poll_timeout().map(|at| (at, TimeoutReason::CircuitRequest)),
         ];
@@ -487,7 +493,7 @@ impl<D: Document> Engine<D> {
         self.run_push(push::InEvent::Leave, now);
 
         if self.started {
-            if self.save_members.take().is_some() || self.membership.take_dirty() {
+            if self.save_members_at.take().is_some() || self.membership.take_dirty() {
                 self.replica.save_members(&self.membership.persistent(), self.membership.departures());
             }
             self.replica.save_history(now);
@@ -511,8 +517,8 @@ impl<D: Document> Engine<D> {
         self.settle(now);
 
         // Store the removal at once, so that a restart does not bring the member back.
-        if result.is_ok() && self.save_members.is_some() {
-            self.save_members = Some(now);
+        if result.is_ok() && self.save_members_at.is_some() {
+            self.save_members_at = Some(now);
         }
         result
     }
@@ -703,8 +709,8 @@ impl<D: Document> Engine<D> {
     pub fn handle_damage(&mut self, table: Table, key: &[u8], now: Instant) {
         if table == Table::Meta {
             // The node record and the member table are whole in memory, so writing them again restores them.
-            self.save_node = true;
-            self.save_members = Some(now);
+            self.is_record_unsaved = true;
+            self.save_members_at = Some(now);
         }
         self.run_retention(retention::InEvent::RefreshMembers, now);
         self.replica.on_damage(table, key, now, &mut self.stats);

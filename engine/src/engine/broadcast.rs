@@ -307,6 +307,7 @@ impl BroadcastTree {
         let changes = send.push.changes.clone();
         let frame = if send.to.is_shared {
             let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
+            // The frame may ask for an acknowledgement only to test whether the head responds.
             let is_probe = self.heads.probe(head, seq, round_trip, now);
             Frame::Relay { seq, ack: is_probe || ack, span: send.to.span, changes }
         } else {

@@ -10,19 +10,23 @@
 //! A *check* fetches what the other replicas hold of the due documents. It begins after their deadlines, so it brings
 //! every renewal that a live replica accepted in time. Each delete then requires the etag from before the check.
 //!
-//! Beyond a full mesh, a check opens sessions to the replicas that it asks. The others wait longer for their turn there,
-//! so that they do not all connect to each other.
+//! Replicas take turns in the order of their ids, so that usually only one checks and deletes. A cluster that is too
+//! large for a *full mesh*, in which all members are connected, spaces the turns further apart, because each check
+//! must open sessions there.
 //!
-//! Frequent edits would make every such delete fail. So an edit that keeps a deadline which has passed is *held* until
+//! Frequent edits would keep changing that etag. So an edit that keeps a deadline which has passed is [`held`] until
 //! the document is deleted or renewed.
 //!
 //! A deadline is measured in this node's *uptime*, the running time of all its runs. Downtime does not count there, so
 //! a node can be configured to go by the wall clock too, as far as most members agree on it.
 
+mod held;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::held::{HOLD_MAX, HeldEdits};
 use super::context::{Context, scope_index};
 use super::repair::{self, Repair};
 use super::retention::expected_members;
@@ -38,6 +42,7 @@ use crate::time::{Instant, Wall, schedule_by, take_due};
 const GRACE: Duration = Duration::from_millis(200);
 /// Each replica waits this much longer than the one before it, so that usually only one deletes a document.
 const STAGGER: Duration = Duration::from_millis(300);
+/// In a full mesh, no replica waits for more than this many others.
 const STAGGERED_MAX: u32 = 3;
 /// Beyond a full mesh, the nth replica waits n² times this long.
 const STAGGER_WIDE: Duration = Duration::from_secs(1);
@@ -66,9 +71,6 @@ const DELETING_MAX: usize = 256;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The pause after a failed pull, or after a check that has deleted nothing.
 const RETRY: Duration = Duration::from_millis(250);
-/// An edit is held no longer, and no more edits are held. Otherwise a stalled expiry would block writes.
-const HOLD_MAX: Duration = Duration::from_secs(2);
-const HELD_MAX: usize = 256;
 /// This bit is set in the ids of the engine's own deletes.
 const OWN_EDIT: u64 = 1 << 63;
 /// This bit is also set if such a delete is in the zone's scope.
@@ -79,7 +81,7 @@ pub(super) enum InEvent {
     /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
     TrustClocks(bool),
     SessionOpened(NodeId),
-    /// An edit that keeps the deadline follows.
+    /// The replica is about to get an edit that keeps the deadline. See [`Expirer::review_versions`].
     DeadlineKept,
     /// An edit would keep a deadline that has passed.
     OverdueEdit(Box<QueuedEdit>),
@@ -93,7 +95,7 @@ pub(super) enum InEvent {
     Deleted(EditId, Result<Edited, EditError>),
     Timeout {
         /// False while this node may lack much of its cluster's data.
-        is_settled: bool,
+        has_caught_up: bool,
     },
 }
 
@@ -109,10 +111,7 @@ pub(super) struct Expirer {
     scopes: [ScopeExpiry; 2],
     /// The members that this run has had a session with.
     met: BTreeSet<NodeId>,
-    /// The held edits in the order of their arrival, each with the end of its hold.
-    held: Vec<(Instant, QueuedEdit)>,
-    /// When to look at the held edits.
-    release_at: Option<Instant>,
+    held: HeldEdits,
     /// The replicas to open a session to.
     dials: Vec<NodeId>,
     /// The earliest time for further dials.
@@ -197,7 +196,7 @@ impl Expirer {
                 self.scopes[scope_index(&scope)].on_checked(peer, check, is_complete, now);
             }
             InEvent::Deleted(edit, outcome) => self.on_deleted(edit, &outcome, now),
-            InEvent::Timeout { is_settled } => self.on_timeout(cx, repair, is_settled, now),
+            InEvent::Timeout { has_caught_up } => self.on_timeout(cx, repair, has_caught_up, now),
         }
     }
 
@@ -207,7 +206,7 @@ impl Expirer {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.scopes.iter().filter_map(|state| state.wake_at).chain(self.save_at).chain(self.release_at).min()
+        self.scopes.iter().filter_map(|state| state.wake_at).chain(self.save_at).chain(self.held.poll_timeout()).min()
     }
 
     /// Sets the timers of idle scopes. Call it after every event, because any change can move the first deadline.
@@ -297,10 +296,9 @@ impl Expirer {
     /// Holds an edit only if its document can be deleted meanwhile.
     fn hold_or_apply(&mut self, cx: &mut Context<'_, impl Document>, edit: QueuedEdit, now: Instant) {
         let scope = edit.request.document.scope();
-        let has_room = self.held.len() < HELD_MAX;
+        let has_room = self.held.has_room();
         if self.may_delete(cx) && has_room && self.replicas(cx.membership, cx.faults, scope).has_quorum() {
-            self.held.push((now + HOLD_MAX, edit));
-            self.release_at.get_or_insert(now + PAUSE);
+            self.held.push(edit, now);
         } else {
             cx.replica.edit(edit, now, cx.stats);
         }
@@ -319,17 +317,21 @@ impl Expirer {
         state.wake_at = (*in_flight == 0).then_some(now);
     }
 
-    fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_settled: bool, now: Instant) {
+    fn on_timeout(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &mut Repair,
+        has_caught_up: bool,
+        now: Instant,
+    ) {
         if take_due(&mut self.save_at, now) && !cx.has_left {
             cx.replica.save_history(now);
         }
-        if take_due(&mut self.release_at, now) {
-            self.release(cx, now);
-        }
+        self.held.handle_timeout(cx, now);
 
         for scope in cx.scopes {
             if take_due(&mut self.scopes[scope_index(scope)].wake_at, now) {
-                self.advance(cx, repair, scope, is_settled, now);
+                self.advance(cx, repair, scope, has_caught_up, now);
             }
         }
     }
@@ -340,25 +342,13 @@ impl Expirer {
         self.versions_at = Some(now);
     }
 
-    /// Applies the held edits whose document is no longer overdue, or whose hold has ended.
-    fn release(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        for (until, edit) in std::mem::take(&mut self.held) {
-            if now < until && cx.replica.is_overdue(&edit.request.document, now) {
-                self.held.push((until, edit));
-            } else {
-                cx.replica.edit(edit, now, cx.stats);
-            }
-        }
-        self.release_at = (!self.held.is_empty()).then_some(now + PAUSE);
-    }
-
     /// Takes one step of the state machine in the module doc.
     fn advance(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
         scope: &Scope,
-        is_settled: bool,
+        has_caught_up: bool,
         now: Instant,
     ) {
         let index = scope_index(scope);
@@ -367,7 +357,7 @@ impl Expirer {
                 NextPhase::idle_for(if has_deleted { PAUSE } else { RETRY })
             }
             ExpiryPhase::Deleting { left, has_deleted, .. } => self.delete(cx, scope, left, has_deleted, now),
-            ExpiryPhase::Idle | ExpiryPhase::Checking(_) if !is_settled || cx.has_left => NextPhase::idle_for(RETRY),
+            ExpiryPhase::Idle | ExpiryPhase::Checking(_) if !has_caught_up || cx.has_left => NextPhase::idle_for(RETRY),
             ExpiryPhase::Idle => match self.begin_check(cx, scope, now) {
                 Some(check) => self.continue_check(cx, repair, scope, check, now),
                 None => NextPhase::idle_for(2 * PAUSE),
@@ -397,8 +387,8 @@ impl Expirer {
         planted!(cx.faults, ExpiresLate, let delay = delay + HOLD_MAX * 2);
 
         let margin_ms = CLOCK_MARGIN_MS + i64::try_from(delay.as_millis()).unwrap_or(0);
-        let has_settled = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
-        let clock = if has_settled { self.clock(cx.membership, now) } else { None };
+        let may_use_clock = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
+        let clock = if may_use_clock { self.clock(cx.membership, now) } else { None };
         planted!(cx.faults, OwnClockTrusted, let clock = cx.membership.wall(now));
         let clock = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
 

@@ -9,6 +9,8 @@
 //!    cluster, the broadcast tree carries all pushes.
 //! 3. If an edit waits for replicas, each receiver acknowledges with `Held` once the frame is durable there.
 //! 4. The edit completes when enough peers have acknowledged or reported an equal root, or when it times out.
+//!
+//! A *full mesh* is a cluster so small that all members keep sessions to each other.
 
 mod acks;
 
@@ -206,7 +208,7 @@ impl Push {
             edit.edited.held_by = holders.len();
             edit.edited.replicated = holders.len() >= edit.replicas;
 
-            // A frame that is never sent gives the edit a group, in which later equal roots count.
+            // Waiting edits are tracked by frame, so register one that is never sent. Later equal roots complete it.
             if waits && !edit.edited.replicated {
                 let seq = cx.ids.next_seq();
                 self.pending.add(&scope, BTreeMap::from([(seq, BTreeSet::new())]), vec![edit], now);

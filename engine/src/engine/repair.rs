@@ -5,8 +5,10 @@
 //!
 //! 1. Peers exchange each scope's *root*: the sum of its documents' fingerprints.
 //! 2. A peer that reports a recent local root is merely behind. Any other root is a mismatch.
-//! 3. Several consecutive mismatches start a *pull*, from the [nearest](sources) peer first. It asks for [`hints`]. A
-//!    pull from another zone waits for this zone's [`head`], a member with a lower id that fetches for the others.
+//!    A timer, the *tick*, counts the mismatches and [announces](announce) the local roots.
+//! 3. Several consecutive mismatches start a *pull*, from the [nearest](sources) peer first. It asks for [`hints`],
+//!    the peer's cheap guess at what differs. A pull from a *far* peer, which is in another zone, waits for this
+//!    zone's [`head`], a member with a lower id that fetches for the others.
 //! 4. Unless those explain the mismatch, the pull sends the sums of 256 key ranges in `Compare`.
 //! 5. For each differing range, the peer lists the documents, offers the whole range, or suggests another split.
 //! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
@@ -16,7 +18,11 @@
 //!
 //! Other protocols start pulls too. Retention asks for a *full sync*, which always compares sums and leaves no document
 //! out. Expiry asks for a *check*, which fetches named documents.
+//!
+//! A *window* is one page of changes, and a *ticket* matches the replica's answer with the pull that waits for it.
+//! *Landmarks* are older changes of a document, by which a peer can find the history that both share.
 
+mod announce;
 mod head;
 mod hints;
 mod peer;
@@ -37,6 +43,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::announce::{Announcements, Announcer};
 use self::head::HeadProgress;
 use self::peer::{PeerScope, Peers, ROOT_STABLE_AFTER};
 use self::pull::{Hinted, Pull, PullProgress, PullTask, Purpose};
@@ -64,10 +71,6 @@ use crate::wire::{Differences, DocumentChanges, Frame, Root};
 const MISMATCHES_MAX: u32 = 8;
 /// A message has at most this many roots: of the global scope and of one zone.
 const ROOTS_MAX: usize = 2;
-/// Peers per tick that receive a changing root, which avoids quadratic traffic.
-const ANNOUNCE_FANOUT: usize = 3;
-/// The same peers receive enough consecutive announcements to start a pull.
-const ANNOUNCE_REPEATS: u32 = ROOT_MISMATCHES;
 /// A peer whose pull has waited for this many mismatches goes before nearer ones.
 const OVERTAKEN_MAX: u32 = 12;
 /// Peers are asked for their roots no more often.
@@ -167,40 +170,28 @@ pub(super) enum OutEvent {
 /// Whether this node has fetched what a peer held at some time of their session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CatchUp {
+    /// The peer has sent no root yet.
     Unreported,
     Behind,
     Done,
 }
 
+/// Decides when to pull, and from which peer. [`Pulls`] then sends the requests.
 #[derive(Debug)]
 pub(super) struct Repair {
     peers: Peers,
     head: HeadProgress,
     history: RootHistory,
     pulls: Pulls,
+    /// The earliest time at which the peers may be asked for their roots again.
     confirm_after: Instant,
     /// When to compare and announce roots next. `None` while there is nothing to do.
     tick: Option<Instant>,
+    /// The time of the last tick.
     compared_at: Instant,
-    /// Announcements start after this peer.
-    announce_cursor: NodeId,
-    announce_repeats: u32,
+    announcer: Announcer,
     random: Random,
     events: VecDeque<OutEvent>,
-}
-
-/// What one tick has found and sent while it visits the peers.
-struct Tick {
-    /// The time of the tick before this one.
-    previous_at: Instant,
-    /// How many more peers may be told a root that is still changing.
-    fanout_left: usize,
-    /// The last peer that has counted against the fanout.
-    last_told: Option<NodeId>,
-    /// Whether a peer may hold changes that this node lacks.
-    has_mismatch: bool,
-    /// When the first root that was held back becomes stable, and so goes to all peers.
-    deferred_until: Option<Instant>,
 }
 
 /// The occasion for starting pulls.
@@ -221,8 +212,7 @@ impl Repair {
             confirm_after: Instant::ZERO,
             tick: None,
             compared_at: Instant::default(),
-            announce_cursor: node,
-            announce_repeats: 0,
+            announcer: Announcer::new(node),
             random,
             events: VecDeque::new(),
         }
@@ -238,12 +228,12 @@ impl Repair {
             }
             InEvent::Cap(rate) => self.pulls.cap(rate, cx.config.limits.window_bytes),
             InEvent::ScopeChanged(scope) => {
-                self.note_root(cx, scope, now);
+                self.record_local_root(cx, scope, now);
                 self.schedule_tick(now);
             }
             InEvent::ScopeShrunk(scope) => {
                 self.history.clear(scope);
-                self.note_root(cx, scope, now);
+                self.record_local_root(cx, scope, now);
                 self.schedule_tick(now);
             }
 
@@ -262,9 +252,9 @@ impl Repair {
             InEvent::UnorderedRoots { peer, roots } => self.on_roots(cx, peer, roots, Via::Datagram, now),
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
             InEvent::Differences { peer, request, differences } => {
-                let lacks = requests::differing(cx, &differences.documents);
+                let missing = requests::differing(cx, &differences.documents);
                 if let Some(pull) = self.pulls.awaiting(peer, request) {
-                    pull.on_differences(request, differences, lacks, now);
+                    pull.on_differences(request, differences, missing, now);
                 }
                 self.drive_pulls(cx, now);
             }
@@ -331,6 +321,7 @@ impl Repair {
         }
     }
 
+    /// `None` until the peer has reported a root of the scope.
     pub(super) fn in_sync_with(&self, peer: NodeId, scope: &Scope) -> Option<InSync> {
         let state = self.peers.get(peer, scope)?;
         state.theirs?;
@@ -410,10 +401,11 @@ impl Repair {
         }
     }
 
-    fn note_root(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
+    fn record_local_root(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
         self.history.add(scope, cx.replica.index().root(scope), cx.replica.index().sequence(), now);
     }
 
+    /// Records the roots that a peer has reported, and starts a pull if that is due at once.
     fn on_roots(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -458,73 +450,45 @@ impl Repair {
     fn on_tick(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.forget_recent(now);
 
-        // The first peers use up the fanout, so they take turns at being first.
-        let mut peers: Vec<_> = cx.sessions.peers().collect();
-        let next = peers.partition_point(|(peer, _)| *peer <= self.announce_cursor);
-        peers.rotate_left(next);
-
-        let previous_at = std::mem::replace(&mut self.compared_at, now);
-        let mut tick = Tick {
-            previous_at,
-            fanout_left: ANNOUNCE_FANOUT,
-            last_told: None,
-            has_mismatch: false,
-            deferred_until: None,
-        };
-        for (peer, session) in peers {
-            self.visit_peer(cx, &mut tick, peer, session, now);
+        let previous_tick = std::mem::replace(&mut self.compared_at, now);
+        let mut announcements = Announcements::new();
+        let mut has_mismatch = false;
+        for (peer, session) in self.announcer.in_turn(cx.sessions.peers().collect()) {
+            let mut due = Vec::new();
+            for root in cx.roots_for(peer) {
+                has_mismatch |= self.compare_root(cx, peer, &root.scope, previous_tick, now);
+                if let Some(state) = self.peers.get_mut(peer, &root.scope)
+                    && announcements.take_if_due(state, &root, &self.history, now)
+                {
+                    due.push(root);
+                }
+            }
+            announcements.send(cx, peer, session, due);
         }
-        sometimes!("root told to some", tick.deferred_until.is_some());
-        self.rotate_announcements(tick.last_told);
+        self.announcer.end_tick(&announcements);
 
         self.start_pulls(cx, Trigger::Tick, now);
 
-        if tick.has_mismatch {
+        if has_mismatch {
             self.schedule_tick(now);
         }
         planted!(cx.faults, UntoldForgotten, return);
-        if let Some(at) = tick.deferred_until {
+        if let Some(at) = announcements.deferred_until() {
             schedule_by(&mut self.tick, at);
         }
     }
 
-    /// Compares the scopes that this node shares with one peer, and sends it the roots that are due.
-    fn visit_peer(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        tick: &mut Tick,
-        peer: NodeId,
-        session: SessionId,
-        now: Instant,
-    ) {
-        let mut announced = Vec::new();
-        for root in cx.roots_for(peer) {
-            self.compare_root(cx, tick, peer, &root.scope, now);
-            if self.take_announcement(tick, peer, &root, now) {
-                announced.push(root);
-            }
-        }
-        if announced.is_empty() {
-            return;
-        }
-
-        if tick.fanout_left > 0 {
-            tick.fanout_left -= 1;
-            tick.last_told = Some(peer);
-        }
-        cx.send(session, &Frame::Roots(announced));
-    }
-
     /// Counts a mismatch if the peer's last root is not in the local root history.
+    /// Returns whether the peer may hold changes that this node lacks.
     fn compare_root(
         &mut self,
         cx: &Context<'_, impl Document>,
-        tick: &mut Tick,
         peer: NodeId,
         scope: &Scope,
+        previous_tick: Instant,
         now: Instant,
-    ) {
-        let Some(state) = self.peers.entry(peer, scope) else { return };
+    ) -> bool {
+        let Some(state) = self.peers.entry(peer, scope) else { return false };
 
         // Only now may the local history show that a datagram was overtaken.
         if let Some(theirs) = state.theirs {
@@ -537,29 +501,11 @@ impl Repair {
         // While the scope changes, an old report may differ only by newer writes, so it does not count.
         let changed_at = self.history.changed_at(scope);
         let is_quiet = now.since(changed_at) >= ROOT_STABLE_AFTER * 2;
-        let since = if is_quiet { state.reported_at } else { changed_at.min(tick.previous_at) };
+        let since = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
         planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let since = now);
 
         state.compare(|theirs| self.history.note_report(scope, peer, theirs, now).is_some(), since);
-        tick.has_mismatch |= state.may_have_more();
-    }
-
-    /// Returns whether this tick tells the peer a local root, and if so records the root as announced.
-    fn take_announcement(&mut self, tick: &mut Tick, peer: NodeId, root: &Root, now: Instant) -> bool {
-        let Some(state) = self.peers.get_mut(peer, &root.scope) else { return false };
-        if state.announced == Some(root.sum) {
-            return false;
-        }
-
-        let changed_at = self.history.changed_at(&root.scope);
-        let is_stable = now.since(changed_at) >= ROOT_STABLE_AFTER;
-        let is_due = tick.fanout_left > 0 || state.announced.is_none() || is_stable;
-        if is_due {
-            state.announced = Some(root.sum);
-        } else {
-            schedule_by(&mut tick.deferred_until, changed_at + ROOT_STABLE_AFTER);
-        }
-        is_due
+        state.may_have_more()
     }
 
     /// Starts the pulls that are due, from the nearest peer first.
@@ -732,7 +678,10 @@ impl Repair {
         }
 
         // Hints alone cost too little for a backoff.
-        let is_fruitless = !pull.is_done() || pull.is_counted && !pull.has_fetched();
+        let went_beyond_hints = pull.is_counted;
+        let has_expired = !pull.is_done();
+        let is_fruitless = has_expired || (went_beyond_hints && !pull.has_fetched());
+
         let Pull { peer, scope, purpose, .. } = pull;
         match purpose {
             Purpose::Check(check) => self.events.push_back(OutEvent::CheckEnded { peer, scope, check, is_complete }),
@@ -804,6 +753,7 @@ impl Repair {
         }
     }
 
+    /// Passes the peer's hints to the pull that has asked for them.
     fn on_answer(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -851,16 +801,6 @@ impl Repair {
                     cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
                 }
             }
-        }
-    }
-
-    /// Moves the cursor past the peers that were told, once they have had [`ANNOUNCE_REPEATS`] announcements.
-    fn rotate_announcements(&mut self, last: Option<NodeId>) {
-        let Some(last) = last else { return };
-        self.announce_repeats += 1;
-        if self.announce_repeats >= ANNOUNCE_REPEATS {
-            self.announce_cursor = last;
-            self.announce_repeats = 0;
         }
     }
 

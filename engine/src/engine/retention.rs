@@ -24,10 +24,11 @@
 //!
 //! # Other parts
 //!
-//! The [`Retainer`] passes the remaining messages about history to these parts:
+//! The [`Retainer`] leaves the other jobs to these parts:
 //!
 //! | Part | Job |
 //! |---|---|
+//! | [`Trees`] | keeps this node's place in the tree of each scope |
 //! | [`Purges`] | spreads the knowledge of what was purged |
 //! | [`diverged`] | decides between two different bases of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
@@ -37,14 +38,16 @@ mod diverged;
 mod purges;
 mod send;
 mod tree;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::purges::{Purges, compare_purged};
 use self::send::{PeerSession, send_history};
-use self::tree::{LISTS_AFTER, SpanningTree};
-use super::context::{Context, ZONE_SCOPE, scope_index};
+use self::tree::LISTS_AFTER;
+use self::trees::{Trees, has_losses};
+use super::context::{Context, ZONE_SCOPE};
 use super::handover::Handover;
 use super::repair::{self, CatchUp, FullSync, Repair};
 use super::witnesses::{SenderFlags, Witnesses, has_unfetched};
@@ -73,8 +76,6 @@ const ORPHAN_LIFETIME: Duration = Duration::from_secs(10);
 const REPORTS_PER_ROUND: u32 = 8;
 /// At the start of a session, ordinary repair usually makes the roots equal within this time, for far fewer bytes.
 const ROOTS_AWAITED_FOR: Duration = Duration::from_secs(3);
-/// Gathers changes of a tree into one report.
-const TREE_DELAY: Duration = Duration::from_millis(20);
 /// While a tree carries the rounds, the other neighbours get a report no more often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// A report entry that says that the sender's bases keep the *notes* of changes, which record what an author meant.
@@ -138,10 +139,7 @@ pub(super) struct Retainer {
     round: Option<RoundTimer>,
     /// When to report to the peers.
     report_at: Option<Instant>,
-    /// The tree of each scope, in the order of [`Context::scopes`]. `None` in a small cluster.
-    trees: Option<[SpanningTree; 2]>,
-    /// When to update this node's place in the trees.
-    tree_at: Option<Instant>,
+    trees: Trees,
     /// From then on, the next report goes to all neighbours even if a tree carries the rounds.
     refresh_after: Instant,
     /// Identifies the membership from which the replica has its members.
@@ -150,10 +148,11 @@ pub(super) struct Retainer {
     sweep_at: Option<Instant>,
     /// When to start the full syncs that are needed, and check for completed ones.
     sync_at: Option<Instant>,
+    /// The earliest time at which the replica may hear again that its request is satisfied.
     replay_after: Instant,
     expire_orphans_after: Instant,
     /// Peers that have reported in their current session.
-    peers: BTreeMap<(Scope, NodeId), PeerProgress>,
+    peers: BTreeMap<(Scope, NodeId), PeerState>,
     /// Connected peers without a member record yet.
     unknown_zone: BTreeSet<NodeId>,
     purges: Purges,
@@ -189,7 +188,7 @@ struct Audience {
 struct ReceivedReport {
     root: Root,
     list: RoundList,
-    /// The digest of the peer's purged actors.
+    /// A digest of the actors that wrote the documents which the peer knows to be purged.
     purged: u64,
     /// The peer's position in the tree, and its tallies.
     branch: Branch,
@@ -197,7 +196,7 @@ struct ReceivedReport {
 
 /// What a peer has reported about one scope, and how the full syncs with it have gone.
 #[derive(Debug, Default)]
-struct PeerProgress {
+struct PeerState {
     /// The latest report, possibly not collected yet.
     report: Report,
     /// The peer's root at that report.
@@ -239,7 +238,7 @@ impl Retainer {
             InEvent::CancelHandover => self.handover.cancel(),
 
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session, now),
-            InEvent::SessionClosed => self.schedule_tree_update(now),
+            InEvent::SessionClosed => self.trees.schedule_update(now),
             InEvent::Roots { peer, roots } => self.on_roots(peer, roots, now),
             InEvent::Message { peer, session, scope, message } => {
                 self.on_message(cx, repair, (peer, session), scope, message, now)
@@ -256,7 +255,7 @@ impl Retainer {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let round_at = self.round.map(|round| round.due_at);
-        [round_at, self.report_at, self.tree_at, self.sweep_at, self.sync_at].into_iter().flatten().min()
+        [round_at, self.report_at, self.trees.poll_timeout(), self.sweep_at, self.sync_at].into_iter().flatten().min()
     }
 
     /// Sets the timers for the work that the replica has come to need. Call it after every event.
@@ -330,11 +329,12 @@ impl Retainer {
 
         let members = expected_members(membership, Faults::NONE, &zone);
         // An earlier release reports no rounds, so it never becomes a source.
-        let vouches = |node: &NodeId| !self.is_current_release(*node) && repair.catch_up(*node, &zone) == CatchUp::Done;
-        !members.is_subset(state.sources()) && !members.iter().any(vouches)
+        let is_fetched_without_rounds =
+            |node: &NodeId| !self.is_current_release(*node) && repair.catch_up(*node, &zone) == CatchUp::Done;
+        !members.is_subset(state.sources()) && !members.iter().any(is_fetched_without_rounds)
     }
 
-    /// Earlier releases take no part in a handover.
+    /// Whether the peer's reports carry [`KEEPS_NOTES`]. Other peers take no part in rounds or in a handover.
     fn is_current_release(&self, peer: NodeId) -> bool {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
     }
@@ -374,7 +374,7 @@ impl Retainer {
             evicted: cx.membership.evicted().len(),
         };
         let is_unchanged = self.members_version.replace(version) == Some(version);
-        let was_large = self.trees.is_some();
+        let was_large = self.trees.is_enabled();
         if was_large && is_unchanged {
             return;
         }
@@ -383,22 +383,10 @@ impl Retainer {
             let members = expected_members(cx.membership, cx.faults, scope);
             if *scope == Scope::Global {
                 let is_large = members.len() >= cx.config.membership.full_mesh;
-                if is_large {
-                    self.trees.get_or_insert_default();
-                } else {
-                    self.trees = None;
-                }
+                self.trees.set_enabled(is_large);
             }
             cx.replica.set_members(scope, members);
         }
-    }
-
-    fn tree(&self, scope: &Scope) -> Option<&SpanningTree> {
-        Some(&self.trees.as_ref()?[scope_index(scope)])
-    }
-
-    fn tree_mut(&mut self, scope: &Scope) -> Option<&mut SpanningTree> {
-        Some(&mut self.trees.as_mut()?[scope_index(scope)])
     }
 
     /// Whether reports must list all members, because no tree carries the rounds of the scope.
@@ -409,7 +397,7 @@ impl Retainer {
         scope: &Scope,
         now: Instant,
     ) -> bool {
-        let Some(tree) = self.tree(scope) else { return true };
+        let Some(tree) = self.trees.tree(scope) else { return true };
         let Some(round) = self.round else { return true };
         if tree.borders_earlier_release() {
             return true;
@@ -426,6 +414,7 @@ impl Retainer {
         !membership.departures().missing().any(|down| scope.is_held_in(&down.record.zone))
     }
 
+    /// Whether collecting the report would be worth a full sync.
     fn is_news(
         &self,
         cx: &Context<'_, impl Document>,
@@ -438,57 +427,10 @@ impl Retainer {
         cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(from, report, cx.node, needs_lists))
     }
 
-    /// Call when a tree or a tally may have changed.
-    fn schedule_tree_update(&mut self, now: Instant) {
-        if self.trees.is_some() {
-            self.tree_at.get_or_insert(now + TREE_DELAY);
-        }
-    }
-
     /// Finds this node's place in the tree, and reports to the neighbours for which something has changed.
     fn update_tree(&mut self, cx: &mut Context<'_, impl Document>, scope: &Scope, now: Instant) {
-        let mut peers = cx.holders(scope);
-        let Some(tree) = self.tree_mut(scope) else { return };
-        let Some(state) = cx.replica.scope_state(scope) else { return };
-
-        tree.retain(|peer| cx.sessions.of(peer).is_some());
-        let borders_on_earlier = peers.iter().any(|(_, session)| !knows_trees(cx, *session));
-        tree.choose_parent(cx.node, state.rounds(), borders_on_earlier);
-
-        // Only at the top is this the tally of all members. Elsewhere the replica ignores it.
-        let own = Report { all: Some(tree.subtree(cx.node, state.rounds())), ..Report::default() };
-        cx.replica.collect(scope, cx.node, &own, now);
-
-        peers.retain(|&(peer, session)| self.has_new_branch_for(cx, scope, peer, session));
+        let peers = self.trees.update(cx, scope, now);
         self.send_report(cx, scope, &peers, now);
-    }
-
-    /// What to tell the peer about the tree. `None` unless the peer takes part in one.
-    fn branch(
-        &self,
-        cx: &Context<'_, impl Document>,
-        scope: &Scope,
-        peer: NodeId,
-        session: SessionId,
-    ) -> Option<Branch> {
-        let tree = self.tree(scope)?;
-        if !knows_trees(cx, session) {
-            return None;
-        }
-
-        let state = if has_losses(cx, scope) { None } else { cx.replica.scope_state(scope) };
-        Some(tree.branch(cx.node, peer, state.map(|state| state.rounds())))
-    }
-
-    fn has_new_branch_for(
-        &self,
-        cx: &Context<'_, impl Document>,
-        scope: &Scope,
-        peer: NodeId,
-        session: SessionId,
-    ) -> bool {
-        let Some(branch) = self.branch(cx, scope, peer, session) else { return false };
-        self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &branch))
     }
 
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
@@ -501,7 +443,7 @@ impl Retainer {
         if take_due(&mut self.report_at, now) {
             self.report_to_all(cx, now);
         }
-        if take_due(&mut self.tree_at, now) && !cx.has_left {
+        if self.trees.take_due_update(now) && !cx.has_left {
             for scope in cx.scopes {
                 self.update_tree(cx, scope, now);
             }
@@ -542,7 +484,7 @@ impl Retainer {
         cx.replica.advance_rounds(is_joining, now);
         cx.replica.review_unplaced(now, cx.stats);
         self.report_at = Some(now);
-        self.schedule_tree_update(now);
+        self.trees.schedule_update(now);
 
         if self.expire_orphans_after <= now {
             self.expire_orphans_after = now + ORPHAN_LIFETIME;
@@ -567,10 +509,8 @@ impl Retainer {
             self.witnesses.forget(peer, &scope);
             self.peers.remove(&(scope, peer));
         }
-        for tree in self.trees.iter_mut().flatten() {
-            tree.retain(|other| other != peer);
-        }
-        self.schedule_tree_update(now);
+        self.trees.forget(peer);
+        self.trees.schedule_update(now);
 
         self.send_report(cx, &Scope::Global, &[(peer, session)], now);
         self.unknown_zone.insert(peer);
@@ -652,10 +592,8 @@ impl Retainer {
         compare_purged(cx, from, &scope, purged);
 
         self.update_members(cx);
-        if let Some(tree) = self.tree_mut(&scope) {
-            tree.handle_branch(peer, branch);
-        }
-        self.schedule_tree_update(now);
+        self.trees.handle_branch(&scope, peer, branch);
+        self.trees.schedule_update(now);
 
         // This node collects the report at once if it holds all that the peer held. Otherwise news needs a full sync.
         let report = Report { list, subtree: branch.subtree, all: branch.all };
@@ -727,7 +665,7 @@ impl Retainer {
         }
 
         cx.replica.collect(scope, from, report, now);
-        self.schedule_tree_update(now);
+        self.trees.schedule_update(now);
     }
 
     /// Starts due full syncs and reports completed ones to the replica.
@@ -736,20 +674,20 @@ impl Retainer {
         let may_replay = !has_queued_rebuilds && self.replay_after <= now;
 
         for scope in cx.scopes {
-            let wanted = pending_sync_request(cx, scope).unwrap_or(NO_REQUEST);
+            let request = pending_sync_request(cx, scope).unwrap_or(NO_REQUEST);
             let mut holders = cx.holders(scope);
             holders.sort_by_cached_key(|(node, _)| repair::distance(cx, *node));
             for (node, _) in holders {
                 self.collect_if_reached(cx, repair, scope, node, now);
-                self.start_sync_if_needed(cx, repair, scope, node, wanted, now);
+                self.start_sync_if_needed(cx, repair, scope, node, request, now);
             }
 
             // A node that has not met its cluster cannot tell that no peer has its damaged documents.
             let is_unsure = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
-            if wanted != NO_REQUEST && may_replay && !is_unsure && self.is_synced(cx, repair, scope, wanted) {
+            if request != NO_REQUEST && may_replay && !is_unsure && self.is_synced(cx, repair, scope, request) {
                 self.replay_after = now + REPLAY_INTERVAL;
                 let has_witness = self.witnesses.has_witness(cx, scope);
-                cx.replica.on_synced(scope, Synced { wanted, has_witness }, now, cx.stats);
+                cx.replica.on_synced(scope, Synced { wanted: request, has_witness }, now, cx.stats);
             }
         }
     }
@@ -775,24 +713,24 @@ impl Retainer {
         }
     }
 
-    /// Starts a full sync with a peer if the replica waits for the sync numbered `wanted`, or the peer has news.
+    /// Starts a full sync with a peer if the replica waits for the sync numbered `request`, or the peer has news.
     fn start_sync_if_needed(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
         scope: &Scope,
         node: NodeId,
-        wanted: u64,
+        request: u64,
         now: Instant,
     ) {
         let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
-        let is_awaited = peer.synced < wanted;
+        let is_awaited = peer.synced < request;
         if !is_awaited && !self.is_news(cx, scope, node, &peer.report, now) {
             return;
         }
 
         if peer.retry_after <= now && (is_awaited || peer.awaits_roots_until <= now) {
-            let sync = FullSync { report: peer.report.clone(), wanted };
+            let sync = FullSync { report: peer.report.clone(), wanted: request };
             repair.handle(cx, repair::InEvent::FullSync { peer: node, scope, sync }, now);
         }
 
@@ -800,13 +738,13 @@ impl Retainer {
         self.sync_at = Some(now + SYNC_RETRY);
     }
 
-    /// Whether the sync numbered `wanted` is complete with every connected peer, and with at least one if the scope has
-    /// other members.
-    fn is_synced(&self, cx: &Context<'_, impl Document>, repair: &Repair, scope: &Scope, wanted: u64) -> bool {
+    /// Whether the sync numbered `request` is complete with every connected peer, and with at least one if the scope
+    /// has other members.
+    fn is_synced(&self, cx: &Context<'_, impl Document>, repair: &Repair, scope: &Scope, request: u64) -> bool {
         let Some(state) = cx.replica.scope_state(scope) else { return false };
         let root = cx.replica.index().root(scope);
         let is_synced = |(node, _): &PeerSession| match self.peers.get(&(scope.clone(), *node)) {
-            Some(peer) => peer.synced >= wanted && !state.is_comparing(*node),
+            Some(peer) => peer.synced >= request && !state.is_comparing(*node),
             // An earlier version runs no full sync.
             None => repair.in_sync(scope, root).any(|peer| peer == *node),
         };
@@ -870,48 +808,9 @@ impl Retainer {
             SenderFlags { has_never_fetched, has_doubts: cx.replica.has_doubts(scope), lacks_zone }
                 .append_to(&mut list);
             list.push(KEEPS_NOTES);
-            self.send_list(cx, scope, peers, root, list, purged);
+            self.trees.send_with_branches(cx, scope, peers, root, list, purged);
         }
     }
-
-    /// Sends one list to `peers`. Each peer that takes part in the tree also gets its branch.
-    fn send_list(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        scope: &Scope,
-        peers: Vec<PeerSession>,
-        root: Sum,
-        list: RoundList,
-        purged: u64,
-    ) {
-        let mut without_branch = Vec::new();
-        for (peer, session) in peers {
-            // A congested session drops the message, so its branch must not count as told.
-            if let Some(branch) = self.branch(cx, scope, peer, session)
-                && !cx.is_congested(session)
-            {
-                if let Some(tree) = self.tree_mut(scope) {
-                    tree.on_told(peer, branch);
-                }
-                let message = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
-                send_history(cx, &[(peer, session)], scope, &message);
-            } else {
-                without_branch.push((peer, session));
-            }
-        }
-
-        send_history(cx, &without_branch, scope, &HistoryMessage::Progress { root, list, purged });
-    }
-}
-
-/// Whether the peer's release takes part in trees. They need the same wire version as hints.
-fn knows_trees(cx: &Context<'_, impl Document>, session: SessionId) -> bool {
-    cx.sessions.takes_hints(session)
-}
-
-/// Whether this node may have lost data of the scope. It then reports no rounds, so that no peer counts it as a source.
-fn has_losses(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
-    cx.replica.is_healing() || cx.replica.has_doubts(scope) || cx.replica.has_lost_commits(scope)
 }
 
 /// The number of the replica's request for full syncs, while it waits for them.

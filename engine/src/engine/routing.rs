@@ -6,6 +6,8 @@
 //!
 //! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] routes both at the end of each
 //! call into the engine.
+//!
+//! A *delivery* is a group of changes from a peer. Its *ticket* lets the replica report when all of them are durable.
 
 use super::context::context;
 use super::expiry::Expirer;
@@ -124,9 +126,9 @@ impl<D: Document> Engine<D> {
     /// The member table is written whole, so a larger one is saved less often.
     fn schedule_members_save(&mut self, now: Instant) {
         planted!(self.faults, MembersUnsaved, return);
-        if self.started && self.save_members.is_none() && self.membership.take_dirty() {
+        if self.started && self.save_members_at.is_none() && self.membership.take_dirty() {
             let intervals = u32::try_from(self.membership.known() / MEMBERS_SAVED_AT_ONCE).unwrap_or(u32::MAX);
-            self.save_members = Some(now + MEMBERS_SAVE * intervals.max(1));
+            self.save_members_at = Some(now + MEMBERS_SAVE * intervals.max(1));
         }
     }
 
@@ -243,7 +245,7 @@ impl<D: Document> Engine<D> {
             Effect::Started => self.on_started(now),
             // Fatal during startup. Later, the next save retries it.
             Effect::NodeRefused if !self.started => self.emit(Event::StorageFailed),
-            Effect::NodeRefused => self.save_node = true,
+            Effect::NodeRefused => self.is_record_unsaved = true,
 
             Effect::Durable { authored, mut edits } => {
                 for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
@@ -337,7 +339,7 @@ impl<D: Document> Engine<D> {
 
     fn on_member_changed(&mut self, change: MemberChange, now: Instant) {
         self.run_repair(repair::InEvent::PeersChanged, now);
-        self.schedule_sweep(now);
+        self.schedule_idle_check(now);
         self.emit(Event::Member(change));
 
         // Some damaged documents are unreadable until they are healed. The next stability round would refresh the

@@ -12,6 +12,10 @@
 //! 3. While the circuit lasts, neither end dials the other until [`Engine::allow_direct_route`].
 //!
 //! If no member can carry the circuit, the direct session stays.
+//!
+//! A *boot* is one run of a node. A large cluster forms a *partial mesh*: a node keeps sessions only to some members,
+//! its *neighbours*, and closes the others when they are idle. A *foreign* peer has the cluster key but another cluster
+//! id.
 
 mod table;
 
@@ -36,7 +40,7 @@ use crate::wire::{BadFrame, Frame};
 const COLLISION_WINDOW: Duration = Duration::from_secs(7);
 /// How much longer the higher node id waits before it opens a standby circuit. Two at once would close each other.
 const CIRCUIT_COURTESY: Duration = Duration::from_secs(5);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT_CROWDED: Duration = Duration::from_secs(5);
 /// Above this count, the shorter idle timeout applies.
@@ -330,7 +334,7 @@ impl<D: Document> Engine<D> {
             self.close_session(old, "replaced by a newer session", now);
         }
         self.sessions.set_active(peer, id, now);
-        self.schedule_sweep(now);
+        self.schedule_idle_check(now);
 
         let route = self.sessions.get(id).map(|session| session.route.clone()).unwrap_or_default();
         self.membership.on_session_opened(peer, route, now);
@@ -506,14 +510,14 @@ impl<D: Document> Engine<D> {
     }
 
     /// Only a partial mesh closes idle sessions, and only at the opener, which knows that they were temporary.
-    pub(super) fn schedule_sweep(&mut self, now: Instant) {
-        if self.sweep_at.is_none() && !self.membership.is_full_mesh() {
-            self.sweep_at = Some(now + SWEEP_INTERVAL);
+    pub(super) fn schedule_idle_check(&mut self, now: Instant) {
+        if self.idle_check_at.is_none() && !self.membership.is_full_mesh() {
+            self.idle_check_at = Some(now + IDLE_CHECK_INTERVAL);
         }
     }
 
     pub(super) fn close_idle_sessions(&mut self, now: Instant) {
-        if !take_due(&mut self.sweep_at, now) || self.membership.is_full_mesh() {
+        if !take_due(&mut self.idle_check_at, now) || self.membership.is_full_mesh() {
             return;
         }
 
@@ -528,7 +532,7 @@ impl<D: Document> Engine<D> {
         }
 
         if kept.into_iter().any(|(peer, session)| self.is_temporary(peer, session)) {
-            self.schedule_sweep(now);
+            self.schedule_idle_check(now);
         }
     }
 

@@ -10,6 +10,9 @@
 //! | [`Engine::complete_from`] is `None` | is in any of these three states |
 //! | [`Engine::is_catching_up`] | is in its first sync, or is a replacement that is joining |
 //! | [`Engine::is_partial`] | is catching up, or may lack documents of its zone |
+//!
+//! A *replacement* is a node restored from a backup, in place of a member of a running cluster. A *sequence number* is
+//! a position in this node's change feed. In a large cluster, a node keeps sessions only to its *neighbours*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -555,6 +558,7 @@ impl<D: Document> Engine<D> {
             let members = expected_members(&self.membership, self.faults, &Scope::Global);
             let knows_awaited = self.retainer.knows_awaited(&self.membership, &self.replica, now);
             let is_down = |node: &NodeId| self.departures().get(node).is_some();
+            // Where reports name no members, only those that are down are known to hold the round back.
             status.held_back_by.retain(|node| members.contains(node) && (knows_awaited || is_down(node)));
             if status.held_back_by.is_empty() {
                 status.held_back = Duration::ZERO;

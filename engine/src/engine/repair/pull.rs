@@ -49,7 +49,8 @@ pub(super) type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum PullTask {
-    /// Ask for hints.
+    /// Ask for hints. `settled` is the local root without the latest changes. With `may_wait`, the peer may answer
+    /// that it is busy.
     Ask { settled: Option<Settled>, may_wait: bool },
     /// Ask for the next page of news.
     News(Positions),
@@ -113,8 +114,11 @@ fn listed_bytes(documents: &[DocumentHeads]) -> usize {
 /// What the peer has answered to [`PullTask::Ask`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hinted {
+    /// The peer is catching up itself.
     Busy,
+    /// Only pushes on their way differ.
     Same,
+    /// The peer has listed its latest updates.
     News,
 }
 
@@ -256,7 +260,8 @@ impl Pull {
         self.asked.values().filter(|(task, _)| task.brings_window()).count()
     }
 
-    /// Whether another pull of the scope would fetch the same. That one skips the rest of a single long document.
+    /// Whether another pull of the scope must wait, because it would fetch the same changes. It need not wait if only
+    /// the rest of long documents is left, because it skips those.
     pub(super) fn blocks_others(&self) -> bool {
         if !self.seeks_all_differences() {
             return false;
@@ -297,12 +302,12 @@ impl Pull {
 
     pub(super) fn on_sent(&mut self, request: u32, task: PullTask, now: Instant) {
         if self.asked.is_empty() {
-            self.note_progress(now);
+            self.record_progress(now);
         }
         self.asked.insert(request, (task, now));
     }
 
-    /// The pull waits for its budget, which is no fault of the peer.
+    /// Extends the deadline while the cap on catch-up traffic pauses the pull, which is no fault of the peer.
     pub(super) fn rest_until(&mut self, at: Instant) {
         if self.asked.is_empty() {
             self.deadline = self.deadline.max(at + PULL_TIMEOUT);
@@ -358,7 +363,7 @@ impl Pull {
             self.is_complete = false;
             return;
         };
-        self.note_progress(now);
+        self.record_progress(now);
         self.hinted = Some(hinted);
         self.add_documents(missing);
 
@@ -382,7 +387,7 @@ impl Pull {
         now: Instant,
     ) {
         let Some((PullTask::Compare(prefix), _)) = self.asked.remove(&request) else { return };
-        self.note_progress(now);
+        self.record_progress(now);
         if !prefix.is_empty() {
             self.answer_bytes = self.answer_bytes.max(Some(listed_bytes(&differences.documents)));
         }
@@ -459,7 +464,7 @@ impl Pull {
         {
             self.fetches.push_front(task);
         }
-        self.note_progress(now);
+        self.record_progress(now);
     }
 
     pub(super) fn is_searching(&self, ticket: Ticket) -> bool {
@@ -476,7 +481,7 @@ impl Pull {
         now: Instant,
     ) {
         let Some((task, asked_at)) = self.asked.remove(&request) else { return };
-        self.note_progress(now);
+        self.record_progress(now);
         self.fetched += changes.len() as u64;
 
         let is_slow = now.since(asked_at) > WINDOW_WAIT_MAX;
@@ -496,7 +501,7 @@ impl Pull {
     pub(super) fn on_delivered(&mut self, ticket: Ticket, complete: bool, documents_held: u64, now: Instant) {
         let Some(continuation) = self.persisting.remove(&ticket) else { return };
         self.is_complete &= complete;
-        self.note_progress(now);
+        self.record_progress(now);
         if documents_held > self.documents_held {
             self.documents_held = documents_held;
             self.blocks_until = now + PULL_MAX;
@@ -516,7 +521,7 @@ impl Pull {
         }
     }
 
-    fn note_progress(&mut self, now: Instant) {
+    fn record_progress(&mut self, now: Instant) {
         self.progress_at = now;
         self.deadline = now + PULL_TIMEOUT;
     }

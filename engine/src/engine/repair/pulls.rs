@@ -4,6 +4,9 @@
 //! pull of the documents that are about to expire. Two pulls are *rivals* if they may fetch the same changes.
 //!
 //! A pull is *paced* if the node has a [`Budget`] for catch-up traffic and the pull must keep to it.
+//!
+//! A *repair* or full sync looks for all differences, and a *fetch* asks for named documents. A *far* peer is in
+//! another zone. *Hints* are a peer's cheap guess at what differs, which a repair tries before it compares digests.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -50,7 +53,7 @@ impl Pulls {
         self.pulls.iter()
     }
 
-    /// The pulls that are not checks.
+    /// The number of pulls that count against [`PULLS_MAX`]: all but the checks.
     pub(super) fn repairs(&self) -> usize {
         self.pulls.iter().filter(|pull| !pull.is_check()).count()
     }
@@ -127,7 +130,7 @@ impl Pulls {
         }
         let Some(session) = cx.sessions.of(peer) else { return };
 
-        // Empty heads mean unknown.
+        // The peer's heads are not known, so their list is empty.
         let mut documents = documents.map(|id| (id.clone(), Vec::new()));
         let first = PullTask::documents(documents.next().into_iter().collect());
         let mut pull = Pull::new(peer, session, scope.clone(), Purpose::Check(check), first, now);
@@ -150,7 +153,7 @@ impl Pulls {
             return;
         }
 
-        // Empty heads mean unknown.
+        // The peer's heads are not known, so their list is empty.
         let documents = vec![(document, Vec::new())];
         let has_room = self.repairs() < PULLS_MAX;
         planted!(cx.faults, FetchesUnbounded, let has_room = true);

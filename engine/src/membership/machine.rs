@@ -12,6 +12,8 @@
 //! | listed, reaped | in the member table; dropped from it, some time after failing or leaving |
 //! | stranger | a connected peer that is not in the table |
 //! | standing | the status that an update reports, with its accuser |
+//! | incarnation | the version of a record, which its member raises to refute a suspicion |
+//! | departures | what this node remembers of members that are gone; a *missing* one is still expected |
 //! | contest | a probe that verifies another node's report of a failure |
 
 mod accuse;
@@ -33,7 +35,7 @@ use super::gossip::Queue;
 use super::health::LocalHealth;
 use super::mesh::Mesh;
 use super::message::{Message, Standing, Update, Via};
-use super::probe::{self, Finding, Lower, ProbeKind, Prober};
+use super::probe::{self, Finding, ProbeContext, ProbeKind, Prober};
 use super::reaped::Reaped;
 use super::route::Route;
 use super::seeds::Seeds;
@@ -233,6 +235,7 @@ impl Membership {
         self.dialer.on_session_opened(&mut self.core, &mut self.mesh, peer, now);
 
         if self.core.is_running() {
+            // Both ends send a digest of their member table. Only one asks for the differences, so they sync once.
             let answer = self.core.me.record.node < peer;
             self.send_digest(peer, answer, now);
             self.with_prober(|prober, cx| prober.probe_by_stream(cx, peer, now));
@@ -634,13 +637,13 @@ impl Membership {
     }
 
     /// Lends the lower parts to the prober.
-    fn with_prober<T>(&mut self, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> T) -> T {
+    fn with_prober<T>(&mut self, call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> T) -> T {
         let Self { prober, core, mesh, dialer, gossip, health, clock, .. } = self;
-        call(prober, &mut Lower { core, mesh, dialer, gossip, health, clock })
+        call(prober, &mut ProbeContext { core, mesh, dialer, gossip, health, clock })
     }
 
     /// Like [`Self::with_prober`], and acts on a failed probe.
-    fn run_prober(&mut self, now: Instant, call: impl FnOnce(&mut Prober, &mut Lower<'_>) -> Option<Finding>) {
+    fn run_prober(&mut self, now: Instant, call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> Option<Finding>) {
         match self.with_prober(call) {
             Some(Finding::Unanswered { node, refused }) => self.suspect(node, refused, now),
             Some(Finding::ContestLost { node, standing }) => self.fail(node, &standing, now),

@@ -8,10 +8,16 @@
 //! A *vouch* says that the target has answered the helper, and a *nack* that it has not. Pings travel as datagrams or
 //! on a *stream*, a peer session. In a *partial mesh*, which large clusters use, most pairs have no stream. *Local
 //! health* falls when this node misses replies, and then stretches its timeouts.
+//!
+//! The [`Rotation`] chooses the targets of routine probes. A *contest* is a probe that verifies another node's report
+//! of a failure, and a *standing* is the status in such a report, with its accuser.
+
+mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::rotation::Rotation;
 use super::Status;
 use super::clock::Clock;
 use super::core::{Core, Timer};
@@ -26,12 +32,6 @@ use crate::identity::NodeId;
 use crate::sometimes;
 use crate::time::{Instant, Wall};
 
-/// Smaller zones are also probed from outside.
-const ZONE_MIN: usize = 3;
-/// How many members should probe each member of a small zone.
-const WATCHERS_MIN: usize = 3;
-/// Every nth probe targets any zone.
-const CROSS_EVERY: u64 = 10;
 const PROBES_MAX: usize = 1_024;
 const DELEGATED_MAX: usize = 256;
 /// Consecutive lost datagram probes before falling back to the stream.
@@ -52,10 +52,7 @@ pub(super) struct Prober {
     /// The probes for which this node is a helper, by the sequence number of its ping.
     delegated: BTreeMap<u32, Delegated>,
     last_seq: u32,
-    /// The members still to probe in this pass, the next one last.
-    rotation: Vec<NodeId>,
-    /// Probe intervals since startup.
-    rounds: u64,
+    rotation: Rotation,
     /// The suspect or failed member that was pinged last.
     failed_cursor: NodeId,
     /// The members whose datagram address was rotated, until the driver takes them.
@@ -63,7 +60,7 @@ pub(super) struct Prober {
 }
 
 /// The lower parts, which the prober borrows while it handles an event.
-pub(super) struct Lower<'a> {
+pub(super) struct ProbeContext<'a> {
     pub(super) core: &'a mut Core,
     pub(super) mesh: &'a mut Mesh,
     pub(super) dialer: &'a Dialer,
@@ -130,8 +127,7 @@ impl Prober {
             pending: BTreeMap::new(),
             delegated: BTreeMap::new(),
             last_seq: 0,
-            rotation: Vec::new(),
-            rounds: 0,
+            rotation: Rotation::new(),
             failed_cursor: NodeId([0; 16]),
             unanswered: BTreeSet::new(),
         }
@@ -142,50 +138,20 @@ impl Prober {
         self.last_seq
     }
 
-    pub(super) fn on_probe_due(&mut self, cx: &mut Lower<'_>, now: Instant) {
+    pub(super) fn on_probe_due(&mut self, cx: &mut ProbeContext<'_>, now: Instant) {
         cx.core.timers.arm(Timer::Probe, now + cx.core.config.probe_interval * cx.health.slowdown());
-        self.rounds += 1;
-
-        let is_cross_zone = self.rounds.is_multiple_of(CROSS_EVERY);
-        let target = if is_cross_zone { any_live(cx.core) } else { self.next_in_rotation(cx) };
-        if let Some(target) = target {
+        if let Some(target) = self.rotation.next_target(cx.core) {
             self.probe(cx, target, ProbeKind::Routine, now);
         }
     }
 
-    /// Takes the next target of this pass. At the end of a pass, shuffles the members for a new one.
-    fn next_in_rotation(&mut self, cx: &mut Lower<'_>) -> Option<NodeId> {
-        for _ in 0..2 {
-            while let Some(node) = self.rotation.pop() {
-                if cx.core.table.get(&node).is_some_and(|entry| entry.is_live() && watches(cx.core, entry)) {
-                    return Some(node);
-                }
-            }
-
-            let watched = cx.core.table.iter().filter(|entry| entry.is_live() && watches(cx.core, entry));
-            let mut round: Vec<_> = watched.map(Entry::node).collect();
-            planted!(cx.core.faults, RoundCutShort if round.len() > 1, round.pop());
-            cx.core.random.shuffle(&mut round);
-            self.rotation = round;
-        }
-        None
-    }
-
-    /// Adds a member to the current pass, at a random position.
-    pub(super) fn enter_rotation(&mut self, cx: &mut Lower<'_>, node: NodeId) {
-        let zone = cx.core.table.get(&node).map(|entry| &entry.record().zone);
-        let mine = &cx.core.me.record.zone;
-        let watched = |zone: &String| zone == mine || is_small_zone(cx.core, zone) || is_small_zone(cx.core, mine);
-        let may_watch = cx.mesh.is_full() || zone.is_some_and(watched);
-
-        if may_watch && !self.rotation.contains(&node) {
-            let position = cx.core.random.index(self.rotation.len() + 1);
-            self.rotation.insert(position, node);
-        }
+    /// Makes a member a target of routine probes.
+    pub(super) fn enter_rotation(&mut self, cx: &mut ProbeContext<'_>, node: NodeId) {
+        self.rotation.insert(cx.core, cx.mesh, node);
     }
 
     /// Starts the direct phase of a probe.
-    pub(super) fn probe(&mut self, cx: &mut Lower<'_>, target: NodeId, kind: ProbeKind, now: Instant) {
+    pub(super) fn probe(&mut self, cx: &mut ProbeContext<'_>, target: NodeId, kind: ProbeKind, now: Instant) {
         let urgent = !matches!(kind, ProbeKind::Routine);
         let contested = match kind {
             ProbeKind::Contest(contested) => Some(contested),
@@ -225,7 +191,7 @@ impl Prober {
     }
 
     /// Repeats a pending probe on a newly opened stream.
-    pub(super) fn probe_by_stream(&self, cx: &mut Lower<'_>, peer: NodeId, now: Instant) {
+    pub(super) fn probe_by_stream(&self, cx: &mut ProbeContext<'_>, peer: NodeId, now: Instant) {
         if cx.mesh.is_full() {
             return;
         }
@@ -240,7 +206,7 @@ impl Prober {
     }
 
     /// Ends a probe whose direct phase has timed out, or starts its indirect phase.
-    pub(super) fn on_direct_timeout(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
+    pub(super) fn on_direct_timeout(&mut self, cx: &mut ProbeContext<'_>, seq: u32, now: Instant) -> Option<Finding> {
         let Probe { target, contested, sent, timeout, .. } = *self.pending.get(&seq)?;
         let Some(entry) = cx.core.table.get(&target).filter(|entry| entry.is_live()) else {
             self.pending.remove(&seq);
@@ -284,7 +250,7 @@ impl Prober {
     }
 
     /// Ends a probe whose indirect phase has timed out too.
-    pub(super) fn on_indirect_timeout(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Finding> {
+    pub(super) fn on_indirect_timeout(&mut self, cx: &mut ProbeContext<'_>, seq: u32, now: Instant) -> Option<Finding> {
         let probe = self.pending.remove(&seq)?;
         planted!(cx.core.faults, ProbeKept, self.pending.insert(seq, probe.clone()));
 
@@ -311,7 +277,7 @@ impl Prober {
     }
 
     /// A refused connection ends a probe that has already missed its direct reply. Otherwise it starts one.
-    pub(super) fn on_refused(&mut self, cx: &mut Lower<'_>, node: NodeId, now: Instant) -> Option<Finding> {
+    pub(super) fn on_refused(&mut self, cx: &mut ProbeContext<'_>, node: NodeId, now: Instant) -> Option<Finding> {
         if let Some(seq) = self.indirect_probe_of(node) {
             sometimes!("probe settled by refusal");
             self.pending.remove(&seq);
@@ -326,7 +292,7 @@ impl Prober {
 
     pub(super) fn on_ack(
         &mut self,
-        cx: &mut Lower<'_>,
+        cx: &mut ProbeContext<'_>,
         from: NodeId,
         via: Via,
         seq: u32,
@@ -379,7 +345,7 @@ impl Prober {
     }
 
     /// Counts a lost datagram probe. After several, moves on to the member's next datagram address.
-    fn record_unanswered(&mut self, cx: &mut Lower<'_>, node: NodeId) {
+    fn record_unanswered(&mut self, cx: &mut ProbeContext<'_>, node: NodeId) {
         let Some(entry) = cx.core.table.get_mut(&node) else { return };
         let link = entry.link_mut();
         link.unanswered += 1;
@@ -393,7 +359,7 @@ impl Prober {
     }
 
     /// Ends a probe that has succeeded.
-    fn finish(&mut self, cx: &mut Lower<'_>, seq: u32, now: Instant) -> Option<Probe> {
+    fn finish(&mut self, cx: &mut ProbeContext<'_>, seq: u32, now: Instant) -> Option<Probe> {
         let probe = self.pending.remove(&seq)?;
         cx.core.timers.disarm(&Timer::ProbeDirect(seq));
         cx.core.timers.disarm(&Timer::ProbeEnd(seq));
@@ -404,7 +370,7 @@ impl Prober {
     /// Pings `target` as a helper of `origin`.
     pub(super) fn on_ping_req(
         &mut self,
-        cx: &mut Lower<'_>,
+        cx: &mut ProbeContext<'_>,
         origin: NodeId,
         via: Via,
         seq: u32,
@@ -432,14 +398,14 @@ impl Prober {
         cx.core.timers.arm(Timer::Delegated(own_seq), now + timeout);
     }
 
-    pub(super) fn on_delegated_missed(&mut self, cx: &mut Lower<'_>, seq: u32) {
+    pub(super) fn on_delegated_missed(&mut self, cx: &mut ProbeContext<'_>, seq: u32) {
         if let Some(probe) = self.delegated.remove(&seq) {
             sometimes!("helper in vain");
             cx.core.send(probe.origin, probe.via, Message::Nack { seq: probe.seq });
         }
     }
 
-    pub(super) fn on_indirect_ack(&mut self, cx: &mut Lower<'_>, from: NodeId, seq: u32, now: Instant) {
+    pub(super) fn on_indirect_ack(&mut self, cx: &mut ProbeContext<'_>, from: NodeId, seq: u32, now: Instant) {
         if self.pending.get(&seq).is_some_and(|probe| probe.indirect && probe.target != from) {
             sometimes!("saved by a helper");
             // Indirect acknowledgements may always beat the stream, so they count as datagram losses too.
@@ -458,7 +424,7 @@ impl Prober {
 
     /// Pings suspect and failed members in turn. Regular probes are too slow after a partition, because local health is
     /// poor.
-    pub(super) fn on_failed_due(&mut self, cx: &mut Lower<'_>, now: Instant) {
+    pub(super) fn on_failed_due(&mut self, cx: &mut ProbeContext<'_>, now: Instant) {
         let missed = |entry: &Entry| matches!(entry.status, Status::Suspect | Status::Failed);
         let Some(node) = cx.core.table.next_after(&self.failed_cursor, missed) else {
             return;
@@ -482,14 +448,14 @@ impl Prober {
     }
 }
 
-pub(super) fn on_ping(cx: &mut Lower<'_>, from: NodeId, via: Via, seq: u32, now: Instant) {
+pub(super) fn on_ping(cx: &mut ProbeContext<'_>, from: NodeId, via: Via, seq: u32, now: Instant) {
     let updates = cx.gossip.piggyback(cx.core, &from, via, now);
     let view = cx.core.view();
     let clock = cx.clock.wall(cx.core, now);
     cx.core.send(from, via, Message::Ack { seq, view, clock, updates });
 }
 
-fn ping(cx: &mut Lower<'_>, to: NodeId, via: Via, seq: u32, now: Instant) {
+fn ping(cx: &mut ProbeContext<'_>, to: NodeId, via: Via, seq: u32, now: Instant) {
     let updates = cx.gossip.piggyback(cx.core, &to, via, now);
     let view = cx.core.view();
     cx.core.send(to, via, Message::Ping { seq, view, updates });
@@ -507,51 +473,6 @@ fn judge_contest(core: &Core, entry: &Entry, contested: Contested, sent: Instant
 
     sometimes!("contest lost");
     Some(Finding::ContestLost { node: entry.node(), standing: contested.standing })
-}
-
-fn any_live(core: &mut Core) -> Option<NodeId> {
-    let position = core.random.index(core.table.len());
-    core.table.iter_from_position(position).find(|entry| entry.is_live()).map(Entry::node)
-}
-
-/// Whether this node probes `entry`. Members probe their own zone, and small zones probe each other. If that gives
-/// too few probers, rendezvous hashing adds more.
-fn watches(core: &Core, entry: &Entry) -> bool {
-    let own_zone = &core.me.record.zone;
-    let its_zone = &entry.record().zone;
-    if own_zone == its_zone {
-        return true;
-    }
-
-    if is_small_zone(core, own_zone) {
-        is_small_zone(core, its_zone) || members_in_small_zones(core) <= WATCHERS_MIN
-    } else {
-        is_small_zone(core, its_zone)
-            && members_in_small_zones(core) <= WATCHERS_MIN
-            && is_rendezvous_watcher(core, entry)
-    }
-}
-
-/// Whether this node is among the [`WATCHERS_MIN`] live members with the lowest hash for `entry`.
-fn is_rendezvous_watcher(core: &Core, entry: &Entry) -> bool {
-    let weight = |prober: &NodeId| {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&entry.node().0).update(&prober.0);
-        *hasher.finalize().as_bytes()
-    };
-    let own_weight = weight(&core.me.record.node);
-
-    let others = core.table.iter().filter(|other| other.is_live() && other.node() != entry.node());
-    let lighter = others.filter(|other| weight(&other.node()) < own_weight);
-    lighter.take(WATCHERS_MIN).count() < WATCHERS_MIN
-}
-
-/// Counts the live members of all small zones, including this node.
-fn members_in_small_zones(core: &Core) -> usize {
-    let mine = &core.me.record.zone;
-    sometimes!("watched across zones");
-    let own = usize::from(is_small_zone(core, mine));
-    own + core.table.zones().filter(|(zone, _)| is_small_zone(core, zone)).map(|(_, count)| count).sum::<usize>()
 }
 
 fn timeout_of(core: &Core, entry: &Entry) -> Duration {
@@ -589,9 +510,4 @@ fn miss_datagram(core: &mut Core, node: NodeId) {
         link.datagrams = false;
         link.datagrams_missed = 0;
     }
-}
-
-fn is_small_zone(core: &Core, zone: &str) -> bool {
-    let own = usize::from(core.me.record.zone == zone);
-    core.table.live_in(zone) + own < ZONE_MIN
 }

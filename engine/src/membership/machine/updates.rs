@@ -10,6 +10,9 @@
 //!
 //! A record is *first-hand* if its member sent it, and *second-hand* if another member gossiped it. A member *disowns*
 //! a version that is too high to outbid, by insisting on its first-hand record.
+//!
+//! An update's *standing* is the status that it claims, with its accuser and age. A *brief* update leaves the record
+//! out. To *install* a state is to write it into the table, and to *contest* a failure is to probe the member first.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,9 @@
 //!
 //! A *row* is a key and its value in the store. A document has one row for its *record*, which summarises it, and one
 //! for each change.
+//!
+//! A *purged actor* is an actor whose document was purged. A *countdown* tracks the time to live that one change has
+//! set.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -244,8 +247,8 @@ impl ArchivedDocument {
             return None;
         }
 
-        let root = AutomergeDocument::genesis_hash(self.id());
-        let log = StoredLog::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
+        let genesis = AutomergeDocument::genesis_hash(self.id());
+        let log = StoredLog::read::<AutomergeDocument>(&rows, None, &genesis, Faults::default())?.log?;
         Some(DerivedExpiry {
             countdowns: Countdowns::from_log(&log, None, &countdowns, Some(0)),
             expired: log.is_expired(),

@@ -28,6 +28,9 @@
 //! request is a *waiter*. An operator's review of quarantined changes overtakes incoming changes, and so does a request
 //! that has waited for two trials. The task that ends healing waits for incoming changes. [`Documents::next_step`] says
 //! which may go on.
+//!
+//! A *task* is maintenance of the stored log, such as a trim or a purge. An *orphan* is a change whose dependencies
+//! have not arrived. *Compaction* replaces old changes in memory with a snapshot.
 
 pub(crate) mod admit;
 pub(crate) mod append;
@@ -126,7 +129,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Call when the secret changes, and with it every [`DocKey`].
+    /// Call when the node adopts another cluster's secret, which changes every [`DocKey`].
     pub(crate) fn forget_all(&mut self, limits: &Limits, faults: Faults) {
         let Self { cache, orphans, .. } = Self::new(limits, faults);
         self.cache = cache;

@@ -133,7 +133,7 @@ impl<D: Document> Replica<D> {
     }
 
     pub(crate) const fn set_short_of_space(&mut self, is_short: bool) {
-        self.store.set_short(is_short);
+        self.store.set_short_of_space(is_short);
     }
 
     pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {

@@ -6,11 +6,15 @@
 //! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its
 //!    [`actors`].
 //!
-//! This part never keeps an edit. What builds on dropped history belongs to the recovery part.
+//! Late edits, which build on dropped history, are left to the recovery part.
 //!
 //! An *index position* is the sequence number that this node gives to each update of a document. A *mark* records how
 //! many changes a document had at a position. A *full sync* is a repair after which this node holds all that the peer
 //! held.
+//!
+//! A peer's *report* says which rounds the members have reached. This node *collects* it once it holds the peer's data,
+//! and the members in it become *sources*. A *purged actor* is an actor whose document was purged. *Uptime* is the
+//! running time of all of this node's runs.
 
 pub(crate) mod actors;
 mod expiry;
@@ -67,7 +71,7 @@ pub(crate) struct Retained<D> {
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
     /// The last number of an unplaced edit or damage report. It is stored with the rounds.
-    last_report: u64,
+    last_problem_number: u64,
     /// When a document that expires was last written again.
     renewed_at: Option<Instant>,
     /// Collection patterns that keep the full retention, even for documents with a TTL.
@@ -87,7 +91,7 @@ pub(crate) struct ScopeState {
     actors: OwnActors,
     /// Peers whose purged actors this node may lack. Their new documents may reuse the names of purged documents.
     uncompared: BTreeSet<NodeId>,
-    /// Rises when unplaced edits or damage need a full sync.
+    /// The number of the latest request for a full sync, which unplaced edits and damage need. Zero before the first.
     syncs_wanted: u64,
     synced: Synced,
     /// The servers whose data this node has fetched at some time. It can confirm only their doubtful documents.
@@ -113,7 +117,7 @@ pub(crate) struct StoredRetained {
     sources: BTreeMap<Scope, BTreeSet<NodeId>>,
     purged: BTreeMap<Scope, PurgedActors>,
     marks: BTreeMap<DocKey, Marks>,
-    last_report: u64,
+    last_problem_number: u64,
     jumped_ms: Option<u64>,
 }
 
@@ -121,7 +125,7 @@ impl StoredRetained {
     /// Reads a row of [`Table::Meta`], if it belongs to this part.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == HISTORY {
-            (self.timeline, self.rounds, self.last_report) = decode(Table::Meta, value)?;
+            (self.timeline, self.rounds, self.last_problem_number) = decode(Table::Meta, value)?;
         } else if key == SOURCES {
             self.sources = decode(Table::Meta, value)?;
         } else if key == JUMPED {
@@ -140,8 +144,10 @@ impl StoredRetained {
         self.timeline.position()
     }
 
-    /// Starts the part. `last_report` is the greatest number among the stored unplaced edits and damage reports.
-    pub(crate) fn open<D>(mut self, store: &mut Store, last_report: Option<u64>) -> Retained<D> {
+    /// Starts the part.
+    ///
+    /// `last_problem_number` is the greatest number among the stored unplaced edits and damage reports.
+    pub(crate) fn open<D>(mut self, store: &mut Store, last_problem_number: Option<u64>) -> Retained<D> {
         self.timeline.has_reached(store.index().deadlines().last_start_ms());
         if let Some(jumped_ms) = &mut self.jumped_ms {
             // After a jump, the clock counts again for the deadlines that a later run stores.
@@ -153,7 +159,7 @@ impl StoredRetained {
         for scope in store.author().scopes() {
             let mut state = self.take_scope(store.author(), &scope);
             // Stored unplaced edits and damage reports wait for a full sync.
-            if last_report.is_some() {
+            if last_problem_number.is_some() {
                 state.syncs_wanted = 1;
             }
             scopes.insert(scope, state);
@@ -169,7 +175,7 @@ impl StoredRetained {
             is_marking: false,
             trim: None,
             announced: VecDeque::new(),
-            last_report: self.last_report.max(last_report.unwrap_or(0)),
+            last_problem_number: self.last_problem_number.max(last_problem_number.unwrap_or(0)),
             renewed_at: None,
             kept_whole: BTreeSet::new(),
             jumped_ms: self.jumped_ms,
@@ -281,7 +287,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Counts a peer's report. This node must hold everything that the peer held when it sent that report.
+    /// Collects a peer's report. This node must hold everything that the peer held when it sent that report.
     pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, from: NodeId, report: &Report, now: Instant) {
         let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
         let has_more = rounds.collect(from, report, store.author().node(), self.timeline.clock_ms(now));
@@ -303,14 +309,14 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Enters the next round in each scope whose members have all reported, and plans its sweep. Unless `is_settled`,
+    /// Enters the next round in each scope whose members have all reported, and plans its sweep. Unless `has_all_data`,
     /// this node may lack data, so it stays in its round.
-    pub(crate) fn advance_rounds(&mut self, store: &mut Store, is_settled: bool, now: Instant) {
+    pub(crate) fn advance_rounds(&mut self, store: &mut Store, has_all_data: bool, now: Instant) {
         let position = store.index().sequence();
         self.timeline.tick(position, now);
         self.is_marking = D::COMPACTS && self.marked < position;
 
-        if is_settled {
+        if has_all_data {
             let clock_ms = self.timeline.clock_ms(now);
             let scopes: Vec<Scope> = self.scopes.keys().cloned().collect();
             for scope in scopes {
@@ -331,7 +337,7 @@ impl<D: Document> Retained<D> {
         }
         self.timeline.tick(store.index().sequence(), now);
         let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
-        store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_report))));
+        store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_problem_number))));
         if let Some(jumped_ms) = &self.jumped_ms {
             store.write(meta_write(JUMPED, &[], Some(jumped_ms)));
         }
@@ -370,8 +376,8 @@ impl<D: Document> Retained<D> {
 
     /// The number for a new unplaced edit or damage report.
     pub(crate) fn next_report_number(&mut self) -> u64 {
-        self.last_report += 1;
-        self.last_report
+        self.last_problem_number += 1;
+        self.last_problem_number
     }
 
     /// Asks for a full sync that begins after this call.
@@ -393,7 +399,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Forgets the counted reports, because this node may no longer hold what they stand for, and asks for full syncs.
+    /// Forgets the collected reports, because this node may no longer hold their data, and asks for full syncs.
     pub(crate) fn on_data_lost(&mut self) {
         for state in self.scopes.values_mut() {
             state.rounds.forget_collected();

@@ -68,7 +68,7 @@ pub(crate) struct Store {
     phase: StartupPhase,
     disk: Disk,
     /// Only the store's reserve is left. It is for deletes, trimming and purges.
-    is_short: bool,
+    is_short_of_space: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
     removed: Removed,
@@ -76,6 +76,7 @@ pub(crate) struct Store {
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents, which repair skips.
     recent: RecentPushes,
+    /// The positions of the latest deletes that a deadline has caused.
     expiries: RecentExpiries,
     possible_conflicts: PossibleConflicts,
 }
@@ -139,7 +140,7 @@ impl Store {
             batches: Batches::new(),
             phase: StartupPhase::Starting,
             disk: Disk::Working,
-            is_short: false,
+            is_short_of_space: false,
             sequence,
             removed: Removed { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
@@ -161,7 +162,7 @@ impl Store {
         &self.author
     }
 
-    /// Call after discarding changes that may be this node's. Their sequence numbers must not name other changes.
+    /// Call after discarding changes that may be this node's. Their actor and `seq` must not name other changes.
     pub(crate) fn renew_actors(&mut self) {
         self.author.renew_actors();
     }
@@ -217,15 +218,15 @@ impl Store {
 
     /// Whether the disk has refused the last batch, or takes only writes that free space.
     pub(crate) const fn is_full(&self) -> bool {
-        matches!(self.disk, Disk::Full { .. }) || self.is_short
+        matches!(self.disk, Disk::Full { .. }) || self.is_short_of_space
     }
 
-    pub(crate) const fn is_short(&self) -> bool {
-        self.is_short
+    pub(crate) const fn is_short_of_space(&self) -> bool {
+        self.is_short_of_space
     }
 
-    pub(crate) const fn set_short(&mut self, is_short: bool) {
-        self.is_short = is_short;
+    pub(crate) const fn set_short_of_space(&mut self, is_short_of_space: bool) {
+        self.is_short_of_space = is_short_of_space;
     }
 
     /// Whether the disk is full, and it is too early for another attempt.
@@ -234,7 +235,7 @@ impl Store {
     }
 
     /// Whether the pending writes have reached their limit.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_write_queue_full(&self) -> bool {
         self.batches.bytes_waiting() >= self.limits.persist_bytes
     }
 

@@ -11,6 +11,10 @@
 //!
 //! The *log* is the metadata of the changes, and the *content* is the result of applying them. A *job* may run on
 //! another thread. The first application of a peer's change is its *trial*, and a failure quarantines it.
+//!
+//! A *row* is one stored change, and its `order` is its index in the log. A *cut* is the point in the log up to which a
+//! snapshot reaches, and to *compact* is to take a new snapshot. A *waiter* is a queued request, whose costly part a
+//! job can *prepare*.
 
 use bytes::Bytes;
 

@@ -7,6 +7,8 @@
 //! A peer asks either for a range of keys, and gets the rows as they are stored, or for documents, each with the heads
 //! that it holds. Each such document has up to two [stages](Stage): a scan finds the changes that the peer lacks, and
 //! then these are sent.
+//!
+//! A *window* is one page of changes. A change's `order` is its index in the log.
 
 use std::collections::{BTreeMap, VecDeque};
 

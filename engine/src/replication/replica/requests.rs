@@ -48,7 +48,7 @@ impl<D: Document> Replica<D> {
             return Err(EditError::StorageFailed);
         }
         // The store's reserve is only for writes that lead to free space.
-        if self.store.is_backing_off(now) || (self.store.is_short() && request.edit != Edit::Delete) {
+        if self.store.is_backing_off(now) || (self.store.is_short_of_space() && request.edit != Edit::Delete) {
             sometimes!("edit refused while full");
             return Err(EditError::DiskFull);
         }
@@ -56,7 +56,7 @@ impl<D: Document> Replica<D> {
             return Err(EditError::NotHeldHere);
         }
 
-        let crowded = self.store.is_crowded();
+        let crowded = self.store.is_write_queue_full();
         planted!(self.store.faults(), PersistUnbounded, let crowded = false);
         if self.waiting() >= self.store.limits().waiters || crowded {
             sometimes!("edit refused as busy");
@@ -136,7 +136,7 @@ impl<D: Document> Replica<D> {
             Err(ReadError::NotHeldHere) => Err(ReviewError::NotHeldHere),
             Err(_) => Err(ReviewError::Busy),
             Ok(()) if self.store.is_failed() => Err(ReviewError::StorageFailed),
-            Ok(()) if self.store.is_backing_off(now) || self.store.is_short() => Err(ReviewError::DiskFull),
+            Ok(()) if self.store.is_backing_off(now) || self.store.is_short_of_space() => Err(ReviewError::DiskFull),
             Ok(()) if !self.index().contains(key) => Err(ReviewError::NotFound),
             Ok(()) => Ok(()),
         }
@@ -222,12 +222,14 @@ impl<D: Document> Replica<D> {
     /// Whether the queues and the disk can take these changes of a peer.
     fn has_room_for(&self, changes: &[Bytes], now: Instant) -> bool {
         let is_queue_full = self.open.incoming_bytes() >= self.store.limits().incoming_bytes;
-        if is_queue_full || self.store.is_crowded() || self.store.is_failed() || self.store.is_backing_off(now) {
+        if is_queue_full || self.store.is_write_queue_full() || self.store.is_failed() || self.store.is_backing_off(now)
+        {
             return false;
         }
 
         // The reserve takes only deletes. A delete has no operations, and neither has the change that names its editor.
-        !self.store.is_short() || changes.iter().all(|chunk| D::header(chunk).is_ok_and(|header| header.ops == 0))
+        !self.store.is_short_of_space()
+            || changes.iter().all(|chunk| D::header(chunk).is_ok_and(|header| header.ops == 0))
     }
 
     /// Runs a transfer as a delivery with this ticket.

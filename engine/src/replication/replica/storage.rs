@@ -3,6 +3,9 @@
 //! A *batch* is a group of writes, and its *completions* say what waits for it to be durable. A *load* reads rows. A
 //! *job* is a computation that may run on another thread, and its result is a *verdict*. To *advance* a document is to
 //! work through its queues.
+//!
+//! A *ticket* stands for a delivery of changes from a peer. A *purged actor* is an actor whose document was purged. The
+//! *scrub* compares documents with their logs in the background, and a *rebuild* replaces a document's log.
 
 use bytes::Bytes;
 
@@ -164,7 +167,7 @@ impl<D: Document> Replica<D> {
 
     /// Takes back all pending batches, because the disk is full and has written none of them. Writes resume at `until`.
     pub(crate) fn handle_refused(&mut self, batch: BatchId, until: Instant, now: Instant, stats: &mut Stats) {
-        // The first refusal already discarded the whole epoch.
+        // The refusal of an earlier batch has discarded this one too.
         if !self.store.is_pending(batch) {
             sometimes!("refused in its turn");
             return;

@@ -14,6 +14,9 @@
 //! | [`unsettled`] | takes the latest changes out of a root |
 //!
 //! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
+//!
+//! A *fingerprint* hashes a document's key and heads, and a *sum* adds up the fingerprints of a range of keys. A key
+//! starts with the *tag*, a hash of its scope.
 
 mod catalog;
 mod deadlines;
@@ -291,6 +294,7 @@ impl Index {
     }
 
     /// The scope's [settled root](unsettled), and the sequence number up to which it includes every update.
+    /// That root leaves out the changes that their authors have dated in the time slot `slot` or later.
     pub(crate) fn settled(&self, scope: &Scope, slot: i64) -> Option<(Settled, u64)> {
         let totals = self.totals.scopes.get(scope)?;
         let (settled, left_out) = totals.unsettled.settle(totals.tree.root(), slot);

@@ -10,6 +10,9 @@
 //! | `Meta` | [`MEMBERS`] | a list of [`KnownMember`]s |
 //!
 //! A *chunk* is an encoded change. [`meta`](super::meta) and [`value`](super::value) describe the other rows.
+//!
+//! A document can have several snapshots, each in a numbered *slot*; slot 0 holds the latest. A *cut* is the point in
+//! the log up to which a snapshot reaches. A *countdown* tracks the time to live that one change has set.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -147,10 +150,10 @@ pub(crate) struct DocumentRecord {
     pub(crate) verified: u32,
     /// The number of quarantined changes that no operator has dismissed.
     pub(crate) quarantined: u32,
-    /// Stored behind the other fields, and only if the document is trimmed.
+    /// Stored after the other fields, and only if the document is trimmed.
     #[serde(skip)]
     pub(crate) base: Rank,
-    /// Stored behind the base, and only if a head has a lifetime. Earlier releases do not look there.
+    /// Stored after the base, and only if a head has a lifetime. Earlier releases do not look there.
     #[serde(skip)]
     pub(crate) countdowns: Option<Box<Countdowns>>,
     /// Only deadlines have deleted the document. Stored in place of the countdowns.
@@ -443,6 +446,7 @@ pub(crate) struct NodeRecord {
     pub(crate) cluster: ClusterId,
     /// The key for name hashes and sums. It is fixed once a document exists.
     pub(crate) secret: [u8; 32],
+    /// How often the node has started.
     pub(crate) starts: u32,
 }
 

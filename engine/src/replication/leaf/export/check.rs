@@ -1,0 +1,188 @@
+//! Validates a leaf's changes before a server stores them, because a server does not trust a leaf.
+//!
+//! The check has two steps: the *gate* validates the metadata of each change, and the *trial* applies the changes to a
+//! copy of the document. It starts at the latest snapshot, and reads the whole log only if that fails.
+//!
+//! A *chunk* is an encoded change, and its `order` is its index in the log. The *nodes* of a document are its fields
+//! and elements.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::{Scan, ScannedLog, StoredDocument};
+use crate::documents::{
+    CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Document, Editor, JSON_NODES_MAX, Judgement, Log, Malformed,
+    Quarantine, judge,
+};
+use crate::identity::NodeId;
+use crate::replication::store::base::{Base, Fit};
+use crate::replication::store::records::Snapshot;
+use crate::replication::store::stored::Chunks;
+
+/// The next edit must be able to depend on all heads.
+const HEADS_MAX: usize = CHANGE_DEPS_MAX * 3 / 4;
+/// Allows for the merge of two full documents.
+const NODES_MAX: usize = 2 * JSON_NODES_MAX;
+/// The most changes that one call checks.
+const CHECKED_MAX: usize = 512;
+
+/// Why a leaf's changes are not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The changes do not follow from the retained history, or that history could not be read.
+    #[error("the stored history has changed")]
+    Outdated,
+    /// A change depends on a change that is neither stored nor earlier in the batch.
+    #[error("a change depends on an unknown change")]
+    Gap,
+    /// A change's actor is not this leaf's, or its editor is not the leaf's user.
+    #[error("a change names another author")]
+    Author,
+    /// The document would have too many heads, or too many fields and elements.
+    #[error("the document would have more than {HEADS_MAX} concurrent versions or {NODES_MAX} fields and elements")]
+    Limit,
+    /// A change cannot be decoded.
+    #[error("malformed change: {0}")]
+    Malformed(#[from] Malformed),
+    /// A change would be quarantined if it were stored.
+    #[error("invalid change: {0}")]
+    Invalid(#[from] Quarantine),
+}
+
+impl StoredDocument {
+    /// Runs the gate and a trial without storing anything. Returns how many leading changes it has checked.
+    pub fn check<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        chunks: &[Bytes],
+        author: (NodeId, Option<&Editor>),
+    ) -> Result<usize, Rejection> {
+        self.checked_value::<D>(scan, chunks, author).map(|(count, _)| count)
+    }
+
+    /// Like [`StoredDocument::check`], and also returns the value after the checked changes.
+    #[doc(hidden)]
+    pub fn checked_value<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        chunks: &[Bytes],
+        (node, user): (NodeId, Option<&Editor>),
+    ) -> Result<(usize, Value), Rejection> {
+        let changes = self.leading_changes::<D>(chunks, node, user)?;
+
+        let mut rejection = Rejection::Outdated;
+        for scanned in self.logs::<D>(scan) {
+            let is_whole = scanned.snapshot.is_none();
+            let trial = || self.trial::<D>(scan, scanned, &changes);
+            match catch_unwind(AssertUnwindSafe(trial)).unwrap_or(Err(Quarantine::Panic.into())) {
+                Ok(value) => return Ok((changes.len(), value)),
+                Err(why) if is_whole => rejection = why,
+                // The changes may need history from before the snapshot, so only the whole log can reject them.
+                Err(_) => {}
+            }
+        }
+        Err(rejection)
+    }
+
+    /// Decodes as many changes as one check takes. A leaf may write only with its own actors, and name only its user.
+    fn leading_changes<D: Document>(
+        &self,
+        chunks: &[Bytes],
+        leaf: NodeId,
+        user: Option<&Editor>,
+    ) -> Result<Vec<(Bytes, ChangeHeader)>, Rejection> {
+        let mut changes = Vec::new();
+        let mut ops = 0_u64;
+        for chunk in chunks.iter().take(CHECKED_MAX) {
+            let header = D::header(chunk)?;
+            let has_own_actor = header.actor.is_of_leaf(leaf, &self.id);
+            if !has_own_actor || D::editor(chunk).is_some_and(|editor| Some(&editor) != user) {
+                return Err(Rejection::Author);
+            }
+
+            ops = ops.saturating_add(header.ops);
+            changes.push((chunk.clone(), header));
+            if ops >= CHANGE_OPS_MAX {
+                break;
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Checks new changes against one reading of the log, and returns the value after them.
+    fn trial<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        scanned: ScannedLog,
+        changes: &[(Bytes, ChangeHeader)],
+    ) -> Result<Value, Rejection> {
+        let ScannedLog { snapshot, stored, log } = scanned;
+        let held: Vec<_> =
+            stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none()).collect();
+        let verified = self.record.as_ref().map_or(0, |record| record.verified);
+        let mut chunks = Chunks::new(held.iter().copied(), verified);
+        pass_gate(log, snapshot.as_ref(), stored.base.as_ref(), changes, &mut chunks.candidates)?;
+
+        // A base counts as a snapshot here: trying a leaf's changes one by one could take a build for each.
+        let start = snapshot.as_ref().or(stored.base_snapshot());
+        let image = self.image(scan);
+        let mut trial = chunks.load::<D>(&self.id, start, None, &image)?;
+        for (hash, why) in &trial.refused {
+            // A stored change can fail its first trial here too, which is not the leaf's fault.
+            if changes.iter().any(|(_, header)| header.hash == *hash) {
+                return Err((*why).into());
+            }
+        }
+
+        // Merges can pass the limit. Such a document may still change, as long as it does not grow.
+        let value = trial.document.value();
+        let nodes_after = count_nodes(&value);
+        if nodes_after > NODES_MAX {
+            let before = Chunks::new(held.iter().copied(), verified).load::<D>(&self.id, start, None, &image);
+            let mut before = before.map_err(|_| Rejection::Limit)?;
+            if nodes_after > count_nodes(&before.document.value()) {
+                return Err(Rejection::Limit);
+            }
+        }
+        Ok(value)
+    }
+}
+
+/// Judges a leaf's changes in order, and adds the new ones to `admitted`. `log` begins at `snapshot`, or else at
+/// `base`.
+///
+/// A change that would be quarantined, or would displace another one, is rejected: a leaf must not cause a quarantine.
+fn pass_gate(
+    mut log: Log,
+    snapshot: Option<&Snapshot>,
+    base: Option<&Base>,
+    changes: &[(Bytes, ChangeHeader)],
+    admitted: &mut Vec<Bytes>,
+) -> Result<(), Rejection> {
+    for (chunk, header) in changes {
+        let is_late = base.is_some_and(|base| base.fit(&log, header) != Fit::Follows);
+        match judge(&log, header) {
+            Judgement::Known => {}
+            Judgement::Orphan { .. } => return Err(Rejection::Gap),
+            _ if is_late || (snapshot.is_some() && !log.suffices_for(header)) => return Err(Rejection::Outdated),
+            Judgement::Quarantine(why) => return Err(why.into()),
+            Judgement::Admit if log.displaces(header) => return Err(Quarantine::SequenceGap.into()),
+            Judgement::Admit => {
+                log.push(header, None);
+                admitted.push(chunk.clone());
+            }
+        }
+    }
+
+    if log.heads().len() > HEADS_MAX { Err(Rejection::Limit) } else { Ok(()) }
+}
+
+/// Counts a value and all its fields and elements, at any depth.
+fn count_nodes(value: &Value) -> usize {
+    let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
+    let elements = value.as_array().into_iter().flatten();
+    1 + fields.chain(elements).map(count_nodes).sum::<usize>()
+}

@@ -1,0 +1,134 @@
+//! Tells a leaf what its own changes have done to a document, by reading the stored log.
+//!
+//! A leaf's changes are *unsent* until a server confirms them. The leaf knows their number, and the heads `before`
+//! them. `node` is the leaf's id, and a change's `order` is its index in the log. The *genesis* is the implicit first
+//! change of every document.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde_json::Value;
+
+use super::{Scan, ScannedLog, StoredDocument};
+use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document};
+use crate::faults::Faults;
+use crate::identity::{ChangeHash, NodeId};
+use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
+use crate::replication::store::stored::Chunks;
+
+impl StoredDocument {
+    /// The actor of a leaf's first unsent change, if that change creates the document.
+    pub fn unsent_creator<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Actor> {
+        let before = &self.unsent.as_ref()?.before;
+        let genesis = D::genesis_hash(&self.id);
+        let ScannedLog { stored, log, .. } = self.whole_log::<D>(scan)?;
+
+        for header in stored.headers {
+            let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
+            if !is_first_edit || !header.actor.is_of_leaf(node, &self.id) {
+                continue;
+            }
+
+            // A creation follows the genesis, or else a tombstone.
+            let creates = match before.as_slice() {
+                [] => header.deps == [genesis],
+                heads => heads.iter().all(|head| log.is_delete(head) && header.deps.contains(head)),
+            };
+            if creates {
+                return Some(header.actor);
+            }
+        }
+        None
+    }
+
+    /// The authors of the heads that a leaf's unsent changes follow. `None` if the history cannot be read.
+    #[doc(hidden)]
+    pub fn authors_before_unsent<D: Document>(&self, scan: Scan<'_>) -> Option<Vec<Actor>> {
+        let Some(unsent) = &self.unsent else { return Some(Vec::new()) };
+        let log = self.whole_log::<D>(scan)?.log;
+        unsent.before.iter().map(|head| log.author_of(head).map(|(actor, _)| actor.clone())).collect()
+    }
+
+    /// Whether none of a leaf's unsent changes says anything about the deadline.
+    #[doc(hidden)]
+    pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {
+        let Some(ScannedLog { stored, .. }) = self.whole_log::<D>(scan) else { return false };
+        let Some(unsent) = &self.unsent else { return false };
+
+        let changes = stored.changes.iter().zip(&stored.headers);
+        let own = changes.filter(|(_, header)| header.actor.is_of_leaf(node, &self.id));
+        own.rev()
+            .take(unsent.changes as usize)
+            .all(|(change, _)| D::deadline_effect(&change.chunk) == DeadlineEffect::Keeps)
+    }
+
+    /// What a leaf's unsent changes have added to counters and arrays.
+    pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
+        let unsent = self.unsent.as_ref()?;
+        let verified = self.record.as_ref()?.verified;
+        let ScannedLog { mut stored, log, .. } = self.whole_log::<D>(scan)?;
+        // Without earlier heads, the leaf has created the document, and every change counts.
+        let since_sync = if unsent.before.is_empty() { None } else { Some(log.lacking(&unsent.before)?) };
+        stored.log = Some(log);
+
+        // The unsent changes are the leaf's latest ones since those heads.
+        let is_own = |header: &ChangeHeader| header.actor.is_of_leaf(node, &self.id);
+        let own = stored.changes.iter().zip(&stored.headers).filter(|(change, header)| {
+            is_own(header) && since_sync.as_ref().is_none_or(|orders| orders.binary_search(&change.order).is_ok())
+        });
+        let latest_first: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
+        let first = latest_first.last()?;
+        let late = latest_first.iter().map(|header| header.hash).collect();
+
+        let changes = LateChanges {
+            genesis: &self.id,
+            stored: &stored,
+            verified,
+            late: &late,
+            is_own: &is_own,
+            faults: Faults::NONE,
+        };
+        let runs = catch_unwind(AssertUnwindSafe(|| changes.runs::<D>(&first.hash))).ok()??;
+        Additions::of(first, &runs)
+    }
+
+    /// Puts a leaf's values that have lost a conflict into `value`, the document at `heads`. Skips those that had lost
+    /// at the `earlier` heads already.
+    #[doc(hidden)]
+    pub fn show_losers<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        node: NodeId,
+        [earlier, heads]: [&[ChangeHash]; 2],
+        value: &mut Value,
+    ) {
+        let Some(record) = &self.record else { return };
+        let Some(whole) = self.whole_log::<D>(scan) else { return };
+
+        let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
+        let authors = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
+        let conflicts = self.conflicts_at::<D>(&whole, heads, record.verified).unwrap_or_default();
+        show_losers(value, &conflicts, &authors, || {
+            self.conflicts_at::<D>(&whole, earlier, record.verified).unwrap_or_default()
+        });
+    }
+
+    /// The conflicts that the document had at `heads`. `None` if that version cannot be built.
+    fn conflicts_at<D: Document>(
+        &self,
+        whole: &ScannedLog,
+        heads: &[ChangeHash],
+        verified: u32,
+    ) -> Option<Vec<Conflict>> {
+        if heads.is_empty() {
+            return None;
+        }
+
+        let later = whole.log.lacking(heads)?;
+        let applied = whole.stored.changes.iter().filter(|change| {
+            whole.log.quarantined(change.order as usize).is_none() && later.binary_search(&change.order).is_err()
+        });
+        let mut document =
+            Chunks::new(applied, verified).build::<D>(&self.id, whole.stored.base_snapshot()).ok()?.document;
+        catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
+    }
+}

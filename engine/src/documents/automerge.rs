@@ -41,6 +41,8 @@
 //! | cut | the point in the history up to which a snapshot reaches |
 //! | trial | applying untrusted changes, to find the invalid ones |
 //! | plan | the operations of an edit, computed ahead on another thread |
+//! | genesis | the implicit empty change from which all others descend |
+//! | lineage | which writes made each value |
 //! | receipt | the hashes of a request's idempotency key and edit |
 //! | correction | a server's own change that removes what a retried request has written twice |
 
@@ -158,7 +160,8 @@ impl Document for AutomergeDocument {
         changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
     ) -> Option<Self> {
         let genesis = genesis(id);
-        let source = snapshot.map_or(Source::new(genesis), |(cut, kept)| Source::from_snapshot(genesis, cut, kept));
+        let source = snapshot
+            .map_or(Source::new(genesis), |(cut, snapshot_bytes)| Source::from_snapshot(genesis, cut, snapshot_bytes));
         Built::flat_of(source, image, changes).map(|built| Self { built, joined: None })
     }
 
@@ -341,23 +344,23 @@ impl Document for AutomergeDocument {
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
-        let (document, kept) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
+        let (document, snapshot_bytes) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
         *self = document;
-        Some(kept)
+        Some(snapshot_bytes)
     }
 
-    fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        Self::from_snapshot(genesis(id), cut, kept)
+    fn resume(id: &DocumentId, cut: &Cut, snapshot_bytes: &Bytes) -> Option<Self> {
+        Self::from_snapshot(genesis(id), cut, snapshot_bytes)
     }
 
-    fn is_complete_snapshot(kept: &Bytes) -> bool {
-        snapshot::has_notes(kept)
+    fn is_complete_snapshot(snapshot_bytes: &Bytes) -> bool {
+        snapshot::has_notes(snapshot_bytes)
     }
 }
 
 impl AutomergeDocument {
-    fn from_snapshot(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        let source = Source::from_snapshot(genesis, cut, kept);
+    fn from_snapshot(genesis: ChangeHash, cut: &Cut, snapshot_bytes: &Bytes) -> Option<Self> {
+        let source = Source::from_snapshot(genesis, cut, snapshot_bytes);
         let state = catch_unwind(AssertUnwindSafe(|| source.build_state(|_| true))).ok()?.ok()?;
         Some(Self { built: Built::with_state(source, state), joined: None })
     }
@@ -446,9 +449,9 @@ impl AutomergeDocument {
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
     fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
         let source = self.built.source();
-        let (kept, later) = snapshot_at(source, cut)?;
+        let (snapshot_bytes, later) = snapshot_at(source, cut)?;
 
-        let mut document = Self::from_snapshot(source.genesis(), cut, &kept)?;
+        let mut document = Self::from_snapshot(source.genesis(), cut, &snapshot_bytes)?;
         if !self.built.may_flatten() {
             document.built.forbid_flat();
         }
@@ -457,7 +460,7 @@ impl AutomergeDocument {
 
         // The old changes may go only because the document has just been loaded without them, and reads the same.
         let reads_the_same = document.value() == self.value() && document.conflicts() == self.conflicts();
-        reads_the_same.then_some((document, kept))
+        reads_the_same.then_some((document, snapshot_bytes))
     }
 
     fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
@@ -594,8 +597,8 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
         return None;
     }
 
-    let kept = snapshot::encode(&state, &later)?;
-    Some((kept, later.iter().map(|change| change.chunk.clone()).collect()))
+    let snapshot_bytes = snapshot::encode(&state, &later)?;
+    Some((snapshot_bytes, later.iter().map(|change| change.chunk.clone()).collect()))
 }
 
 /// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].

@@ -67,9 +67,9 @@ pub struct Log {
     by_actor: Vec<u32>,
     heads: Vec<u32>,
     live_heads: Vec<u32>,
-    /// Changes before a cut that are not in `entries`. Indexes count them.
+    /// The number of changes before a cut that are not in `entries`. Indexes count them.
     dropped: usize,
-    /// Leading entries that represent the cut.
+    /// The number of leading entries that represent the cut.
     kept: usize,
     /// The last position that does not descend from the whole cut.
     last_concurrent: u32,

@@ -39,9 +39,9 @@ enum Parent<'a> {
 /// What a difference is computed for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Names only what differs. A missing field is removed.
+    /// Only the values that differ count as written. A missing field is removed.
     Put,
-    /// Names every field that it holds. A null removes.
+    /// Every field in the patch counts as written, even with an equal value. A null removes the field.
     MergePatch,
 }
 
@@ -57,6 +57,7 @@ impl Editing {
         match edit {
             Edit::Put(value) => self.differ_fields(root, json::fields(value, nodes_max)?, Body::Put),
             Edit::MergePatch(patch) => {
+                // Check the result against the limits first.
                 json::fields(&json::merge_patch(Value::Object(root.value()), patch)?, nodes_max)?;
                 self.differ_fields(root, patch.as_object().unwrap_or(&Map::new()), Body::MergePatch);
             }
@@ -82,6 +83,8 @@ impl Editing {
     /// count as a change by the client.
     pub(super) fn adopt(&mut self, root: &mut Object, value: &Map<String, Value>, conflicts: &[Conflict]) {
         self.differ_fields(root, value, Body::Put);
+
+        // Resolve the conflicts that only the view has.
         let present = root.conflicts();
         let lacks = |all: &[Conflict], one: &Conflict| all.iter().all(|other| other.pointer != one.pointer);
         for resolved in
@@ -91,6 +94,8 @@ impl Editing {
                 self.discard_rivals(std::mem::take(&mut item.rivals));
             }
         }
+
+        // Add the conflicts that the view lacks.
         for conflict in conflicts.iter().filter(|conflict| lacks(&present, conflict)) {
             let Some(item) = pointer_tokens(&conflict.pointer).and_then(|path| find(root, &path)) else { continue };
             let winner = item.value();
@@ -187,21 +192,33 @@ impl Editing {
         result: &Map<String, Value>,
         receipt: Option<&Receipt>,
     ) {
-        let text = |operation: &Value, field: &str| operation.get(field).and_then(Value::as_str).map(str::to_owned);
-        let sets_root = |operation: &Value| {
-            text(operation, "op").as_deref() != Some("test") && text(operation, "path").as_deref() == Some("")
-        };
-        // Until the last operation on the whole document, it need not even be an object.
-        let skipped = operations.iter().rposition(sets_root).map_or(0, |_| operations.len());
-        if skipped > 0 {
+        let sets_root =
+            |operation: &Value| text(operation, "op") != Some("test") && text(operation, "path") == Some("");
+
+        if operations.iter().any(sets_root) {
+            // Between such operations the document need not even be an object, so write only the result.
             self.remove_other_fields(root, result);
-            result.iter().for_each(|(key, value)| self.set_field(root, key, value));
+            for (key, value) in result {
+                self.set_field(root, key, value);
+            }
+        } else {
+            self.apply_operations(root, operations, receipt);
         }
-        for (index, operation) in operations.iter().enumerate().skip(skipped) {
-            let path = |field: &str| text(operation, field).and_then(|text| pointer_tokens(&text)).unwrap_or_default();
-            let (from, path, value) = (path("from"), path("path"), operation.get("value").unwrap_or(&Value::Null));
+
+        #[cfg(feature = "self-checks")]
+        assert_eq!(root.value(), *result);
+    }
+
+    /// Applies valid operations of a JSON Patch, none of which replaces the whole document.
+    fn apply_operations(&mut self, root: &mut Object, operations: &[Value], receipt: Option<&Receipt>) {
+        for (index, operation) in operations.iter().enumerate() {
+            let tokens = |field: &str| text(operation, field).and_then(pointer_tokens).unwrap_or_default();
+            let from = tokens("from");
+            let path = tokens("path");
+            let value = operation.get("value").unwrap_or(&Value::Null);
             let origin = receipt.map_or(ElementOrigin::Added, |receipt| ElementOrigin::Given(receipt.insertion(index)));
-            let done = match text(operation, "op").unwrap_or_default().as_str() {
+
+            let done = match text(operation, "op").unwrap_or_default() {
                 "add" => self.add(root, &path, value, origin),
                 "remove" => self.remove(root, &path).map(drop),
                 "replace" => find(root, &path).map(|item| self.set(item, value)),
@@ -214,8 +231,6 @@ impl Editing {
             };
             done.expect("the patch was applied to the same JSON value");
         }
-        #[cfg(feature = "self-checks")]
-        assert_eq!(root.value(), *result);
     }
 
     fn add(&mut self, root: &mut Object, path: &[String], value: &Value, origin: ElementOrigin) -> Option<()> {
@@ -252,7 +267,10 @@ impl Editing {
         if from == path {
             return Some(());
         }
-        let ((target, path_parent), (_, from_parent)) = (path.split_last()?, from.split_last()?);
+
+        // Only a move within one array keeps the element. Any other move is a removal and an addition.
+        let (target, path_parent) = path.split_last()?;
+        let (_, from_parent) = from.split_last()?;
         if let (Parent::Array(array), source) = parent(root, from)?
             && path_parent == from_parent
         {
@@ -400,4 +418,9 @@ fn find<'a>(root: &'a mut Object, path: &[String]) -> Option<&'a mut Item> {
 
 fn insertion_index(array: &Array, token: &str) -> Option<usize> {
     if token == "-" { Some(array.elements.len()) } else { array_index(token) }
+}
+
+/// A string field of a JSON Patch operation.
+fn text<'a>(operation: &'a Value, field: &str) -> Option<&'a str> {
+    operation.get(field)?.as_str()
 }

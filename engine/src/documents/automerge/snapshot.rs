@@ -10,6 +10,9 @@
 //!
 //! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value
 //! is dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
+//!
+//! A *life* is one creation of the document, with its own top-level map. A *tally* holds the increments of a number.
+//! *Copies* map the plain tree's values to the merged ones, and *receipts* remember idempotency keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -244,7 +247,7 @@ impl Chain {
     }
 }
 
-/// Sets and deletes the scratch field.
+/// Two operations that only raise the operation counter: they set a field and delete it again.
 fn filler(id: Id) -> [Op; 2] {
     let next = Id { counter: id.counter + 1, ..id };
     let target = Target::scratch();

@@ -9,6 +9,10 @@
 //!
 //! A change's *stamp* says which changes it has seen, and which creations of the document, or *lives*, it continues. A
 //! *shape* is the hash of a value, and an *identity* is the hash that equal concurrent insertions share.
+//!
+//! A *receipt* identifies a request with an idempotency key, and each change that carries it out is an *attempt*. A
+//! *correction* removes what two attempts have doubled. An operation's `preds` are the values that it replaces or
+//! increments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,15 +139,18 @@ impl FullState {
                 true
             }
         };
-        // Concurrent increments count once by their receipts.
-        if let Some(note) = note.as_ref().filter(|_| merging.increment.is_none()) {
+
+        // Track what may need a correction. Increments need none, because their receipts make them count once.
+        if let Some(note) = &note
+            && merging.increment.is_none()
+        {
             repeats.handle_change(note, &stamp, first, header.wall, &seen);
         }
         if ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|it| !it.overwrites.is_empty()) {
             repeats.handle_removal(&seen);
         }
-        let is_bare_record = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
-        revivals.handle_change(&stamp, is_bare_record || note.is_some() && repeats.is_correction(first));
+        let only_records_replay = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
+        revivals.handle_change(&stamp, only_records_replay || note.is_some() && repeats.is_correction(first));
 
         // Remember the replayed changes and the request, so that neither counts twice.
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
@@ -179,12 +186,19 @@ pub(super) fn stamp(
     header: &ChangeHeader,
     note: Option<&(Id, Note)>,
 ) -> Option<(Arc<Stamp>, Rules)> {
-    let author = author(&header.actor.0).filter(|_| header.actor.0.len() == ACTOR_BYTES)?;
-    let parents = history.parents(&header.deps).filter(|_| !history.contains(&header.hash))?;
+    if header.actor.0.len() != ACTOR_BYTES || history.contains(&header.hash) {
+        return None;
+    }
+    let author = author(&header.actor.0)?;
+    let parents = history.parents(&header.deps)?;
     let clock = history.clock_after(&parents);
+
     let before = u64::from(history.last_op_of(&header.deps));
-    let last_op = Some(before + header.ops).filter(|last_op| *last_op <= OPERATION_COUNTER_MAX)?;
-    (header.start_op == before + 1 && history.is_next(&clock, &author, header.seq)).then_some(())?;
+    let last_op = before + header.ops;
+    let has_next_counters = last_op <= OPERATION_COUNTER_MAX && header.start_op == before + 1;
+    if !has_next_counters || !history.is_next(&clock, &author, header.seq) {
+        return None;
+    }
 
     let is_first = parents.iter().all(|parent| parent.lives.is_empty());
     let rules = match note {
@@ -192,16 +206,20 @@ pub(super) fn stamp(
         None if is_first || header.ops == 0 => Rules::Either,
         None => Rules::Legacy,
     };
-    let new = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
+
+    let new_life = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
     let lives = match (note, rules) {
-        _ if is_first => new(Id { counter: 0, author }),
-        (Some((id, Note { recreates: true, .. })), _) => new(*id),
+        _ if is_first => new_life(Id { counter: 0, author }),
+        (Some((id, Note { recreates: true, .. })), _) => new_life(*id),
         // An earlier release reads deleted lives as part of the document, and builds on their values.
         (_, Rules::Legacy) => all_lives(&parents),
         (_, Rules::Current | Rules::Either) => lives_left(&parents),
     };
+
+    // A change that every release writes alike leaves the values of deleted lives in the plain tree.
     let mut lingering = if rules == Rules::Either { all_lives(&parents) } else { Vec::new() };
     lingering.retain(|life| lives.iter().all(|continued| continued.root != life.root));
+
     let progress = AuthorPrefix { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
     let is_delete = header.kind == ChangeKind::Delete;
     Some((Arc::new(Stamp { author, progress, clock, lives, lingering, is_delete }), rules))
@@ -209,7 +227,11 @@ pub(super) fn stamp(
 
 /// Applies an operation as Automerge does. `None` leaves the tree unchanged.
 pub(super) fn apply_plain(tree: &mut Tree, op: &Op) -> Option<()> {
-    op.preds.iter().all(|pred| tree.node(*pred).is_some_and(|node| node.target == op.target)).then_some(())?;
+    let are_preds_at_target = op.preds.iter().all(|pred| tree.node(*pred).is_some_and(|node| node.target == op.target));
+    if !are_preds_at_target {
+        return None;
+    }
+
     match &op.action {
         OpAction::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), true))?,
         OpAction::Delete | OpAction::Increment(_) => op.preds.first().map(drop)?,
@@ -237,18 +259,22 @@ struct Merging<'a, S> {
     root: Id,
     /// The id of the change's first operation.
     first: Id,
+    /// Whether the change has seen an operation.
     seen: &'a S,
+    /// The last increment of the change so far. Creating a counter is one too.
     increment: Option<Increment>,
 }
 
 impl<S: Fn(Id) -> bool> Merging<'_, S> {
     fn apply(&mut self, ops: &[Op], note: &Note) -> Option<()> {
-        note.references().all(self.seen).then_some(())?;
+        if !note.references().all(self.seen) {
+            return None;
+        }
 
         // Overwrite the old values.
         let by = Writer { id: self.first, is_legacy: false };
         let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, OpAction::Increment(_)));
-        let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_own(**pred));
+        let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_in_this_change(**pred));
         for id in preds.chain(&note.overwrites).copied().collect::<BTreeSet<Id>>() {
             self.tree.overwrite(id, by)?;
             self.tree.cover(id, self.seen);
@@ -260,7 +286,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         for (index, op) in (0..).zip(ops) {
             let roles;
             (roles, left) = left.split_at(left.iter().take_while(|(at, _)| *at == index).count());
-            self.op(op, roles)?;
+            self.apply_op(op, roles)?;
             if self.tree.position(op.id).is_some() {
                 inserted.push((op.id, roles));
             }
@@ -277,11 +303,11 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         left.is_empty().then_some(())
     }
 
-    fn op(&mut self, op: &Op, roles: &[(u32, OpRole)]) -> Option<()> {
+    fn apply_op(&mut self, op: &Op, roles: &[(u32, OpRole)]) -> Option<()> {
         if !roles.iter().any(|(_, role)| role.replaces_meaning()) {
             match op.action {
                 OpAction::Set(_) => self.put(op, &op.target)?,
-                OpAction::Increment(by) => self.add(op.id, *op.preds.first()?, by)?,
+                OpAction::Increment(by) => self.add_increment(op.id, *op.preds.first()?, by)?,
                 OpAction::Delete => {}
             }
         }
@@ -290,7 +316,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
                 OpRole::Put(target) => self.put(op, target)?,
                 OpRole::Copy(values) => drop(self.copies.values.insert(op.id, values.clone())),
                 OpRole::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
-                OpRole::Increment { counter, by } => self.add(op.id, *counter, *by)?,
+                OpRole::Increment { counter, by } => self.add_increment(op.id, *counter, *by)?,
                 OpRole::Move { insertions, supersedes, to } => self.add_marker(op.id, insertions, supersedes, to)?,
                 OpRole::Loses => self.tree.overwrite(op.id, Writer { id: op.id, is_legacy: false })?,
                 OpRole::Follows(_) | OpRole::Identity(_) => {}
@@ -308,7 +334,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             self.increment = Some(Increment { id: op.id, counter: op.id, by: *by });
         }
         let index = u32::try_from(self.tree.positions(container).len()).ok()?;
-        if self.is_own(container)
+        if self.is_in_this_change(container)
             && let Some(position) = self.tree.position_mut(op.id)
         {
             position.segment = index;
@@ -316,7 +342,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         Some(())
     }
 
-    fn add(&mut self, id: Id, counter: Id, by: i64) -> Option<()> {
+    fn add_increment(&mut self, id: Id, counter: Id, by: i64) -> Option<()> {
         self.increment = Some(Increment { id, counter, by });
         self.tree.increment(counter, by, Some(Writer { id, is_legacy: false }))
     }
@@ -366,7 +392,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             return Some(());
         }
         let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
-        let identity = if self.is_own(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
+        let identity = if self.is_in_this_change(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
         match roles.iter().map(|(_, role)| role).find(|role| matches!(role, OpRole::Follows(_) | OpRole::Identity(_))) {
             Some(OpRole::Follows(attempt)) => {
                 let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
@@ -379,7 +405,8 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
 
     /// Whether the tree holds what the note names, as its author saw it.
     fn can_follow(&self, note: &Note) -> bool {
-        let exists = |id: Id| self.is_own(id) || self.tree.node(id).is_some() || self.tree.position(id).is_some();
+        let exists =
+            |id: Id| self.is_in_this_change(id) || self.tree.node(id).is_some() || self.tree.position(id).is_some();
         let is_live =
             |id: &Id| self.tree.node(*id).is_none_or(|node| !node.overwritten_by.iter().any(|by| (self.seen)(by.id)));
         let writes_to_live = |role: &OpRole| match role {
@@ -391,7 +418,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         note.references().all(exists) && note.roles.iter().all(|(_, role)| writes_to_live(role))
     }
 
-    fn is_own(&self, id: Id) -> bool {
+    fn is_in_this_change(&self, id: Id) -> bool {
         id.author == self.first.author && id.counter >= self.first.counter
     }
 }

@@ -15,6 +15,9 @@
 //!
 //! Concurrent values *unite* if they read as one, as two objects in one field do. A *legacy* write comes from an
 //! earlier release. An *attempt* is one of the changes that carry out a retried request.
+//!
+//! An *atom* is a scalar, or an empty map or list. An element's *identity* is a hash that equal concurrent insertions
+//! share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +32,7 @@ use crate::documents::JSON_DEPTH_MAX;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tree {
+    /// The top-level maps. Each creation of the document can have its own.
     roots: BTreeMap<Id, Fields>,
     nodes: IdMap<Node>,
     positions: IdMap<Position>,
@@ -92,7 +96,8 @@ pub(super) struct Position {
     /// Insertions with one identity are one element.
     pub(super) identity: Digest,
     pub(super) tag: Tag,
-    /// How many of the list's first elements precede this position, itself included. It aligns lists that unite.
+    /// How many of the elements that the list was created with precede this position, itself included. It aligns lists
+    /// that unite.
     pub(super) segment: u32,
     /// For a marker, the insertions of the element that it moves.
     pub(super) moves: Vec<Id>,
@@ -124,17 +129,16 @@ impl Position {
 
 impl Node {
     pub(super) fn new(target: Target, atom: Atom, is_legacy: bool) -> Self {
-        let (overwritten_by, children) = (Vec::new(), Children::None);
         Self {
             target,
             atom,
-            overwritten_by,
+            overwritten_by: Vec::new(),
             is_covered: false,
             is_legacy,
             shape: None,
             tally: None,
             twins: Box::default(),
-            children,
+            children: Children::None,
             depth: 0,
         }
     }
@@ -181,7 +185,10 @@ impl Tree {
         let container = node.target.container;
         node.depth = if self.roots.contains_key(&container) { 1 } else { self.nodes.get(&container)?.depth + 1 };
         let is_too_deep = node.atom.is_container() && usize::from(node.depth) >= JSON_DEPTH_MAX;
-        (!is_too_deep && !self.nodes.contains_key(&id) && !self.roots.contains_key(&id)).then_some(())?;
+        if is_too_deep || self.nodes.contains_key(&id) || self.roots.contains_key(&id) {
+            return None;
+        }
+
         if let OpKey::After(after) = node.target.key {
             self.add_position(id, Position { list: container, after, ..Position::default() })?;
             node.target.key = OpKey::Element(id);
@@ -190,10 +197,15 @@ impl Tree {
             OpKey::Field(key) => push(self.fields_mut(container)?.entry(Arc::clone(key)).or_default(), id),
             OpKey::Element(element) => {
                 let position = self.positions.get_mut(element)?;
-                (position.list == container && position.moves.is_empty()).then(|| push(&mut position.values, id))?;
+                let is_marker = !position.moves.is_empty();
+                if position.list != container || is_marker {
+                    return None;
+                }
+                push(&mut position.values, id);
             }
             OpKey::After(_) => return None,
         }
+
         node.children = match node.atom {
             Atom::Map => Children::Fields(Fields::new()),
             Atom::List => Children::Positions(Vec::new()),
@@ -216,7 +228,11 @@ impl Tree {
             position.segment = position.segment.max(before.segment);
         }
         let Children::Positions(positions) = &mut self.nodes.get_mut(&position.list)?.children else { return None };
-        (!self.positions.contains_key(&id)).then(|| positions.push(id))?;
+        if self.positions.contains_key(&id) {
+            return None;
+        }
+
+        positions.push(id);
         if position.tag == Tag::Current {
             self.tagged.entry((position.list, position.identity)).or_default().push(id);
         }
@@ -247,11 +263,14 @@ impl Tree {
 
     /// Makes a new element the twin of the concurrent insertions with its tag, value by value.
     pub(super) fn pair_with_attempts(&mut self, id: Id) -> Option<()> {
-        let (mut values, mut done) = (vec![id], 0);
+        // List the element and all values inside it.
+        let mut values = vec![id];
+        let mut done = 0;
         while let Some(value) = values.get(done).copied() {
             values.extend(self.children(value));
             done += 1;
         }
+
         let position = self.positions.get(&id)?;
         let attempts = self.tagged.get(&(position.list, position.identity))?.clone();
         for attempt in attempts.into_iter().filter(|attempt| *attempt != id) {
@@ -264,7 +283,10 @@ impl Tree {
             for (value, twin) in values.iter().map(twin).collect::<Option<Vec<_>>>().unwrap_or_default() {
                 let other = self.nodes.get_mut(&twin)?;
                 other.twins = [&other.twins[..], &[value]].concat().into();
-                let (overwritten_by, is_covered) = (other.overwritten_by.clone(), other.is_covered);
+
+                // What has overwritten or covered the twin applies to the new value too.
+                let overwritten_by = other.overwritten_by.clone();
+                let is_covered = other.is_covered;
                 let node = self.nodes.get_mut(&value)?;
                 node.twins = [&node.twins[..], &[twin]].concat().into();
                 node.overwritten_by.extend(overwritten_by);
@@ -280,9 +302,15 @@ impl Tree {
         while let Some(inner) = next.pop() {
             next.extend(self.children(inner).filter(|child| seen(*child)));
             let Some(node) = self.nodes.get_mut(&inner) else { continue };
-            node.is_covered |= inner != id;
-            node.tally.iter_mut().for_each(|tally| tally.uncovered.retain(|_, increment| !seen(increment.id)));
-            for twin in node.twins.clone().into_iter().filter(|_| inner != id) {
+            if let Some(tally) = &mut node.tally {
+                tally.uncovered.retain(|_, increment| !seen(increment.id));
+            }
+            if inner == id {
+                continue;
+            }
+
+            node.is_covered = true;
+            for twin in node.twins.clone() {
                 if let Some(twin) = self.nodes.get_mut(&twin) {
                     twin.is_covered = true;
                 }
@@ -351,9 +379,12 @@ impl Tree {
     pub(super) fn sequence(&self, list: Id) -> Vec<(Id, &Position)> {
         let mut edges: Vec<(Id, &Position)> =
             self.positions(list).iter().filter_map(|id| Some((*id, self.positions.get(id)?))).collect();
+        // A list that was only appended to is in order already.
         if edges.is_sorted_by(|(id, _), (_, next)| next.after == Some(*id)) {
             return edges;
         }
+
+        // Walk the tree depth first. The stack yields the follower with the greatest id first.
         edges.sort_by_key(|(id, position)| (position.after, *id));
         let followers = |after: Option<Id>| {
             let first = edges.partition_point(|(_, position)| position.after < after);
@@ -403,7 +434,11 @@ impl Tree {
         if matches!(node.overwritten_by[..], [by] if by.id == id) && !node.is_covered && !hidden(id) {
             return Some(id);
         }
-        (node.atom.is_container() || node.tally.is_some()).then_some(())?;
+
+        let can_hold_writes = node.atom.is_container() || node.tally.is_some();
+        if !can_hold_writes {
+            return None;
+        }
         self.uncovered_in(id, node.overwritten_by.iter().any(|by| !by.is_legacy), hidden)
     }
 

@@ -41,7 +41,7 @@ pub(super) fn note(change: &Encoded<'_>) -> Option<Option<(Id, Note)>> {
 /// Applies all operations. Without a note, the change must be the document's first or be empty.
 pub(super) fn change(slots: &mut Slots, change: &Encoded<'_>, note: Option<&Note>) -> Option<()> {
     let count = change.len().checked_sub(if note.is_some() { NOTE_OPS } else { 0 })?;
-    let first = slots.number(change.first, change.len())?;
+    let first = slots.assign_serials(change.first, change.len())?;
     // A few bytes can claim many operations.
     slots.reserve(Size { nodes: (count as usize).min(change.text_bytes()), bytes: change.text_bytes() });
     let (mut rows, mut left) = (change.rows(), note.map_or(&[][..], |note| &note.roles));
@@ -139,7 +139,7 @@ impl<'a> Applying<'a> {
             Some(position) => {
                 let after = self.slots.with_position(self.serial(position)?)?;
                 (self.slots.parent(after) == list).then_some(())?;
-                (Some(after), self.slots.rank(after, &mut self.steps)? + 1)
+                (Some(after), self.slots.index_in_list(after, &mut self.steps)? + 1)
             }
             None => (None, 0),
         };
@@ -161,7 +161,7 @@ impl<'a> Applying<'a> {
                 .add_element(list, at, element_position(identity), IdPair::same(serial), literal)
                 .map(drop);
         }
-        self.slots.list_identities(list)?;
+        self.slots.cache_identities(list)?;
         let element =
             self.slots.add_element(list, at, element_position(Identity::Unique), IdPair::same(serial), literal)?;
         self.inserted.push(Insertion { element, after, roles });
@@ -176,10 +176,10 @@ impl<'a> Applying<'a> {
         let adds = |role: &OpRole, by: i64| self.count == 1 && *role == OpRole::Increment { counter: merged, by };
         match (effect, self.slots.literal(slot), roles) {
             (RowAction::Increment(by), Literal::Counter(total), []) if self.count == 1 && !id_pair.is_copied() => {
-                self.slots.count(slot, id_pair.plain, total.wrapping_add(by))
+                self.slots.set_counter(slot, id_pair.plain, total.wrapping_add(by))
             }
             (RowAction::Increment(by), Literal::Counter(total), [(_, role)]) if adds(role, by) => {
-                self.slots.count(slot, id_pair.plain, total.wrapping_add(by))
+                self.slots.set_counter(slot, id_pair.plain, total.wrapping_add(by))
             }
             (
                 RowAction::Set(Literal::Counter(total)),
@@ -187,7 +187,7 @@ impl<'a> Applying<'a> {
                 [(_, OpRole::Copy(values)), (_, role)],
             ) if values[..] == [merged] && adds(role, total.wrapping_sub(from)) => {
                 self.predecessors.push(id_pair.plain);
-                self.slots.count(slot, serial, total)
+                self.slots.set_counter(slot, serial, total)
             }
             (RowAction::Set(literal), _, _) => {
                 let is_copied = self.slots.id_pair(self.slots.parent(slot)).is_copied()

@@ -37,7 +37,7 @@ pub(super) fn slots(state: &FullState, is_seen: impl Fn(Id) -> bool) -> Option<S
     ids.dedup();
     let mut slots = Slots::default();
     for run in ids.chunk_by(|id, next| id.plus(1) == Some(*next)) {
-        is_seen(*run.last()?).then(|| slots.number(run[0], u32::try_from(run.len()).ok()?))??;
+        is_seen(*run.last()?).then(|| slots.assign_serials(run[0], u32::try_from(run.len()).ok()?))??;
     }
     slots.reserve(Size { nodes: walk.found.len(), bytes: view.bytes() });
     let mut indexes: Vec<SlotIndex> = Vec::with_capacity(walk.found.len());

@@ -71,7 +71,9 @@ pub(super) struct ElementPosition {
 /// A [`Digest`] that is computed when it is needed.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Identity {
+    /// The list was created with this element, and the number is its place there.
     Initial(u32),
+    /// The identity derives from the id of the insertion.
     Unique,
     Known(Digest),
 }
@@ -117,9 +119,11 @@ struct SlotSpan {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Members {
     Range(SlotSpan),
+    /// An index into `Slots::opened`.
     Opened(u32),
 }
 
+/// The children of an opened container.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Opened {
     slots: VecDeque<SlotIndex>,
@@ -345,7 +349,7 @@ impl Slots {
 /// Writing. After `None`, the slots are unusable.
 impl Slots {
     /// Assigns serials to `count` ids from `first` on; see [`Ids::extend`].
-    pub(super) fn number(&mut self, first: Id, count: u32) -> Option<Serial> {
+    pub(super) fn assign_serials(&mut self, first: Id, count: u32) -> Option<Serial> {
         let serial = self.ids.extend(first, count)?;
         reserve(&mut self.by_serial, count as usize + 1);
         self.by_serial.resize(self.ids.len() + 1, SlotIndex::ROOT);
@@ -368,8 +372,10 @@ impl Slots {
         value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
-        matches!(self.slot(map).content, Stored::Map(_)).then_some(())?;
-        let (at, label) = (self.search(map, key).err()?, Label::Field(self.push_text(key)?));
+        let Stored::Map(_) = self.slot(map).content else { return None };
+        let at = self.search(map, key).err()?;
+
+        let label = Label::Field(self.push_text(key)?);
         self.size.bytes += key.len();
         self.add(map, at, label, value, literal)
     }
@@ -384,14 +390,14 @@ impl Slots {
         value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
-        matches!(self.slot(list).content, Stored::List(_)).then_some(())?;
+        let Stored::List(_) = self.slot(list).content else { return None };
         let index = self.add(list, at, Label::Element(element_position), value, literal)?;
         *self.by_serial.get_mut(element_position.insertion.plain.0 as usize)? = index;
         Some(index)
     }
 
     /// The index of an element in its list. Adds the elements that the search has passed to `steps`.
-    pub(super) fn rank(&mut self, element: SlotIndex, steps: &mut usize) -> Option<usize> {
+    pub(super) fn index_in_list(&mut self, element: SlotIndex, steps: &mut usize) -> Option<usize> {
         let opened = match self.members(self.parent(element))? {
             Members::Range(range) => return Some(element.0.checked_sub(range.start)? as usize),
             Members::Opened(at) => self.opened.get_mut(at as usize)?,
@@ -402,12 +408,13 @@ impl Slots {
         }
         let from = (*cursor).min(slots.len());
         let passed = slots.range(from..).chain(slots.range(..from)).position(|slot| *slot == element)?;
-        (*steps, *cursor) = (*steps + passed, (from + passed) % slots.len());
+        *steps += passed;
+        *cursor = (from + passed) % slots.len();
         Some(*cursor)
     }
 
     /// Caches the identities of a list. Call it before inserting into a list that an earlier change has created.
-    pub(super) fn list_identities(&mut self, list: SlotIndex) -> Option<()> {
+    pub(super) fn cache_identities(&mut self, list: SlotIndex) -> Option<()> {
         if let Cow::Owned(identities) = self.identities(list) {
             self.open(list)?.identities = Some(identities);
         }
@@ -443,17 +450,21 @@ impl Slots {
         let parent = self.parent(index);
         let at = match self.slot(index).label {
             Label::Field(key) => self.search(parent, self.text(key)).ok()?,
-            Label::Element(_) => self.rank(index, steps)?,
+            Label::Element(_) => self.index_in_list(index, steps)?,
         };
         let identity = self.opened(parent).and_then(|list| list.identities.as_ref()).map(|_| self.identity(index));
         let opened = self.open(parent)?;
         opened.slots.remove(at)?;
-        opened.identities.as_mut().zip(identity).map(|(identities, identity)| identities.remove(&identity));
+        if let Some(identities) = &mut opened.identities
+            && let Some(identity) = identity
+        {
+            identities.remove(&identity);
+        }
         self.drop_slot(index, first)
     }
 
     /// Makes an integer or counter a counter with this total, whose id in the plain tree is `plain`.
-    pub(super) fn count(&mut self, index: SlotIndex, plain: Serial, total: i64) -> Option<()> {
+    pub(super) fn set_counter(&mut self, index: SlotIndex, plain: Serial, total: i64) -> Option<()> {
         *self.by_serial.get_mut(plain.0 as usize)? = index;
         let slot = &mut self.slots[index.0 as usize];
         (slot.value.plain, slot.content) = (plain, Stored::Counter(total));
@@ -469,12 +480,15 @@ impl Slots {
         value: IdPair,
         literal: Literal<'_>,
     ) -> Option<SlotIndex> {
-        let (index, depth) = (SlotIndex(u32::try_from(self.slots.len()).ok()?), self.slot(parent).depth + 1);
+        let index = SlotIndex(u32::try_from(self.slots.len()).ok()?);
+        let depth = self.slot(parent).depth + 1;
         let content = self.store(literal, depth)?;
         reserve(&mut self.slots, 1);
         self.slots.push(Slot { parent, value, label, content, depth, is_live: true });
         self.size.nodes += 1;
         *self.by_serial.get_mut(value.plain.0 as usize)? = index;
+
+        // The parent stays a range if the new slot is its last child, and directly follows the others in the array.
         if let Stored::Map(Members::Range(range)) | Stored::List(Members::Range(range)) =
             &mut self.slots[parent.0 as usize].content
             && at == range.len as usize
@@ -512,6 +526,7 @@ impl Slots {
         Some(SlotSpan { start: end - len, len })
     }
 
+    /// Gives a container a list of its own, unless it has one. `None` for a scalar.
     fn open(&mut self, index: SlotIndex) -> Option<&mut Opened> {
         let (Stored::Map(members) | Stored::List(members)) = &mut self.slots[index.0 as usize].content else {
             return None;
@@ -531,7 +546,11 @@ impl Slots {
 
     /// Drops the value of a slot, with its contents.
     fn clear(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
-        (self.id_pair(index).plain < first).then_some(())?;
+        let is_from_current_change = self.id_pair(index).plain >= first;
+        if is_from_current_change {
+            return None;
+        }
+
         self.size.bytes -= bytes(self.literal(index));
         (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, first))
     }

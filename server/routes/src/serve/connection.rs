@@ -85,7 +85,7 @@ where
             ended = repoll.run(&mut connection) => break ended,
             () = stopped(&mut shutdown), if !stopping => {
                 stopping = true;
-                Pin::new(&mut connection).graceful_shutdown();
+                std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
             _ = ticks.tick() => match activity.overdue(&serving.limits) {
                 None => {}

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use knot_engine::Instant;
 
-use super::administration::{has_any_server_lost_disk, has_server_lost, may_be_late, may_be_undone};
+use super::administration::{has_any_server_lost_disk, may_be_undone};
 use super::{Excuse, LOST_DISK, Promise, Verdicts};
 use crate::swarm::history::History;
 use crate::swarm::history::administration::{
@@ -49,11 +49,7 @@ fn check_use(swarm: &Swarm, history: &History, usage: &Call, verdicts: &mut Verd
 
     // While a machine runs on a copy of another's disk, it does not see its own earlier writes.
     let may_run_on_copy = swarm.has_clone() && history.has_lost_disk_since(node, revocation.sent);
-    let excuse = if may_run_on_copy || has_server_lost(history, revocation) {
-        Some(LOST_DISK)
-    } else {
-        may_be_late(swarm, history)
-    };
+    let excuse = if may_run_on_copy { Some(LOST_DISK) } else { may_be_undone(swarm, history, revocation) };
     let what = format!("it accepts the token {} after revoking it", usage.id);
     verdicts.judge(Promise::Accounts, !usage.is_accepted(), excuse, usage.sent, node, &what);
 }
@@ -140,7 +136,7 @@ impl AccountsAudit<'_> {
         } else if has_any_server_lost_disk(self.swarm, self.history, Instant::ZERO) {
             Some(LOST_DISK)
         } else {
-            may_be_late(self.swarm, self.history)
+            None
         };
         let holds = self.view.users.iter().any(is_administrator);
         self.judge(demotion, holds, excuse, "leaves no administrator, although no other server demoted one", verdicts);

@@ -75,10 +75,15 @@ fn check_full_histories(swarm: &Swarm, history: &History, verdicts: &mut Verdict
         }
 
         let id = target.id();
-        let Some(full) = state.etag.parse().ok().and_then(|etag| archive.rebuild(&id, etag).ok()) else {
-            verdicts.excuse(Promise::OneValue, "no server has committed the full history");
-            continue;
+        let etag = state.etag.parse().map_err(|_| format!("{id} has the invalid ETag {}", state.etag));
+        let full = match etag.and_then(|etag| archive.rebuild(&id, etag)) {
+            Ok(full) => full,
+            Err(what) => {
+                verdicts.breach(Promise::OneValue, at, node, &what);
+                continue;
+            }
         };
+
         let what = format!("{id} is {} at {}, but its full history gives {:?}", state.value, state.etag, full.value);
         verdicts.judge(Promise::OneValue, full.value.as_ref() == Some(&state.value), None, at, node, &what);
     }

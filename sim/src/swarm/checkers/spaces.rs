@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::administration::{has_any_server_lost_disk, may_be_late, may_be_listed, may_be_undone};
+use super::administration::{has_any_server_lost_disk, may_be_listed, may_be_undone};
 use super::{Excuse, LOST_DISK, Promise, Verdicts};
 use crate::harness::ContainerEvent;
 use crate::swarm::history::History;
@@ -56,7 +56,7 @@ fn check_starts(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         } else if let Some(event) = earlier_end(history, start) {
             // A server that has lost data may repeat an old start.
             let has_lost_data = history.has_lost_disk(node, Instant::ZERO, at);
-            let excuse = if has_lost_data { Some(LOST_DISK) } else { may_be_late(swarm, history) };
+            let excuse = has_lost_data.then_some(LOST_DISK);
             let what = format!("it started generation {generation} of the space {space_id} after {event}");
             verdicts.judge(Promise::Spaces, false, excuse, at, node, &what);
         } else {

@@ -75,7 +75,7 @@ pub enum Action {
         /// Whether it is still an expected member; see [`Member::is_expected`](super::Member::is_expected).
         durable: bool,
     },
-    /// This node raised its incarnation. Persist `starts` if it changed.
+    /// This node raised its incarnation. Persist [`Incarnation::starts`] if it changed.
     Refuted {
         /// The raised incarnation.
         incarnation: Incarnation,

@@ -1,6 +1,17 @@
 //! Remembers across restarts that a node has not synced with its cluster yet.
 //!
-//! Such a node is a *newcomer*. It must drop no history, or it would purge actors that the cluster still uses.
+//! Such a node is a *newcomer*. It must drop no history, or it would purge documents that the cluster still uses.
+//!
+//! The engine's module `joining` decides each step, and this module stores it:
+//!
+//! | Step | Call | After a restart, the node |
+//! |---|---|---|
+//! | The node starts without knowing a cluster. | `begin` | is still a newcomer, even if it knows members by then |
+//! | It meets a peer with other data. | `set_fetching(true)` | tells clients that it still lacks data |
+//! | It has synced with its peers. | `set_fetching(false)` | looks for peers with other data again |
+//! | It has joined the cluster. | `end` | is an ordinary member |
+//!
+//! The two middle steps occur as a pair, any number of times.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +29,8 @@ pub(crate) enum Newcomer {
     Replacement,
 }
 
-/// The progress of the first sync. Each field has a row of its own.
+/// The progress of the first sync. Each field has a row of its own, which is absent for `None` or `false`. The keys
+/// `NEWCOMER` and `FETCHING` are complete, so the writes append an empty name to them.
 #[derive(Debug, Default)]
 pub(crate) struct FirstSync {
     newcomer: Option<Newcomer>,
@@ -73,6 +85,7 @@ impl FirstSync {
         }
     }
 
+    /// Makes the newcomer an ordinary member. The caller has already ended any fetching.
     pub(crate) fn end(&mut self, store: &mut Store) {
         self.newcomer = None;
         if !store.is_failed() {

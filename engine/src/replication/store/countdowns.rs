@@ -1,7 +1,8 @@
 //! What a record knows about the lifetimes of its heads. `docs/decisions/expiry.md` states the laws.
 //!
 //! A change can record a *lifetime*, which is a time to live. A node that stores the change starts a *countdown* for it
-//! in its own uptime. A document's *deadline* is the end of the last countdown of its live heads.
+//! in its own uptime. A document's *deadline* is the end of the last countdown of its *live heads*: the heads of
+//! its log without the quarantined changes.
 //!
 //! An edit that only keeps a deadline is *overruled* by a concurrent change that has set or removed it. The other edits
 //! are *standing*, and only their countdowns count.

@@ -13,6 +13,14 @@
 //!
 //! A document can have several snapshots, each in a numbered *slot*; slot 0 holds the latest. A *cut* is the point in
 //! the log up to which a snapshot reaches. A *countdown* tracks the time to live that one change has set.
+//!
+//! A document's snapshots and its image are neighbours in key order, so one range query can read several of them:
+//!
+//! ```text
+//! snapshot/KEY        slot 0
+//! snapshot/KEY 0x00   the image
+//! snapshot/KEY 0x01   slot 1, and so on
+//! ```
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -150,13 +158,14 @@ pub(crate) struct DocumentRecord {
     pub(crate) verified: u32,
     /// The number of quarantined changes that no operator has dismissed.
     pub(crate) quarantined: u32,
-    /// Stored after the other fields, and only if the document is trimmed.
+    /// Identifies the snapshot that replaces the trimmed changes, and counts them. It is stored after the fields
+    /// above, if the document is trimmed or a later field follows.
     #[serde(skip)]
     pub(crate) base: Rank,
-    /// Stored after the base, and only if a head has a lifetime. Earlier releases do not look there.
+    /// When the heads expire, if any has a time to live. Stored after the base, where earlier releases do not look.
     #[serde(skip)]
     pub(crate) countdowns: Option<Box<Countdowns>>,
-    /// Only deadlines have deleted the document. Stored in place of the countdowns.
+    /// Whether expiry alone has deleted the document. Stored in place of the countdowns.
     #[serde(skip)]
     pub(crate) expired: bool,
 }
@@ -171,7 +180,8 @@ impl DocumentRecord {
         self.countdowns.as_ref()?.deadline()
     }
 
-    /// Call when a quarantine has changed the live heads.
+    /// Updates the fields that depend on the *live heads*: the heads of the log without its quarantined changes. Call
+    /// it when a quarantine has changed them.
     pub(crate) fn follow_live_heads(&mut self, log: &Log) {
         self.deleted = log.is_deleted();
         self.revived = log.is_revived();
@@ -285,6 +295,29 @@ impl StoredChange {
     }
 }
 
+/// The stored code of a reason is its index plus one.
+const QUARANTINE_CODES: [Quarantine; 9] = [
+    Quarantine::TooLarge,
+    Quarantine::SequenceGap,
+    Quarantine::OperationCounter,
+    Quarantine::UnknownActor,
+    Quarantine::UnboundActor,
+    Quarantine::Ancestor,
+    Quarantine::Apply,
+    Quarantine::Panic,
+    Quarantine::Reload,
+];
+
+fn quarantine_code(why: Quarantine) -> u8 {
+    let at = QUARANTINE_CODES.iter().position(|known| *known == why).unwrap_or(QUARANTINE_CODES.len() - 1);
+    u8::try_from(at + 1).unwrap_or(u8::MAX)
+}
+
+fn quarantine_of(code: u8) -> Option<Quarantine> {
+    let at = usize::from(code).checked_sub(1)?;
+    Some(QUARANTINE_CODES.get(at).copied().unwrap_or(Quarantine::Apply))
+}
+
 pub(crate) fn changes_between(key: &DocKey, from: u32, to: u32, bytes_max: usize) -> Query {
     Query { table: Table::Changes, start: change_key(key, from), end: change_key(key, to), bytes_max }
 }
@@ -302,7 +335,7 @@ pub(crate) fn changes_from(key: &DocKey, from: u32) -> Query {
     Query { start: change_key(key, from), ..changes_of(key) }
 }
 
-/// The key range of snapshots in [`Table::Meta`].
+/// The key range of snapshots in [`Table::Meta`]: their prefix, and the exclusive end. `0` follows `/` in ASCII.
 pub(crate) const SNAPSHOTS: [&[u8]; 2] = [b"snapshot/", b"snapshot0"];
 const CHECKSUM_BYTES: usize = 16;
 
@@ -371,18 +404,25 @@ impl Snapshot {
     }
 }
 
-/// The output of [`Document::take_image`], or empty. A document has one at most, for the snapshot or base that its
-/// loads begin at. It checks itself, so an outdated one only takes space.
+/// A document's flat form as bytes, from [`Document::take_image`]. It is empty if the document has no image.
+///
+/// Without an image, a load that meets a snapshot, a base or a merge must build the *full state*, which holds every
+/// value that was ever written. With one, the load applies only the newer changes.
+///
+/// A document has at most one image. Its checksum covers the snapshot or base that it was built on, so a load
+/// recognises an outdated image and ignores it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);
 
 impl Image {
-    /// With fewer values and changes, a full state is too cheap to be worth a row.
+    /// With fewer values and changes, the full state is so quick to build that an image is not worth a row.
     const VALUES_MIN: usize = 24;
 
-    /// Takes the document's image. Returns `None` unless it saves later loads a full state.
+    /// Takes the document's image. Returns `None` unless a new image would speed up later loads.
     pub(crate) fn from_document(document: &mut impl Document, faults: Faults) -> Option<Self> {
-        document.take_image(if faults.prepares_all() { 0 } else { Self::VALUES_MIN }).map(Self)
+        // A simulation can treat every document as a large one.
+        let values_min = if faults.prepares_all() { 0 } else { Self::VALUES_MIN };
+        document.take_image(values_min).map(Self)
     }
 
     /// Earlier releases take the row for a damaged snapshot, which they ignore or remove.
@@ -417,34 +457,11 @@ fn checksum(key: &DocKey, record: &[u8]) -> [u8; CHECKSUM_BYTES] {
     hash_prefix(&hasher.finalize())
 }
 
-/// The stored code of a reason is its index plus one.
-const QUARANTINE_CODES: [Quarantine; 9] = [
-    Quarantine::TooLarge,
-    Quarantine::SequenceGap,
-    Quarantine::OperationCounter,
-    Quarantine::UnknownActor,
-    Quarantine::UnboundActor,
-    Quarantine::Ancestor,
-    Quarantine::Apply,
-    Quarantine::Panic,
-    Quarantine::Reload,
-];
-
-fn quarantine_code(why: Quarantine) -> u8 {
-    let at = QUARANTINE_CODES.iter().position(|known| *known == why).unwrap_or(QUARANTINE_CODES.len() - 1);
-    u8::try_from(at + 1).unwrap_or(u8::MAX)
-}
-
-fn quarantine_of(code: u8) -> Option<Quarantine> {
-    let at = usize::from(code).checked_sub(1)?;
-    Some(QUARANTINE_CODES.get(at).copied().unwrap_or(Quarantine::Apply))
-}
-
 /// What a node stores about itself and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
     pub(crate) cluster: ClusterId,
-    /// The key for name hashes and sums. It is fixed once a document exists.
+    /// The key for name hashes, and for the digests that repair compares. It is fixed once a document exists.
     pub(crate) secret: [u8; 32],
     /// How often the node has started.
     pub(crate) starts: u32,

@@ -1,4 +1,7 @@
 //! Sealed datagrams under reordering, tampering, restarts and key rotation.
+//!
+//! Three servers take random steps. A model predicts for each datagram whether its receiver accepts it, or why it drops
+//! it. Chances are per mille.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ const KEY_ID_OFFSET: usize = 1;
 const COUNTER_OFFSET: usize = 21;
 const HEAD_BYTES: usize = 29;
 const KEYSTREAM_BYTES: usize = 12;
-const CROWDED_ONE_IN: u64 = 16;
+const CAPACITY_CHECK_ONE_IN: u64 = 16;
 
 /// The `Datagrams` under test, and a model of what it should remember. Peers are indexes into `Run::servers`.
 struct Server {
@@ -52,7 +55,7 @@ struct Run<'a> {
     draw: &'a mut Draw,
     servers: Vec<Server>,
     in_flight: Vec<Sent>,
-    /// Nonces used, which must never repeat.
+    /// Nonces used, which must never repeat: sender and boot, receiver and boot, key, counter.
     counters: BTreeSet<(usize, Boot, usize, Boot, KeyId, u64)>,
     /// Keystream prefixes, which must never repeat either.
     keystreams: BTreeSet<Vec<u8>>,
@@ -74,7 +77,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         run.servers[at].known = known;
     }
 
-    if seed.is_multiple_of(CROWDED_ONE_IN) {
+    if seed.is_multiple_of(CAPACITY_CHECK_ONE_IN) {
         return run.check_capacity();
     }
     for _ in 0..STEPS {
@@ -159,8 +162,8 @@ impl Run<'_> {
         let long = sender.pipe.seal(node, to_boot, &[0; DATAGRAM_BODY_BYTES_MAX + 1]);
         check!(long.is_none())?;
         let bytes = sender.pipe.seal(node, to_boot, &body).ok_or("a body was not sealed")?;
-        let around = bytes.len().checked_sub(length);
-        check!(around == Some(OVERHEAD_BYTES) && bytes.len() <= DATAGRAM_BYTES_MAX, length, bytes.len())?;
+        let overhead = bytes.len().checked_sub(length);
+        check!(overhead == Some(OVERHEAD_BYTES) && bytes.len() <= DATAGRAM_BYTES_MAX, length, bytes.len())?;
         check!(!leaks(&bytes, &body))?;
 
         let key = KeyId(array_at(&bytes, KEY_ID_OFFSET).unwrap_or_default());

@@ -1,4 +1,7 @@
 //! Frames at their limits round-trip, and frames beyond them are rejected.
+//!
+//! A generator draws each field within, at or just beyond its limit, and so knows whether the frame must decode.
+//! Chances are per mille.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ const AT_PER_MILLE: u64 = 200;
 /// The lower rate of violations for fields that occur hundreds of times in a frame.
 const BEYOND_OF_MANY_PER_MILLE: u64 = 6;
 const FEW: usize = 3;
+const UNKNOWN_KIND: u8 = 200;
 
 const LABEL_BYTES: usize = 256;
 const ADDRESSES: usize = 4;
@@ -30,6 +34,7 @@ const CURSOR_BYTES: usize = 512;
 const WANTED_DOCUMENTS: usize = 1_024;
 const CHANGE_BYTES_MIN: usize = 16;
 const PIECE_BYTES: usize = 16 << 10;
+/// The least and the most credit that one step of a circuit can return.
 const ROOM_BYTES: [u32; 2] = [32 << 10, 128 << 10];
 
 /// Generates frames and tracks whether they respect every limit.
@@ -83,7 +88,7 @@ fn check_altered(bytes: &[u8]) -> Checked {
         check!(read == Err(BadFrame), other.len(), bytes.len(), read)?;
     }
 
-    let later = [&[200], &bytes[1..]].concat();
+    let later = [&[UNKNOWN_KIND], &bytes[1..]].concat();
     check!(Frame::decode(&later) == Ok(None))
 }
 

@@ -1,8 +1,14 @@
 //! Sealed streams: handshake, framing, compression, tampering and buffer limits.
+//!
+//! Two sessions, the *ends* 0 and 1, exchange random frames through pipes that deliver the bytes in random pieces.
+//! Every frame must arrive once and in order.
+//!
+//! A *frame* is one message of the caller. A session encrypts its stream of frames in *segments*, and a frame can span
+//! several of them. Chances are per mille.
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use knot_engine::seal::KeyRing;
 use knot_engine::session::{
     Config, FRAME_BYTES_MAX, FrameDecoder, PeerMisbehaved, Role, SESSION_VERSION, SendError, Session, SessionError,
@@ -14,11 +20,15 @@ use crate::components::{Checked, check, cluster_key, cluster_text, leaks, node_k
 use crate::draw::Draw;
 
 const STEPS: usize = 120;
+/// The bytes of a frame's length and codec.
 const FRAME_OVERHEAD: usize = 5;
+/// The bytes of a segment's length and authentication tag.
 const SEGMENT_OVERHEAD: usize = 18;
-const COMPRESSED: u8 = 1;
+const CODEC_LZ4: u8 = 1;
+const COMPRESSED_FROM_BYTES: usize = 512;
+/// The most plaintext in one segment.
 const SEGMENT_BYTES: usize = 65_519;
-const HANDSHAKE_BYTES: u16 = 512;
+const HANDSHAKE_BYTES_MAX: u16 = 512;
 
 struct End {
     session: Session,
@@ -28,21 +38,43 @@ struct End {
     expected: VecDeque<Bytes>,
     /// Bytes in flight to this end.
     pipe: BytesMut,
-    arrived: u64,
-    /// The last incomplete segment, and the frame count at that time.
-    unfinished: Option<(u64, u64)>,
+    frames_arrived: u64,
+    last_unfinished: Option<UnfinishedSegment>,
 }
 
+/// A segment of which an end has received only a part.
+#[derive(Clone, Copy)]
+struct UnfinishedSegment {
+    number: u64,
+    /// How many frames had arrived by then.
+    frames_arrived: u64,
+}
+
+/// Runs the checks that the seed selects.
 pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
-    match seed % 8 {
-        2 => check_lengths(draw)?,
-        3 => return check_buffer_limits(draw),
-        6 => return check_interop(draw).map_err(|error| format!("not the Noise protocol: {error}")),
-        _ => {}
+    let case = seed % 8;
+    if case == 2 {
+        check_lengths(draw)?;
     }
+    match case {
+        3 => check_buffer_limits(draw),
+        6 => check_interop(draw).map_err(|error| format!("not the Noise protocol: {error}")),
+        1 | 5 => {
+            let ends = exchange_frames(draw)?;
+            tamper(draw, ends)
+        }
+        _ => {
+            let ends = exchange_frames(draw)?;
+            check_all_arrive(draw, ends)
+        }
+    }
+}
+
+/// Connects two ends, which then send, rekey and receive at random. Bytes may remain in flight.
+fn exchange_frames(draw: &mut Draw) -> Result<[End; 2], String> {
     let mut ends = handshake(draw)?;
     check_equal_frames(draw, &mut ends)?;
-    let tampers = seed % 4 == 1;
+
     for _ in 0..STEPS {
         let at = draw.index(2);
         match draw.index(8) {
@@ -51,10 +83,11 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
             _ => carry(draw, &mut ends, at)?,
         }
     }
+    Ok(ends)
+}
 
-    if tampers {
-        return tamper(draw, ends);
-    }
+/// Once the pipes are empty, no frame is missing and no segment is unfinished.
+fn check_all_arrive(draw: &mut Draw, mut ends: [End; 2]) -> Checked {
     for at in [0, 1, 0, 1] {
         flush(&mut ends, at)?;
         while !ends[at].pipe.is_empty() {
@@ -85,8 +118,8 @@ fn end(draw: &mut Draw, role: Role, keys: KeyRing, cluster: &str) -> End {
         compression,
         expected: VecDeque::new(),
         pipe: BytesMut::new(),
-        arrived: 0,
-        unfinished: None,
+        frames_arrived: 0,
+        last_unfinished: None,
     }
 }
 
@@ -209,19 +242,22 @@ fn flush(ends: &mut [End; 2], to: usize) -> Checked {
     Ok(())
 }
 
+/// A frame of repeated or of random bytes. Most lengths lie at a threshold, and the three longest are rare.
 fn frame(draw: &mut Draw) -> Bytes {
     let lengths = [0, 1, 20, 511, 512, 600, 5_000, SEGMENT_BYTES - FRAME_OVERHEAD, SEGMENT_BYTES, FRAME_BYTES_MAX];
-    let rare = if draw.chance(60) { lengths.len() } else { 7 };
-    let length = lengths[draw.index(rare)];
+    let choices = if draw.chance(60) { lengths.len() } else { lengths.len() - 3 };
+    let length = lengths[draw.index(choices)];
     if draw.chance(500) { vec![b'a'; length].into() } else { noise(draw, length).into() }
 }
 
+/// Sends a random frame, and checks its size on the wire and that its plaintext does not show there.
 fn send(draw: &mut Draw, ends: &mut [End; 2], from: usize) -> Checked {
     let to = 1 - from;
     flush(ends, to)?;
     let frame = frame(draw);
     let before = ends[to].pipe.len();
-    let compresses = ends[from].compression && frame.len() >= 512 && frame.iter().all(|byte| *byte == b'a');
+    let compresses =
+        ends[from].compression && frame.len() >= COMPRESSED_FROM_BYTES && frame.iter().all(|byte| *byte == b'a');
     let long = ends[from].session.send_frame(&vec![0; FRAME_BYTES_MAX + 1]);
     check!(matches!(long, Err(SendError::FrameTooLong { .. })))?;
     ends[from].session.send_frame(&frame).map_err(|error| error.to_string())?;
@@ -241,21 +277,30 @@ fn send(draw: &mut Draw, ends: &mut [End; 2], from: usize) -> Checked {
 /// Delivers a random part of the pipe to end `to`, and checks the frames that arrive.
 fn carry(draw: &mut Draw, ends: &mut [End; 2], to: usize) -> Checked {
     let end = &mut ends[to];
-    let most = if draw.chance(300) { 30 } else { 100_000 };
-    let length = (1 + draw.index(most)).min(end.pipe.len());
+    let length_max = if draw.chance(300) { 30 } else { 100_000 };
+    let length = (1 + draw.index(length_max)).min(end.pipe.len());
     let bytes = end.pipe.split_to(length);
     end.session.handle_bytes(&bytes).map_err(|error| error.to_string())?;
-    let waits = end.session.unfinished_segment().is_some();
-    check!(!waits || !end.pipe.is_empty())?;
+
+    // The sender writes whole segments, so the rest of an unfinished one must be in the pipe.
+    if end.session.unfinished_segment().is_some() {
+        check!(!end.pipe.is_empty())?;
+    }
     while let Some(event) = end.session.poll_event() {
         let expected = end.expected.pop_front().map(SessionEvent::Frame);
         check!(Some(&event) == expected.as_ref())?;
-        end.arrived += 1;
+        end.frames_arrived += 1;
     }
+
+    // A frame arrives only when a segment ends, so the next unfinished segment must have a higher number.
     let Some(number) = end.session.unfinished_segment() else { return Ok(()) };
-    let moved = end.unfinished.is_none_or(|(before, arrived)| number > before || arrived == end.arrived);
-    end.unfinished = Some((number, end.arrived));
-    check!(moved, number)
+    if let Some(last) = end.last_unfinished
+        && last.frames_arrived != end.frames_arrived
+    {
+        check!(number > last.number, number)?;
+    }
+    end.last_unfinished = Some(UnfinishedSegment { number, frames_arrived: end.frames_arrived });
+    Ok(())
 }
 
 /// After tampering, earlier frames stand, no later frame arrives, and the session goes silent.
@@ -296,12 +341,13 @@ fn corrupt_one_byte(draw: &mut Draw, bytes: &mut Vec<u8>) {
 /// Excessive lengths are rejected before the payload arrives.
 fn check_lengths(draw: &mut Draw) -> Checked {
     let mut caller = end(draw, Role::Initiator, cluster_key(0).into(), "knot");
-    let answer = caller.session.handle_bytes(&(HANDSHAKE_BYTES + 1).to_le_bytes());
+    let answer = caller.session.handle_bytes(&(HANDSHAKE_BYTES_MAX + 1).to_le_bytes());
     let is_expected = matches!(answer, Err(SessionError::PeerMisbehaved(PeerMisbehaved::IdentityTooLong { .. })));
     check!(is_expected, answer)?;
 
-    let most = u32::try_from(FRAME_BYTES_MAX + 1).unwrap_or(0);
-    for (length, fits) in [(most, true), (most + 1, false), (u32::MAX, false)] {
+    // A frame's length includes the byte of its codec.
+    let length_max = u32::try_from(FRAME_BYTES_MAX + 1).unwrap_or(0);
+    for (length, fits) in [(length_max, true), (length_max + 1, false), (u32::MAX, false)] {
         let mut decoder = FrameDecoder::default();
         decoder.handle_bytes(Bytes::copy_from_slice(&length.to_le_bytes()));
         let read = decoder.poll_frame();
@@ -310,8 +356,9 @@ fn check_lengths(draw: &mut Draw) -> Checked {
         check!(is_expected, length, read)?;
     }
 
-    let compressed = [9, 0, 0, 0, COMPRESSED];
-    let decompressed = most + 1;
+    // This frame claims to expand beyond the limit. Its 9 bytes are: codec (1) | decompressed length (4) | data (4).
+    let compressed = [9, 0, 0, 0, CODEC_LZ4];
+    let decompressed = length_max + 1;
     let mut decoder = FrameDecoder::default();
     decoder.handle_bytes([&compressed[..], &decompressed.to_le_bytes(), &[0; 4]].concat().into());
     let read = decoder.poll_frame();
@@ -319,59 +366,65 @@ fn check_lengths(draw: &mut Draw) -> Checked {
     check!(is_expected, decompressed, read)
 }
 
+/// A full sender refuses frames, and a full receiver refuses bytes. Neither loses a frame that it has accepted.
 fn check_buffer_limits(draw: &mut Draw) -> Checked {
     let mut ends = handshake(draw)?;
     let frame = noise(draw, FRAME_BYTES_MAX / 2);
+
+    // Fill the sender.
     let mut taken = 0;
     while ends[0].session.send_frame(&frame).is_ok() {
         taken += 1;
         check!(taken < 100)?;
     }
     check!(ends[0].session.send_frame(b"") == Err(SendError::Full))?;
-    let waits = ends[0].session.pending_transmit_bytes();
+    let pending_bytes = ends[0].session.pending_transmit_bytes();
     let least = TRANSMIT_BYTES_MAX - 2 * FRAME_BYTES_MAX;
-    check!(waits <= TRANSMIT_BYTES_MAX && waits > least, waits)?;
+    check!(pending_bytes <= TRANSMIT_BYTES_MAX && pending_bytes > least, pending_bytes)?;
 
-    let mut read = 0;
-    let mut empty = false;
-    loop {
-        flush(&mut ends, 1)?;
-        let mut unread = 0;
-        while !ends[1].pipe.is_empty() {
-            let length = ends[1].pipe.len().min(60_000);
-            let bytes = ends[1].pipe.split_to(length);
-            match ends[1].session.handle_bytes(&bytes) {
-                Ok(()) => unread += length,
-                Err(SessionError::Unread) => {
-                    check!(unread >= UNREAD_BYTES_MAX - FRAME_BYTES_MAX, unread)?;
-                    let mut rest = bytes;
-                    rest.extend_from_slice(&ends[1].pipe);
-                    ends[1].pipe = rest;
-                    break;
-                }
-                Err(error) => return Err(error.to_string()),
-            }
-            check!(unread <= UNREAD_BYTES_MAX + 2 * FRAME_BYTES_MAX)?;
-        }
-        if empty && ends[1].pipe.is_empty() {
-            while ends[1].session.poll_event().is_some() {
-                read += 1;
-            }
-            break;
-        }
-        if ends[1].pipe.is_empty() || unread > 0 {
-            if !ends[1].pipe.is_empty() {
-                while ends[1].session.poll_event().is_some() {
-                    read += 1;
-                }
-            } else {
-                empty = true;
-                let more = ends[0].session.send_frame(&frame);
-                taken += usize::from(more.is_ok());
-            }
-        }
+    // Empty the sender, and then offer it one more frame.
+    let mut read = deliver_to_slow_reader(&mut ends)?;
+    if ends[0].session.send_frame(&frame).is_ok() {
+        taken += 1;
     }
+    read += deliver_to_slow_reader(&mut ends)?;
+
+    read += read_frames(&mut ends[1]);
     check!(read == taken, taken, read)
+}
+
+/// Delivers all output of end 0 to end 1, which reads only when it is full. Returns how many frames it has read.
+fn deliver_to_slow_reader(ends: &mut [End; 2]) -> Result<usize, String> {
+    let mut read = 0;
+    loop {
+        flush(ends, 1)?;
+        deliver_until_full(&mut ends[1])?;
+        if ends[1].pipe.is_empty() {
+            return Ok(read);
+        }
+        read += read_frames(&mut ends[1]);
+    }
+}
+
+/// Delivers bytes until the pipe is empty or the session refuses them, which it must do near `UNREAD_BYTES_MAX`.
+fn deliver_until_full(end: &mut End) -> Checked {
+    let mut unread = 0;
+    while !end.pipe.is_empty() {
+        let length = end.pipe.len().min(60_000);
+        match end.session.handle_bytes(&end.pipe[..length]) {
+            Ok(()) => end.pipe.advance(length),
+            Err(SessionError::Unread) => return check!(unread >= UNREAD_BYTES_MAX - FRAME_BYTES_MAX, unread),
+            Err(error) => return Err(error.to_string()),
+        }
+        unread += length;
+        check!(unread <= UNREAD_BYTES_MAX + 2 * FRAME_BYTES_MAX)?;
+    }
+    Ok(())
+}
+
+/// Takes all frames that have arrived, and counts them.
+fn read_frames(end: &mut End) -> usize {
+    std::iter::from_fn(|| end.session.poll_event()).count()
 }
 
 #[cfg(test)]

@@ -213,6 +213,7 @@ async fn follow(client: &Client, followed: &Followed, step: &Step) {
     }
 
     let window = async {
+        // The step's time serves as a coin toss.
         if !client.swarm.has_earlier_release() && step.at_ms.is_multiple_of(2) {
             Box::pin(window::follow(client, step)).await;
         }

@@ -57,6 +57,7 @@ fn check_reader(history: &History, end: &FinalState, collection: &str, view: Vie
 
 fn is_in_view(view: View, state: &DocumentState) -> bool {
     match view {
+        // This reader follows the feed with `where=m2.eq.true`.
         View::Matching => state.value["m2"] == true,
         View::Conflicts => state.has_conflicts(),
         View::All | View::Feed | View::One => true,

@@ -13,6 +13,7 @@ pub(super) const FOLLOWS_FOR: Duration = Duration::from_millis(1_500);
 /// snapshot.
 pub(super) async fn follow(client: &Client, node: usize, collection: &str, view: View) -> bool {
     let selection = match view {
+        // The edit with the number 2 can set the field `m2`.
         View::Matching => "&values=true&where=m2.eq.true",
         View::Conflicts => "&conflicts=true",
         View::All | View::Feed | View::One => "",

@@ -1,4 +1,7 @@
-//! Reads of documents, queries, and the lists of unplaced and refused edits.
+//! The clients' reads and queries. They record what they see in the history, which the checkers judge later.
+//!
+//! An edit is *listed* if a server reports it as unplaced, or a leaf as refused. Such an edit can be missing from its
+//! document without being lost, so a read fetches that list too.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 //!
@@ -16,16 +19,22 @@ use crate::swarm::scenario::{LEASES, LEDGERS, PlantedBug, Step};
 /// Reads the step's document, and records the result. `id` is the step's index in the scenario.
 pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let target = step.target();
-    // Only a read without conflicts uses the stored value. Other documents can hide an edit in a conflict.
-    let is_plain = step.at_ms.is_multiple_of(2) && [LEDGERS, LEASES].contains(&step.collection.as_str());
-    let request = if is_plain { Request::get(&path(&target)) } else { request_for(&target) };
-    let (request, token_of) = client.with_options(&step, request);
+
+    // A server answers from its stored value only if the read does not ask for conflicts, so some reads must not ask.
+    // That suits only ledgers and leases: in any other document, an edit may be visible only in a conflict.
+    let needs_conflicts = ![LEDGERS, LEASES].contains(&step.collection.as_str());
+    // The step's time serves as a coin toss.
+    let omits_conflicts = !needs_conflicts && step.at_ms.is_multiple_of(2);
+    let request = if omits_conflicts { Request::get(&path(&target)) } else { request_for(&target) };
+    let (request, causal_write_index) = client.with_options(&step, request);
 
     let lookup = lookup(client, step.node, &target, &request).await;
-    client.history.lock().reads.push(Read { id, step, token_of, lookup });
+    client.history.lock().reads.push(Read { id, step, token_of: causal_write_index, lookup });
 }
 
 /// Queries for the last element of the document's array. Records nothing if a request fails, or the array is empty.
+///
+/// It reads the document before and after the query. If both ETags are equal, the query must return that version.
 pub(super) async fn query(client: &Client, step: Step) {
     let request = request_for(&step.target());
     let Ok(before) = state(client, step.node, &request).await else { return };

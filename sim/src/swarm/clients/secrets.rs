@@ -53,6 +53,7 @@ pub(super) async fn peek(client: &Client, step: &Step) {
         View::All => format!("/api/documents/{collection}?order=text.desc&limit=20"),
         View::Matching => format!("/api/documents/{collection}?where=text.like.*1*&values=false"),
         View::Conflicts => format!("/api/documents/{collection}?conflicts=true"),
+        // The step's time serves as a coin toss between the two feeds.
         View::Feed if step.at_ms.is_multiple_of(2) => "/api/changes".to_owned(),
         View::Feed => format!("/api/changes?collection={collection}&values=true"),
         View::One => path(client, step),

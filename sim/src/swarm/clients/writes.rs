@@ -43,7 +43,7 @@ impl Prepared {
 /// Sends one attempt of an edit and records it, unless there is nothing to edit. `id` is the step's index.
 pub(super) async fn write(client: &Client, id: usize, step: Step) {
     let Some(Prepared { request, seen, body }) = prepare(client, &step).await else { return };
-    let (mut request, token_of) = client.with_options(&step, request);
+    let (mut request, causal_write_index) = client.with_options(&step, request);
     if step.keyed {
         request = request.with("idempotency-key", &format!("edit-{}", step.mark));
     }
@@ -54,7 +54,16 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
     let index = {
         let writes = &mut client.history.lock().writes;
         let sent = client.now();
-        writes.push(Write { id, step: step.clone(), sent, token_of, seen, body, reply: None, witnesses: Vec::new() });
+        writes.push(Write {
+            id,
+            step: step.clone(),
+            sent,
+            token_of: causal_write_index,
+            seen,
+            body,
+            reply: None,
+            witnesses: Vec::new(),
+        });
         writes.len() - 1
     };
 

@@ -12,6 +12,9 @@
 //!
 //! Flow control uses credit. An end may have only a window of bytes in flight, and the other end returns credit with
 //! `Step::Room` as it reads them.
+//!
+//! A *step* is one message of a circuit: `Open`, `Bytes`, `Room` or `End`. Its *weight* is the credit that it uses or
+//! returns. A node is either an *end* of a circuit (its opener or its target), or its carrier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,6 +89,7 @@ struct End {
 struct Carried {
     /// The sessions to the opener and to the target.
     sides: [SessionId; 2],
+    /// Whether the target has answered with `Open`.
     accepted: bool,
     /// The bytes that each of the `sides` has sent, and the other has not yet credited.
     in_flight: [usize; 2],
@@ -263,6 +267,7 @@ impl Circuits {
         self.open_end(cx, via, carrier, id);
     }
 
+    /// Creates this node's end of an accepted circuit, and asks the driver to run a session on it.
     fn open_end(&mut self, cx: &mut Context<'_, impl Document>, via: SessionId, carrier: NodeId, id: CircuitId) {
         let opens = id.opener == cx.node;
         let session = cx.sessions.add_circuit(if opens { id.target } else { id.opener }, opens);
@@ -273,6 +278,7 @@ impl Circuits {
         cx.outputs.push_back(Output::OpenCircuit { session, carrier, opens });
     }
 
+    /// Passes a step from the other end to the local session. A step that breaks the protocol ends the circuit.
     fn on_remote_step(&mut self, cx: &mut Context<'_, impl Document>, session: SessionId, step: Step) {
         let Some(end) = self.ends.get_mut(&session) else { return };
         let weight = step.weight();
@@ -304,6 +310,7 @@ impl Circuits {
         }
     }
 
+    /// Sends what the local session has written, and returns credit once it has read enough.
     fn on_local_step(&mut self, cx: &mut Context<'_, impl Document>, session: SessionId, step: Step) {
         let Some(end) = self.ends.get_mut(&session) else { return };
         let End { via, id, .. } = *end;

@@ -1,4 +1,10 @@
 //! Membership settings.
+//!
+//! A member that misses a probe becomes *suspect*, and *failed* unless it refutes that in time. Each further member
+//! that suspects it *confirms* the suspicion, which shortens that time. The *local health factor* grows while this node
+//! misses replies, so that a struggling node accuses fewer healthy members.
+//!
+//! A *seed* is a configured address to join through, and a *stream* is a peer session.
 
 use std::time::Duration;
 
@@ -7,23 +13,24 @@ use super::records::Records;
 /// Intervals and limits. The defaults suit both LAN and WAN; probe and gossip timing follows memberlist and Lifeguard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Multiplied by the local health factor (1 to 9). The default of 1 s follows memberlist.
+    /// The time between probes, multiplied by the local health factor (1 to 9). The default of 1 s follows memberlist.
     pub probe_interval: Duration,
     /// Lower bound of the direct probe timeout, which is otherwise four times the round-trip time.
     pub probe_timeout_min: Duration,
-    /// Upper bound within a zone; also used until a round trip is measured. The default of 500 ms follows memberlist.
+    /// Upper bound of the direct probe timeout within a zone; also used until a round trip is measured. The default of
+    /// 500 ms follows memberlist.
     pub probe_timeout_max: Duration,
     /// Replaces `probe_timeout_max` for a member in another zone.
     pub cross_zone_timeout_max: Duration,
     /// Members asked to probe after a direct probe times out.
     pub indirect_probes: usize,
-    /// The default of 200 ms follows memberlist.
+    /// The time between rounds of gossip. The default of 200 ms follows memberlist.
     pub gossip_interval: Duration,
     /// Members that receive each round of gossip.
     pub gossip_fanout: usize,
     /// Timeout of a fully confirmed suspicion, multiplied by log10(max(members, 10)).
     pub suspicion_min: Duration,
-    /// Multiplier for an unconfirmed suspicion.
+    /// An unconfirmed suspicion lasts this many times as long as a fully confirmed one.
     pub suspicion_max_factor: u32,
     /// Additional accusers needed to reach the minimum timeout.
     pub suspicion_confirmations: usize,
@@ -45,7 +52,7 @@ pub struct Config {
     pub better_retry: Duration,
     /// How long a connection attempt may stay unanswered before it counts as failed.
     pub connect_timeout: Duration,
-    /// How long the higher id waits for the lower to connect.
+    /// Of two members, the one with the higher id waits up to this long for the other to connect.
     pub connect_courtesy: Duration,
     /// Reconnect interval for members failed for longer than `failed_patience`.
     pub failed_retry: Duration,

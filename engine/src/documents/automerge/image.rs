@@ -5,6 +5,8 @@
 //!
 //! The *source* is the document's snapshot and the changes after it. The *genesis* is its implicit first change, whose
 //! hash identifies the document.
+//!
+//! A *full state* is the costlier form of a document, which can merge concurrent changes.
 
 use bytes::Bytes;
 
@@ -17,8 +19,8 @@ use crate::documents::ChangeHeader;
 const VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 16;
 
-/// The `rules` and `only_increments` of a [`HeldChange`]. The image keeps them, because a load does not decode the
-/// changes that it covers.
+/// What decoding a [`HeldChange`] has shown: the merge rules that it was written for, and whether it has only
+/// increments. The image keeps both, because a load does not decode the changes that it covers.
 type Findings = (Rules, bool);
 
 /// `version (1) | checksum (16) | findings of each change | flat form`. `flat` must be that of `source`.
@@ -35,23 +37,29 @@ pub(super) fn decode(
     changes: &mut impl Iterator<Item = Option<(Bytes, ChangeHeader)>>,
 ) -> Option<Flat> {
     let (sum, body) = image.strip_prefix(&[VERSION])?.split_first_chunk()?;
-    (*sum == checksum(source, body)).then_some(())?;
+    if *sum != checksum(source, body) {
+        return None;
+    }
+
     let (findings, flat): (Vec<Findings>, Flat) = postcard::from_bytes(body).ok()?;
     for (rules, only_increments) in findings {
         let (chunk, header) = changes.next()??;
         source.push(HeldChange { chunk, header, rules, only_increments });
     }
-    // As many changes as the head has ancestors precede it, so they are its ancestors.
-    source.changes().last().is_none_or(|last| flat.history().heads() == [last.header.hash]).then_some(flat)
+
+    // A log lists every change after its ancestors, and the image has one entry for its head and each ancestor. If the
+    // last change taken is that head, the earlier ones can therefore only be its ancestors.
+    let ends_at_head = source.changes().last().is_none_or(|last| flat.history().heads() == [last.header.hash]);
+    ends_at_head.then_some(flat)
 }
 
 fn checksum(source: &Source, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new_keyed(&source.genesis().0);
-    if let Some((cut, kept)) = source.snapshot() {
+    if let Some((cut, snapshot)) = source.snapshot() {
         for head in cut.heads() {
             hasher.update(&head.0);
         }
-        hasher.update(kept);
+        hasher.update(snapshot);
     }
     hasher.update(body).finalize().as_bytes().first_chunk().copied().unwrap_or_default()
 }

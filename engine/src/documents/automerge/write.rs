@@ -13,6 +13,12 @@
 //!
 //! The *scratch field* has the empty name, and the change deletes its own values there again. A *host* is a plain value
 //! that already shows an item of the view. A *rival* is a value that has lost a conflict.
+//!
+//! Concurrent maps *unite*: they read as one object. An element's *identity* is a hash that equal concurrent insertions
+//! share.
+//!
+//! For example, an edit moves `a` to the end of `[a, b]`. The plain `b` stays as a host. The writer inserts a second
+//! `a` after it, with the roles `Move` and `Copy`, and deletes the first plain `a`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,14 +45,16 @@ pub(super) fn document(
     let container = |id: &Id| state.merged.node(*id).map(|node| node.target.container);
     let is_outermost = |id: &Id| !std::iter::successors(container(id), container).any(|outer| all.contains(&outer));
     let overwritten = all.iter().copied().filter(is_outermost).collect();
+
     let mut writer = ViewWriter { state, written: Written::new(first), overwritten };
-    writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
+    writer.write_object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
     writer.written.finish(writer.overwritten)
 }
 
 struct ViewWriter<'a> {
     state: &'a FullState,
     written: Written,
+    /// The merged values that the change overwrites.
     overwritten: BTreeSet<Id>,
 }
 
@@ -61,41 +69,53 @@ struct Destination {
 
 /// The end of the part of an array that is written.
 struct ArrayCursor {
+    /// The merged list that holds the previous element.
     list: Id,
+    /// The previous element's position in the merged tree. `None` at the start.
     after: Option<Id>,
+    /// The previous element's identity.
     identity: Digest,
+    /// The previous element's position in the plain tree.
     plain_after: Option<Id>,
 }
 
 impl ViewWriter<'_> {
     /// `hosts` are the plain maps that show the object, the greatest last.
-    fn object(&mut self, object: &Object, map: Id, hosts: &[Id]) {
+    fn write_object(&mut self, object: &Object, map: Id, hosts: &[Id]) {
         let mut held: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
         for (key, values) in hosts.iter().flat_map(|host| self.state.plain.fields(*host)) {
             held.entry(key).or_default().extend(values);
         }
+
         for (key, item) in &object.fields {
             let held = self.live(&held.remove(key).unwrap_or_default());
             let plain = hosts.last().map(|host| Target::field(*host, key));
-            self.item(item, &Destination { merged: Target::field(map, key), plain, held });
+            self.write_item(item, &Destination { merged: Target::field(map, key), plain, held });
         }
+
+        // The view lacks the remaining fields.
         for values in held.into_values() {
             self.delete(&self.live(&values));
         }
     }
 
     /// `host` is the plain list that shows the array.
-    fn array(&mut self, array: &Array, list: Id, host: Option<Id>) {
+    fn write_array(&mut self, array: &Array, list: Id, host: Option<Id>) {
+        // Find the live plain elements, and those of them that can stay where they are.
         let sequence = host.map(|host| self.state.plain.sequence(host)).unwrap_or_default();
         let mut held: Vec<(Id, Vec<Id>)> = sequence.into_iter().map(|(id, at)| (id, self.live(&at.values))).collect();
         held.retain(|(_, values)| !values.is_empty());
         let mut shown = self.shown_in_order(array, &held).into_iter().peekable();
-        let mut taken: BTreeSet<Digest> = BTreeSet::new();
+
+        // A new element of an existing array needs an identity that no other element has.
+        let mut used_identities: BTreeSet<Digest> = BTreeSet::new();
         if !self.written.is_own(list) && array.elements.iter().any(|element| as_stored(element).is_none()) {
-            taken.extend(array.elements.iter().filter_map(as_stored).map(|stored| stored.identity));
+            used_identities.extend(array.elements.iter().filter_map(as_stored).map(|stored| stored.identity));
         }
+
         let mut cursor = ArrayCursor { list, after: None, identity: Digest::default(), plain_after: None };
         for (index, element) in array.elements.iter().enumerate() {
+            // In the plain list, the element keeps its position, or else the operation `id` inserts it.
             let id = self.written.next();
             let kept = shown.next_if(|(at, _)| *at == index).and_then(|(_, at)| held.get_mut(at));
             let kept = kept.map(|(position, values)| (*position, std::mem::take(values)));
@@ -103,36 +123,53 @@ impl ViewWriter<'_> {
             let plain = host.map(|container| Target { container, key });
             let (position, held) = kept.unwrap_or((id, Vec::new()));
             cursor.plain_after = Some(position);
+
+            // In the merged list, a new or moved element follows the previous one.
             let after = Target { container: cursor.list, key: OpKey::After(cursor.after) };
             let Some(stored) = as_stored(element) else {
-                self.item(&element.item, &Destination { merged: after, plain, held });
+                self.write_item(&element.item, &Destination { merged: after, plain, held });
                 cursor.after = Some(id);
                 if !self.written.is_own(list) {
                     let shape = || element.item.shape();
-                    cursor.identity =
-                        self.written.identify(id, &element.origin, cursor.identity, shape, |tag| taken.insert(tag));
+                    cursor.identity = self
+                        .written
+                        .identify(id, &element.origin, cursor.identity, shape, |tag| used_identities.insert(tag));
                 }
                 continue;
             };
+
             if stored.is_moved {
                 if host.is_none() {
-                    self.put(None, Atom::Null, &[]);
+                    self.put_placeholder();
                     self.written.role(id, OpRole::Copy(Vec::new()));
                 }
-                let (insertions, supersedes) = (stored.insertions.clone(), stored.markers.clone());
-                self.written.role(id, OpRole::Move { insertions, supersedes, to: after });
-                self.written.has_effect = true;
+                self.record_move(id, stored, after);
                 cursor.after = Some(id);
             } else {
-                if host.is_some() && held.is_empty() {
-                    self.written.role(id, OpRole::Shows(stored.position.0));
+                let (merged_position, merged_list) = stored.position;
+                let needs_plain_copy = host.is_some() && held.is_empty();
+                if needs_plain_copy {
+                    self.written.role(id, OpRole::Shows(merged_position));
                 }
-                (cursor.after, cursor.list) = (Some(stored.position.0), stored.position.1);
+                cursor.after = Some(merged_position);
+                cursor.list = merged_list;
             }
             cursor.identity = stored.identity;
-            self.item(&element.item, &Destination { merged: self.element_target(stored), plain, held });
+            self.write_item(&element.item, &Destination { merged: self.element_target(stored), plain, held });
         }
-        held.iter().for_each(|(_, values)| self.delete(values));
+
+        // The loop has taken the values of the plain elements that stay.
+        for (_, values) in &held {
+            self.delete(values);
+        }
+    }
+
+    /// Notes that the operation `id` moves an element, and supersedes its earlier moves.
+    fn record_move(&mut self, id: Id, stored: &StoredElement, to: Target) {
+        let insertions = stored.insertions.clone();
+        let supersedes = stored.markers.clone();
+        self.written.role(id, OpRole::Move { insertions, supersedes, to });
+        self.written.has_effect = true;
     }
 
     /// Pairs the most unmoved elements with plain elements that show them. Both indexes ascend.
@@ -152,20 +189,14 @@ impl ViewWriter<'_> {
         Target { container, key: OpKey::Element(insertion) }
     }
 
-    fn item(&mut self, item: &Item, destination: &Destination) {
-        let Some(stored) = item.stored.first().copied() else { return self.new_item(item, destination) };
-        // An equal container that does not unite with the winner would become a conflict once the winner is edited.
-        let outdated = item.rivals.iter().filter(|rival| {
-            let is_twin = rival.was_equal && rival.removed_by.is_none() && rival.item.atom().is_container();
-            is_twin && !rival.item.has_conflicts() && !item.equals(&rival.item.value())
-        });
-        self.overwritten.extend(outdated.flat_map(|rival| &rival.item.stored));
-        let losers = item.rivals.iter().filter(|rival| rival.removed_by.is_none()).flat_map(|rival| &rival.item.stored);
-        let losers = losers.filter(|id| !self.overwritten.contains(id));
-        let values: Vec<Id> = item.stored.iter().chain(losers).copied().collect();
+    fn write_item(&mut self, item: &Item, destination: &Destination) {
+        let Some(stored) = item.stored.first().copied() else { return self.write_new_item(item, destination) };
+        self.overwrite_outdated_rivals(item);
+        let values = self.surviving_values(item);
 
+        // Make the plain tree show the item: with the values that it has, or else with a copy.
         let id = self.written.next();
-        let hosts = match (&destination.plain, self.hosts(item, &values, &destination.held)) {
+        let hosts = match (&destination.plain, self.reusable_hosts(item, &values, &destination.held)) {
             (None, _) => Vec::new(),
             (Some(_), Some((hosts, surplus))) => {
                 if let (Content::Incremented { by, .. }, Some(host)) = (&item.content, hosts.last()) {
@@ -180,19 +211,40 @@ impl ViewWriter<'_> {
                 vec![id]
             }
         };
+
+        // An increment needs a role, unless its operation adds directly to the merged counter.
         if let Content::Incremented { by, .. } = item.content {
             self.written.has_effect = true;
             if destination.plain.is_none() {
-                self.put(None, Atom::Null, &[]);
+                self.put_placeholder();
             }
             if hosts != [stored] {
                 self.written.role(id, OpRole::Increment { counter: stored, by });
             }
         }
-        self.contents(item, stored, &hosts);
+
+        self.write_contents(item, stored, &hosts);
     }
 
-    fn new_item(&mut self, item: &Item, destination: &Destination) {
+    /// Overwrites the containers that read like the winner until this edit. They would otherwise become conflicts.
+    fn overwrite_outdated_rivals(&mut self, item: &Item) {
+        for rival in &item.rivals {
+            let was_equal_container = rival.was_equal && rival.removed_by.is_none() && rival.item.atom().is_container();
+            if was_equal_container && !rival.item.has_conflicts() && !item.equals(&rival.item.value()) {
+                self.overwritten.extend(&rival.item.stored);
+            }
+        }
+    }
+
+    /// The merged values of the item, and then those of its rivals that are neither removed nor overwritten.
+    fn surviving_values(&self, item: &Item) -> Vec<Id> {
+        let rivals = item.rivals.iter().filter(|rival| rival.removed_by.is_none()).flat_map(|rival| &rival.item.stored);
+        let rivals = rivals.filter(|id| !self.overwritten.contains(id));
+        item.stored.iter().chain(rivals).copied().collect()
+    }
+
+    /// Writes a value that the merged tree does not have yet.
+    fn write_new_item(&mut self, item: &Item, destination: &Destination) {
         self.written.has_effect = true;
         let id = self.written.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
@@ -200,31 +252,34 @@ impl ViewWriter<'_> {
         if destination.plain.as_ref() != Some(&destination.merged) {
             self.written.role(id, OpRole::Put(destination.merged.clone()));
         }
+
         // The edit adds to a number that only the rules of an earlier release gave.
         if let Content::Incremented { by, .. } = item.content {
-            let (copy, target) = (self.written.next(), destination.plain.clone().map(|target| target.written_by(id)));
+            let copy = self.written.next();
+            let target = destination.plain.clone().map(|target| target.written_by(id));
             match target {
                 Some(target) => self.written.push(target, OpAction::Set(item.atom()), vec![id]),
-                None => self.put(None, Atom::Null, &[]),
+                None => self.put_placeholder(),
             }
             self.written.role(copy, OpRole::Copy(vec![id]));
             self.written.role(copy, OpRole::Increment { counter: id, by });
         }
-        self.contents(item, id, &[id]);
+        self.write_contents(item, id, &[id]);
+
         // Only a conflict that an earlier release found gives a new value rivals.
-        for loser in &item.rivals {
+        for rival in &item.rivals {
             let beside =
                 Destination { merged: destination.merged.clone().written_by(id), plain: None, held: Vec::new() };
             let id = self.written.next();
-            self.new_item(&loser.item, &beside);
+            self.write_new_item(&rival.item, &beside);
             self.written.role(id, OpRole::Loses);
         }
     }
 
-    fn contents(&mut self, item: &Item, container: Id, hosts: &[Id]) {
+    fn write_contents(&mut self, item: &Item, container: Id, hosts: &[Id]) {
         match &item.content {
-            Content::Object(object) => self.object(object, container, hosts),
-            Content::Array(array) => self.array(array, container, hosts.last().copied()),
+            Content::Object(object) => self.write_object(object, container, hosts),
+            Content::Array(array) => self.write_array(array, container, hosts.last().copied()),
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
@@ -237,7 +292,7 @@ impl ViewWriter<'_> {
     ///
     /// - The plain winner does not read as the item.
     /// - No remaining plain value stands for one of `values`, so an earlier release could not overwrite that one.
-    fn hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
+    fn reusable_hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
         let FullState { plain, copies, .. } = self.state;
         let winner = *held.last()?;
         let node = plain.node(winner).filter(|_| item.stored.contains(&copies.origin(winner)))?;
@@ -246,7 +301,10 @@ impl ViewWriter<'_> {
             Content::Scalar(Atom::Integer(total) | Atom::Counter(total)) => node.total() == Some(*total),
             Content::Scalar(_) | Content::Object(_) | Content::Array(_) => true,
         };
-        let (mut hosts, mut surplus, mut stays) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut hosts = Vec::new();
+        let mut surplus = Vec::new();
+        let mut represented = Vec::new();
         for id in held {
             let origin = copies.origin(*id);
             // Earlier releases unite all concurrent maps.
@@ -257,9 +315,10 @@ impl ViewWriter<'_> {
                 surplus.push(*id);
                 continue;
             }
-            stays.extend(copies.origins(id));
+            represented.extend(copies.origins(id));
         }
-        (reads_alike && values.iter().all(|value| stays.contains(value))).then_some((hosts, surplus))
+
+        (reads_alike && values.iter().all(|value| represented.contains(value))).then_some((hosts, surplus))
     }
 
     /// Sets a plain value and overwrites `held`, which may lie in several united maps.
@@ -271,6 +330,11 @@ impl ViewWriter<'_> {
             None => self.written.push_scratch(OpAction::Set(atom)),
         }
         self.delete(&elsewhere);
+    }
+
+    /// Adds an operation to the scratch field that exists only to carry a role.
+    fn put_placeholder(&mut self) {
+        self.put(None, Atom::Null, &[]);
     }
 
     fn increment(&mut self, counter: Id, by: i64) {
@@ -285,9 +349,9 @@ impl ViewWriter<'_> {
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.state.plain.node(*id)?))) {
             by_container.entry(node.target.container).or_insert((&node.target, Vec::new())).1.push(id);
         }
-        by_container
-            .into_values()
-            .for_each(|(target, preds)| self.written.push(target.clone(), OpAction::Delete, preds));
+        for (target, preds) in by_container.into_values() {
+            self.written.push(target.clone(), OpAction::Delete, preds);
+        }
     }
 
     /// The live ones of these plain values, ascending.

@@ -6,6 +6,11 @@
 //!
 //! For example, adding `{"x": 1}` at `/a` records a `Set` of `a`, a `Set` of `x` within it, and a `Touch` of the
 //! document. To *dismiss* a loser is to overwrite only that value, which resolves its conflict.
+//!
+//! A register's `lost` values appear in conflicts but cannot win, such as a removed object with a concurrent edit
+//! inside. The model ignores a *void* operation. *Twins* are concurrent insertions that count as one element, because
+//! they have the same `Source`. Where the specification allows two outcomes, `choices.either()` picks one, and a later
+//! run of the model tries the other.
 
 use knot_engine::documents::Edit;
 use serde_json::{Map, Value, json};
@@ -34,6 +39,8 @@ pub(super) fn record(
     edit: &Edit,
 ) -> Result<(), String> {
     let mut writer = Writer { operations, choices, write, seen };
+
+    // An edit of an absent document first creates an empty one.
     let value = before.cloned().unwrap_or_else(|| json!({}));
     let created;
     let root = if before.is_none() && *edit != Edit::Delete {
@@ -54,7 +61,7 @@ pub(super) fn record(
             writer.differ(root, &value, &new, Some(patch));
         }
         Edit::Increment { pointer, by } => writer.increment(root, pointer, *by).ok_or("an invalid increment")?,
-        Edit::JsonPatch(steps) => writer.patch_all(root, &value, steps)?,
+        Edit::JsonPatch(steps) => writer.record_json_patch(root, &value, steps)?,
     }
 
     writer.drop_equal_losers(root, &value, first);
@@ -89,8 +96,9 @@ impl Writer<'_> {
         let mut is_edited = (first..self.operations.len()).any(|id| self.operations[id].within == winner.sets);
         for (index, child) in winner.registers.iter().enumerate() {
             let Some(value) = child_value(child, index, value) else { continue };
-            let counts = |id: Id| child.values.first().is_some_and(|number| self.operations[id].within == number.sets);
-            is_edited |= (first..self.operations.len()).any(counts);
+            let is_within_child =
+                |id: Id| child.values.first().is_some_and(|node| self.operations[id].within == node.sets);
+            is_edited |= (first..self.operations.len()).any(is_within_child);
             is_edited |= self.drop_equal_losers(child, value, first);
         }
         if is_edited {
@@ -99,11 +107,13 @@ impl Writer<'_> {
         is_edited
     }
 
-    /// A patch that writes the whole document sets the fields of its result.
-    fn patch_all(&mut self, root: &Register, before: &Value, steps: &Value) -> Result<(), String> {
+    /// Records all steps of a JSON Patch as one write.
+    fn record_json_patch(&mut self, root: &Register, before: &Value, steps: &Value) -> Result<(), String> {
         let steps = || steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test");
         let mut value = before.clone();
         let mut known = Some(root.clone());
+
+        // A patch that writes the whole document sets the fields of its result.
         if steps().any(|step| step["path"] == "") {
             for step in steps() {
                 apply(&mut value, step)?;
@@ -113,21 +123,22 @@ impl Writer<'_> {
         }
 
         let first = self.operations.len();
-        let order = self.operations.order.clone();
+        let order_before = self.operations.order.clone();
         for step in steps() {
             // Only the first step can use the given tree. Later steps must see the earlier ones.
             let root = match known.take() {
                 Some(root) => root,
                 None => self.view(&value)?,
             };
-            self.patch(&root, &mut value, step)?;
+            self.record_patch_step(&root, &mut value, step)?;
         }
         self.void_overwritten(first);
 
+        // No replica sees the states between the steps, so forget the orders of elements that those have fixed.
         if steps().count() > 1 {
             let root = self.view(&value)?;
-            self.operations.order = order;
-            self.fold(&root.values[0], &value, first);
+            self.operations.order = order_before;
+            self.keep_final_state(&root.values[0], &value, first);
         }
         Ok(())
     }
@@ -145,8 +156,9 @@ impl Writer<'_> {
     }
 
     /// A patch is one write, so only the final state of its new values and the final order of elements count.
-    fn fold(&mut self, node: &Node, value: &Value, first: Id) {
-        if node.sets[0] >= first {
+    fn keep_final_state(&mut self, node: &Node, value: &Value, first: Id) {
+        let is_set_by_patch = node.sets[0] >= first;
+        if is_set_by_patch {
             self.operations.amend(node.sets[0], value);
             return self.fill(node.sets[0], value);
         }
@@ -155,13 +167,13 @@ impl Writer<'_> {
         }
         for (index, child) in node.registers.iter().enumerate() {
             if let (Some(winner), Some(value)) = (child.values.first(), child_value(child, index, value)) {
-                self.fold(winner, value, first);
+                self.keep_final_state(winner, value, first);
             }
         }
     }
 
     /// Records one operation of a JSON Patch and applies it to `value`.
-    fn patch(&mut self, root: &Register, value: &mut Value, step: &Value) -> Result<(), String> {
+    fn record_patch_step(&mut self, root: &Register, value: &mut Value, step: &Value) -> Result<(), String> {
         let invalid = || format!("an invalid operation: {step}");
         let path = step["path"].as_str().unwrap_or_default();
         let from = step["from"].as_str().unwrap_or_default();
@@ -177,10 +189,11 @@ impl Writer<'_> {
             _ => match (array_of(root, from), array_of(root, path)) {
                 (Some((array, at)), Some((target, to))) if array.sets == target.sets => self.reorder(array, at, to),
                 _ => {
+                    // Unless it stays within one array, a move is a removal and an addition.
                     let moved = winner_at(root, from).ok_or_else(invalid)?.sets[0];
                     let moved = Source::Moved(self.operations.path(moved).cloned().collect());
                     let mut rest = value.clone();
-                    self.patch(root, &mut rest, &json!({"op": "remove", "path": from}))?;
+                    self.record_patch_step(root, &mut rest, &json!({"op": "remove", "path": from}))?;
                     let root = self.view(&rest)?;
                     self.add(&root, &rest, path, &source, Some(moved))
                 }
@@ -191,6 +204,7 @@ impl Writer<'_> {
         apply(value, step)
     }
 
+    /// Records the `add` of a JSON Patch, which inserts an element or sets a field. `None` if the path is invalid.
     fn add(
         &mut self,
         root: &Register,
@@ -208,6 +222,7 @@ impl Writer<'_> {
         Some(())
     }
 
+    /// Records a new element. The caller fixes the order of its position among the others.
     pub(super) fn insert(&mut self, array: &Node, value: &Value, source: Option<Source>) -> (Key, Position) {
         let id = self.operations.len();
         let twins = source.as_ref().map(|source| self.twins(array, source)).unwrap_or_default();
@@ -243,6 +258,7 @@ impl Writer<'_> {
             return if old == Some(new) { self.keep(register, new) } else { self.set(register, new) };
         }
 
+        // The document itself is never replaced: set the given fields, and remove all others.
         let root = &register.values[0];
         let none = Map::new();
         let fields = new.as_object().unwrap_or(&none);

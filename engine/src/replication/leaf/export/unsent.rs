@@ -3,6 +3,9 @@
 //! A leaf's changes are *unsent* until a server confirms them. The leaf knows their number, and the heads `before`
 //! them. `node` is the leaf's id, and a change's `order` is its index in the log. The *genesis* is the implicit first
 //! change of every document.
+//!
+//! A `Scan` reads rows from the store. `verified` is the number of leading changes that are known to apply. The
+//! *deadline* is the end of the document's time to live.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -56,12 +59,11 @@ impl StoredDocument {
 
         let changes = stored.changes.iter().zip(&stored.headers);
         let own = changes.filter(|(_, header)| header.actor.is_of_leaf(node, &self.id));
-        own.rev()
-            .take(unsent.changes as usize)
-            .all(|(change, _)| D::deadline_effect(&change.chunk) == DeadlineEffect::Keeps)
+        let mut unsent_changes = own.rev().take(unsent.changes as usize);
+        unsent_changes.all(|(change, _)| D::deadline_effect(&change.chunk) == DeadlineEffect::Keeps)
     }
 
-    /// What a leaf's unsent changes have added to counters and arrays.
+    /// What a leaf's unsent changes have added to counters and arrays. `None` if that cannot be computed.
     pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
         let unsent = self.unsent.as_ref()?;
         let verified = self.record.as_ref()?.verified;
@@ -77,6 +79,8 @@ impl StoredDocument {
         });
         let latest_first: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
         let first = latest_first.last()?;
+
+        // The replay of late edits already computes what a series of changes has done, so present these as late.
         let late = latest_first.iter().map(|header| header.hash).collect();
 
         let changes = LateChanges {
@@ -123,9 +127,9 @@ impl StoredDocument {
             return None;
         }
 
-        let later = whole.log.lacking(heads)?;
+        let after_heads = whole.log.lacking(heads)?;
         let applied = whole.stored.changes.iter().filter(|change| {
-            whole.log.quarantined(change.order as usize).is_none() && later.binary_search(&change.order).is_err()
+            whole.log.quarantined(change.order as usize).is_none() && after_heads.binary_search(&change.order).is_err()
         });
         let mut document =
             Chunks::new(applied, verified).build::<D>(&self.id, whole.stored.base_snapshot()).ok()?.document;

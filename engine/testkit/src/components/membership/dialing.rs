@@ -1,4 +1,7 @@
 //! Which addresses an isolated server dials, and with what backoff.
+//!
+//! Each check drives one `Membership` on a virtual clock, lets every dial time out, and then inspects the recorded
+//! attempts. Delays have jitter, so the checks accept a range. A *seed* is a configured address to join through.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +15,21 @@ use super::table::{BEGIN, record};
 use crate::components::{Checked, check};
 use crate::draw::Draw;
 
+/// How often a backoff doubles at most.
 const DOUBLINGS_MAX: u32 = 8;
+/// The number from which the dialled member's id and name derive.
 const MEMBER: usize = 700;
+/// The engine's limit on concurrent attempts.
 const DIALS_MAX: usize = 64;
 
+/// The server under test, and a record of what it has done.
 struct Dialer {
     server: Membership,
     config: Config,
     now: Instant,
     /// Every attempt times out after this long.
     attempt_duration: Duration,
+    /// The addresses being dialled, by the time at which their attempts end.
     in_flight: BTreeMap<Instant, Vec<Address>>,
     attempts: Vec<Attempt>,
     changes: Vec<(Instant, Status)>,
@@ -38,11 +46,11 @@ struct Attempt {
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     match draw.index(5) {
-        4 => check_concurrency(draw),
-        3 => check_moved(draw),
         0 => check_seeds(draw),
         1 => check_backoff(draw),
-        _ => check_better_address(draw),
+        2 => check_better_address(draw),
+        3 => check_moved(draw),
+        _ => check_concurrency(draw),
     }
 }
 
@@ -65,11 +73,13 @@ fn check_seeds(draw: &mut Draw) -> Checked {
         check_delay(next.since(one), wait - wait / 8, wait, "seeds are tried again")?;
     }
 
-    let mut member = record(MEMBER, 1, 0);
+    let mut member = first_record(MEMBER);
     member.addresses = vec![seeds[0].clone()];
-    dialer.meet(member, Route::To(seeds[0].clone()));
+    dialer.open_session(member, Route::To(seeds[0].clone()));
     dialer.attempts.clear();
     dialer.run_for(seed_refresh * 10);
+
+    // Ten intervals give about ten attempts, all at the seeds that are not connected.
     let unknown = &seeds[1..];
     let is_expected = |attempt: &Attempt| attempt.peer.is_none() && unknown.contains(&attempt.to);
     let expected = if unknown.is_empty() { 0..=0 } else { 9..=12 };
@@ -77,7 +87,8 @@ fn check_seeds(draw: &mut Draw) -> Checked {
     check!(tried.iter().all(is_expected) && expected.contains(&tried.len()), unknown, tried)
 }
 
-/// Addresses rotate with exponential backoff. A failure triggers an immediate attempt; old failures are retried rarely.
+/// Addresses rotate with exponential backoff. A member is dialled at once when it is declared failed, and rarely
+/// once it has been failed for long.
 fn check_backoff(draw: &mut Draw) -> Checked {
     let mut dialer = Dialer::new(draw);
     let addresses = dialer.add_member(1 + draw.index(3));
@@ -85,9 +96,10 @@ fn check_backoff(draw: &mut Draw) -> Checked {
         dialer.config;
     dialer.run_for(failed_patience * 2);
 
-    let has_courtesy = dialer.server.me().record.node > record(MEMBER, 1, 0).node;
+    // The server with the higher id first waits for the other to dial.
+    let has_higher_id = dialer.server.me().record.node > first_record(MEMBER).node;
     let first = dialer.attempts.first().ok_or("no attempt")?.at.since(BEGIN);
-    let wait = if has_courtesy { connect_courtesy } else { Duration::ZERO };
+    let wait = if has_higher_id { connect_courtesy } else { Duration::ZERO };
     check_delay(first, wait / 2, wait, "the first attempt is made")?;
 
     let failed = dialer.changes.iter().find(|(_, to)| *to == Status::Failed).map(|(at, _)| *at);
@@ -104,8 +116,8 @@ fn check_backoff(draw: &mut Draw) -> Checked {
         }
 
         let doubled = connect_retry_min * (1 << failures.min(DOUBLINGS_MAX));
-        let is_old = ended.since(failed) > failed_patience;
-        let wait = if is_old { failed_retry } else { doubled.min(connect_retry_max) };
+        let has_long_failed = ended.since(failed) > failed_patience;
+        let wait = if has_long_failed { failed_retry } else { doubled.min(connect_retry_max) };
         check_delay(next.at.since(ended), wait / 2, wait, "a member is tried again")?;
     }
 
@@ -116,11 +128,12 @@ fn check_backoff(draw: &mut Draw) -> Checked {
     check!(dialer.detours == expected, dialer.detours, expected)
 }
 
+/// With more members to dial than the limit, exactly `DIALS_MAX` attempts begin.
 fn check_concurrency(draw: &mut Draw) -> Checked {
     let mut dialer = Dialer::with(draw, Config { full_mesh: 2 * DIALS_MAX, ..Config::default() });
     dialer.attempt_duration = dialer.config.connect_timeout;
     for number in 0..DIALS_MAX + 5 {
-        dialer.gossip(record(MEMBER + 10 + number, 1, 0));
+        dialer.gossip(first_record(MEMBER + 10 + number));
     }
     dialer.run_for(dialer.config.connect_timeout - Duration::from_millis(1));
     let tried = dialer.attempts.len();
@@ -134,6 +147,8 @@ fn check_moved(draw: &mut Draw) -> Checked {
     dialer.add_member(1);
     dialer.run_for(dialer.config.connect_courtesy + Duration::from_millis(draw.between(0, 2_000)));
     check!(dialer.attempts.len() == 1, dialer.attempts)?;
+
+    // The new record has one refutation more, so it supersedes the first.
     let elsewhere = Address::from("elsewhere:7000");
     dialer.gossip(Record { addresses: vec![elsewhere.clone()], ..record(MEMBER, 1, 1) });
     dialer.run_for(Duration::ZERO);
@@ -144,11 +159,11 @@ fn check_moved(draw: &mut Draw) -> Checked {
 /// A member connected on a lower-ranked address is retried on the better ones, with backoff.
 fn check_better_address(draw: &mut Draw) -> Checked {
     let mut dialer = Dialer::new(draw);
-    let mut member = record(MEMBER, 1, 0);
+    let mut member = first_record(MEMBER);
     member.addresses = ["best", "good", "usual", "last"].map(|name| Address(format!("{name}:7000").into())).to_vec();
     let addresses = member.addresses.clone();
     let used = draw.index(addresses.len());
-    dialer.meet(member, Route::To(addresses[used].clone()));
+    dialer.open_session(member, Route::To(addresses[used].clone()));
     dialer.attempts.clear();
     let Config { connect_retry_max, better_retry, .. } = dialer.config;
     dialer.run_for(better_retry * 10);
@@ -167,6 +182,11 @@ fn check_better_address(draw: &mut Draw) -> Checked {
     Ok(())
 }
 
+/// The record of a member in its first start, before it has refuted any suspicion.
+fn first_record(number: usize) -> Record {
+    record(number, 1, 0)
+}
+
 fn check_delay(after: Duration, least: Duration, most: Duration, what: &str) -> Checked {
     check!(after >= least && after <= most, what, after, least, most)
 }
@@ -178,13 +198,13 @@ impl Dialer {
 
     fn with(draw: &mut Draw, config: Config) -> Self {
         let random = Random::new(&draw.bytes(), "membership");
-        let me = record(600 + draw.index(20), 1, 0);
-        let after = Duration::from_millis(draw.between(1, 900));
+        let me = first_record(600 + draw.index(20));
+        let attempt_duration = Duration::from_millis(draw.between(1, 900));
         Self {
             server: Membership::new(config.clone(), me, random, Faults::default(), BEGIN),
             config,
             now: BEGIN,
-            attempt_duration: after,
+            attempt_duration,
             in_flight: BTreeMap::new(),
             attempts: Vec::new(),
             changes: Vec::new(),
@@ -192,8 +212,9 @@ impl Dialer {
         }
     }
 
+    /// Tells the server of a member with `count` addresses, and returns those.
     fn add_member(&mut self, count: usize) -> Vec<Address> {
-        let mut member = record(MEMBER, 1, 0);
+        let mut member = first_record(MEMBER);
         member.addresses = (0..count).map(|number| Address(format!("way-{number}:7000").into())).collect();
         let addresses = member.addresses.clone();
         self.gossip(member);
@@ -202,11 +223,11 @@ impl Dialer {
 
     fn gossip(&mut self, member: Record) {
         let update = Update::Full { record: member.into(), standing: Standing::ALIVE };
-        let from = record(MEMBER + 1, 1, 0).node;
+        let from = first_record(MEMBER + 1).node;
         self.server.handle_message(from, Via::Stream, Message::Gossip { updates: vec![update] }, self.now);
     }
 
-    fn meet(&mut self, member: Record, route: Route) {
+    fn open_session(&mut self, member: Record, route: Route) {
         let node = member.node;
         self.gossip(member);
         self.server.on_session_opened(node, route, self.now);
@@ -215,7 +236,7 @@ impl Dialer {
     fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            self.act();
+            self.perform_actions();
             let ends = self.in_flight.first_key_value().map(|(at, _)| *at);
             let wakes = self.server.poll_timeout().map(|(at, _)| at.max(self.now));
             let Some(next) = ends.into_iter().chain(wakes).min().filter(|next| *next <= end) else {
@@ -234,7 +255,7 @@ impl Dialer {
         }
     }
 
-    fn act(&mut self) {
+    fn perform_actions(&mut self) {
         while let Some(action) = self.server.poll_action() {
             if let Action::Connect { address, peer } = action {
                 self.in_flight.entry(self.now + self.attempt_duration).or_default().push(address.clone());

@@ -11,8 +11,10 @@ use crate::draw::Draw;
 use crate::node::{TestNode, ZONE};
 
 const STEPS: u32 = 4;
-const CHILDREN: usize = 256;
+/// A repair splits a range of documents into this many parts, and sends the digest of each.
+const SUMS_PER_COMPARISON: usize = 256;
 
+/// Reports one peer's queue as empty, at its limit or above it, and checks which peers then get frames.
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let queue_bytes_max = Limits::default().peer_queue_bytes;
     let mut server = TestNode::shuffled(draw, Limits::default());
@@ -35,7 +37,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
 
         // The same limit applies to the answer to a comparison.
         report_queue(&mut server);
-        let sums = vec![Sum::default(); CHILDREN];
+        let sums = vec![Sum::default(); SUMS_PER_COMPARISON];
         server.deliver(slow, &Frame::Compare { request, scope: Scope::Global, prefix: Vec::new(), sums });
         let answered = recipients(&mut server, |frame| matches!(frame, Frame::Differences { .. }));
         let expected = if queued <= queue_bytes_max { vec![slow] } else { Vec::new() };
@@ -44,6 +46,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     Ok(())
 }
 
+/// Lets the server finish its work, takes all its frames, and returns the sessions that got a wanted one.
 fn recipients(server: &mut TestNode, is_wanted: impl Fn(&Frame) -> bool) -> Vec<SessionId> {
     server.settle();
     let mut recipients: Vec<SessionId> =

@@ -1,4 +1,10 @@
 //! In a large cluster, the relay tree reaches each entitled member exactly once.
+//!
+//! A `Relay` frame delegates a *span*, a range on the ring of node ids, to one member in it: the span's *head*. The
+//! head passes the changes on to the members of its zone in that span. Equal bounds cover the whole ring.
+//!
+//! Only one server is real. A member counts as reached if that server pushes to it, or delegates a span that holds it.
+//! Chances are per mille.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,24 +20,29 @@ use crate::components::{Checked, check};
 use crate::draw::Draw;
 use crate::node::{Peer, TestNode, ZONE};
 
-/// Too many for a full mesh.
+/// The bounds of the number of members, which are too many for a full mesh.
 const MEMBERS: [u64; 2] = [33, 80];
 /// Up to this many members of a zone get direct pushes.
 const DIRECT_MAX: usize = 16;
+/// The number of branches at each level of the tree.
 const FANOUT: usize = 6;
 /// Extra direct pushes for an edit that waits for replicas.
 const SPARE: usize = 2;
-const LARGE_EVERY: u64 = 32;
-const LARGE: usize = 24;
+/// Of this many seeds, one checks the queue's limit on bytes, and one its limit on length.
+const SEED_CYCLE: u64 = 32;
+const QUEUE_BYTES_SEED: u64 = 9;
+const QUEUE_LENGTH_SEED: u64 = 25;
+/// Together, the large documents exceed `QUEUED_BYTES_MAX`.
+const LARGE_DOCUMENTS: usize = 24;
 const LARGE_BYTES: usize = 800_000;
 /// Long enough to try three heads of a span.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const STEP: Duration = Duration::from_millis(100);
 /// Longer than the failover to the next head.
 const SLOW: Duration = Duration::from_millis(1_500);
-/// Sends waiting for a session.
-const WAITING: usize = 1_024;
-const WAITING_BYTES: usize = 16 << 20;
+/// The engine's limits on the relays that wait for a session.
+const QUEUED_MAX: usize = 1_024;
+const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 struct Cluster {
     server: TestNode,
@@ -40,13 +51,14 @@ struct Cluster {
     silent: NodeId,
     /// This member answers a dial after `SLOW`.
     slow: NodeId,
+    /// The unanswered dials, each with the time at which its member answers.
     dialed: Vec<(Instant, SessionId, Peer)>,
 }
 
 pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
-    match seed % LARGE_EVERY {
-        9 => return write_large(draw),
-        25 => return write_many(draw),
+    match seed % SEED_CYCLE {
+        QUEUE_BYTES_SEED => return check_queue_bytes(draw),
+        QUEUE_LENGTH_SEED => return check_queue_length(draw),
         _ => {}
     }
 
@@ -60,13 +72,13 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
 
     // A peer delegates a span that excludes itself.
     let sender = cluster.server.peer_of(near).node;
-    let mut span = Span { from: cluster.any(draw), to: cluster.any(draw) };
+    let mut span = Span { from: cluster.random_member(draw), to: cluster.random_member(draw) };
     if span.holds(&sender) {
         span = Span { from: sender, to: sender };
     }
     let changes = vec![DocumentChanges { document: document.id.clone(), changes: document.chunks.clone() }];
     cluster.server.deliver(near, &Frame::Relay { seq: 1, ack: false, span, changes });
-    cluster.answer_for(TIMEOUT);
+    cluster.answer_dials_for(TIMEOUT);
     let is_recipient = |record: &Record| record.zone == ZONE && span.holds(&record.node) && record.node != me;
     cluster.check(&document.id, is_recipient, FANOUT)
 }
@@ -82,58 +94,58 @@ fn check_own_edit(draw: &mut Draw, cluster: &mut Cluster, document: &Generated, 
         Wall(1),
         now,
     );
-    cluster.answer_for(TIMEOUT);
+    cluster.answer_dials_for(TIMEOUT);
     let is_recipient = |record: &Record| zone.is_none_or(|zone| record.zone == zone);
 
     cluster.check(&document.id, is_recipient, FANOUT.max(replicas + SPARE))
 }
 
 /// Queued relay bytes are bounded and expire.
-fn write_large(draw: &mut Draw) -> Checked {
+fn check_queue_bytes(draw: &mut Draw) -> Checked {
     let (mut server, _) = server_in_large_cluster(draw);
-    let waits = |server: &TestNode| server.depth("relay_bytes").ok_or("unknown queue");
+    let queued_bytes = |server: &TestNode| server.depth("relay_bytes").ok_or("unknown queue");
     let large = Edit::Put(json!({ "k": "x".repeat(LARGE_BYTES) }));
     let mut most = 0;
-    for number in 0..LARGE {
+    for number in 0..LARGE_DOCUMENTS {
         let edit = EditRequest::new(note(None, &format!("large-{number}")), large.clone());
         let now = server.now;
         server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         server.settle();
-        most = most.max(waits(&server)?);
+        most = most.max(queued_bytes(&server)?);
     }
-    let expected = WAITING_BYTES - LARGE_BYTES..=WAITING_BYTES;
+    let expected = QUEUED_BYTES_MAX - LARGE_BYTES..=QUEUED_BYTES_MAX;
     check!(expected.contains(&most), most, expected)?;
     server.wait(TIMEOUT);
-    let bytes = waits(&server)?;
+    let bytes = queued_bytes(&server)?;
     check!(bytes == 0, bytes)?;
 
     // The same limit holds for the changes of other servers.
     let peer = server.connect("us");
     let node = server.peer_of(peer).node;
     let mut most = 0;
-    for seq in 0..LARGE as u64 {
+    for seq in 0..LARGE_DOCUMENTS as u64 {
         let id = note(None, &format!("relayed-{seq}"));
         let actor = Actor::new(node, &Boot(node.0), &id, 0);
         let made = ModelDocument::new(&id).edit(&actor, &large, true, Wall(1)).ok().flatten().ok_or("no change")?;
         let changes = vec![DocumentChanges { document: id, changes: vec![made.chunk] }];
         server.deliver(peer, &Frame::Relay { seq, ack: false, span: Span { from: node, to: node }, changes });
-        most = most.max(waits(&server)?);
+        most = most.max(queued_bytes(&server)?);
     }
     check!(expected.contains(&most), most, expected)
 }
 
 /// The number of queued relays is bounded.
-fn write_many(draw: &mut Draw) -> Checked {
+fn check_queue_length(draw: &mut Draw) -> Checked {
     let (mut server, _) = server_in_large_cluster(draw);
     let mut most = 0;
-    for number in 0..WAITING {
+    for number in 0..QUEUED_MAX {
         let edit = EditRequest::new(note(None, &format!("k{number}")), Edit::Put(json!({ "k": 1 })));
         let now = server.now;
         server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         server.settle();
         most = most.max(server.depth("relays").ok_or("unknown queue")?);
     }
-    check!(most == WAITING, most)?;
+    check!(most == QUEUED_MAX, most)?;
     server.wait(TIMEOUT);
 
     let peer = server.connect("us");
@@ -141,13 +153,13 @@ fn write_many(draw: &mut Draw) -> Checked {
     let document = Generated::by_two(draw, &note(None, "k"), 1);
     let changes = vec![DocumentChanges { document: document.id, changes: document.chunks }];
     let mut most = 0;
-    for seq in 0..WAITING as u64 + 3 {
+    for seq in 0..QUEUED_MAX as u64 + 3 {
         let span = Span { from: node, to: node };
         let changes = changes.clone();
         server.deliver(peer, &Frame::Relay { seq, ack: false, span, changes });
         most = most.max(server.depth("relays").ok_or("unknown queue")?);
     }
-    check!(most == WAITING, most)
+    check!(most == QUEUED_MAX, most)
 }
 
 fn server_in_large_cluster(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
@@ -162,6 +174,7 @@ fn server_in_large_cluster(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
 }
 
 impl Cluster {
+    /// Connects the server to some of the members. Also returns the session of one peer in its zone.
     fn new(draw: &mut Draw) -> (Self, SessionId) {
         let (mut server, peers) = server_in_large_cluster(draw);
         let near = server.new_peer(ZONE);
@@ -174,17 +187,17 @@ impl Cluster {
         }
         let members = peers.into_iter().chain([near]).map(|peer| (peer.1.addresses[0].clone(), peer)).collect();
         let mut cluster = Self { server, members, silent, slow, dialed: Vec::new() };
-        cluster.answer_for(STEP * 10);
+        cluster.answer_dials_for(STEP * 10);
         cluster.server.frames.clear();
         (cluster, near_session)
     }
 
-    fn any(&self, draw: &mut Draw) -> NodeId {
+    fn random_member(&self, draw: &mut Draw) -> NodeId {
         let nodes: Vec<NodeId> = self.members.values().map(|(_, record)| record.node).collect();
         *draw.pick(&nodes)
     }
 
-    fn answer_for(&mut self, time: Duration) {
+    fn answer_dials_for(&mut self, time: Duration) {
         let end = self.server.now + time;
         while self.server.now < end {
             self.server.settle();

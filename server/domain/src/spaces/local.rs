@@ -1,4 +1,7 @@
 //! This server as a host of spaces. The reconciliation loop writes the state, and the other parts read it.
+//!
+//! The *runtime* is the program that runs containers, such as Podman. `Hosting` says whether the loop has found one. A
+//! server's *facts* are its description of itself: its runtime, and the size of its data.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -22,11 +25,11 @@ pub(super) struct LocalServer {
     hosting: watch::Sender<Hosting>,
     /// The first search for a runtime has not ended.
     is_searching: watch::Sender<bool>,
-    /// The last traffic of each space that has a container here.
+    /// When each space that has a container here last had traffic, by space id.
     traffic: Mutex<BTreeMap<String, Instant>>,
     /// This server's latest facts. A server without peers does not publish them, so they are only here.
     facts: Mutex<Option<Facts>>,
-    /// Pull progress by space id.
+    /// How far the download of each space's image has come, by space id.
     progress: Mutex<BTreeMap<String, String>>,
 }
 

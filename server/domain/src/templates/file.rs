@@ -56,7 +56,7 @@ pub fn read_file(path: &Path, text: &str, variables: Option<&[String]>) -> Resul
     read(path, text, |file, format| file.parse(format, variables))
 }
 
-/// As [`read_file`], with all keys.
+/// As [`read_file`], but also returns the keys that a [`Template`] has no field for, such as `idle_timeout`.
 pub fn read_definition(path: &Path, text: &str) -> Result<Definition, FileError> {
     read(path, text, |file, format| file.definition(format))
 }

@@ -2,6 +2,14 @@
 //!
 //! The column types come from a *survey*, a first pass over all rows, if the input can be read twice, and otherwise
 //! from its start.
+//!
+//! The caller takes a `Csv` through these steps:
+//!
+//! 1. `detect` finds and consumes the header.
+//! 2. The columns observe cells. Either `adopt` takes over what another `Csv` has seen in its `survey`, or
+//!    `survey_start` looks ahead at the first rows.
+//! 3. `decide_types` fixes the type of each column.
+//! 4. `poll` returns one document for each row.
 
 mod header;
 

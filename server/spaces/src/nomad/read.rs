@@ -19,6 +19,7 @@ pub(super) const CLUSTER: &str = "knot_cluster";
 pub(super) const NODE: &str = "knot_node";
 pub(super) const SPACE: &str = "knot_space";
 pub(super) const GENERATION: &str = "knot_generation";
+/// Its value names the job's *main task*, which stands for the space's container.
 pub(super) const TASK: &str = "knot_task";
 /// Stands for the exit status of a task that did not end by itself.
 const NO_STATUS: i64 = -1;
@@ -117,7 +118,7 @@ impl Job {
         self.newest().is_some_and(|allocation| allocation.is_live() && !allocation.runs(task))
     }
 
-    /// Describes the job as a container, by the table in the parent module.
+    /// Describes the job as a container, so that knot can plan for Nomad as it does for a local runtime.
     pub(super) fn seen(&self) -> Seen {
         let task = self.meta(TASK);
         let has_ended = (self.stop || self.status == "dead") && !self.allocations.iter().any(Allocation::is_live);
@@ -128,6 +129,7 @@ impl Job {
                 (Container::Exited(status), allocation.id.as_str())
             }
             None if has_ended => (Container::Exited(NO_STATUS), self.id.as_str()),
+            // A job that waits, as for a node or an image, counts as a running container without an id.
             Some(_) | None => (Container::Running, ""),
         };
 

@@ -2,6 +2,9 @@
 //!
 //! The schema `KEYS` checks the type and size of each field, and `check_content` the rest. Each error is a `Complaint`,
 //! which names a field.
+//!
+//! A `Definition` is a `Template` with the newer keys for which that released type has no field, such as
+//! `idle_timeout`.
 
 use serde_json::Value;
 
@@ -22,7 +25,7 @@ pub fn check(template: &Template, variables: Option<&[String]>) -> Vec<Complaint
 }
 
 impl Definition {
-    /// As [`check`], with all keys.
+    /// As [`check`], and also checks the keys that a [`Template`] lacks.
     #[must_use]
     pub fn check(&self, variables: Option<&[String]>) -> Vec<Complaint> {
         let record: Value = exported_fields(self).into_iter().collect();

@@ -4,8 +4,11 @@
 //! Wall clocks may be wrong, so dates in documents do not count. [`Ages`] tells instead up to which sequence number the
 //! records have been unchanged for a given time.
 //!
-//! An expired token cannot be used, so it is removed as
-//! [unused](crate::accounts::authentication::uses), then revoked and deleted here.
+//! An unused token ends in three steps. So does an expired one, because nobody can use it:
+//!
+//! 1. [`uses`](crate::accounts::authentication::uses) marks it as *removed*. A use that arrives late undoes that.
+//! 2. The rule `UnusedToken` revokes it, which is final.
+//! 3. The rule `RevokedToken` deletes it, together with its last use and its encrypted secret.
 //!
 //! A delete does not undo a revocation. A concurrent edit revives the document with its `revoked_at`, and an edit after
 //! the purge creates a document that lacks the fields of a valid record.
@@ -54,7 +57,9 @@ enum Rule {
     ExpiredSession,
     RevokedToken,
     UnusedToken,
+    /// The audit log's entry for a login.
     Login,
+    /// An entry of the audit log that has the flag `expires`.
     AuditedEdit,
     RevokedShare,
     /// Used or revoked.
@@ -129,6 +134,7 @@ pub(super) struct Expiry {
     advanced_at: Option<Instant>,
     /// The sequence number up to which each rule was applied.
     cursors: [u64; Rule::ALL.len()],
+    /// The sweeps of the two collections in which each server has a record of its own.
     retired: [RetiredRecords; 2],
 }
 

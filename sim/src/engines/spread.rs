@@ -5,6 +5,10 @@
 //!
 //! The cluster is *quiet* since its last fault, start or stop. The *ledger* lists the clients' writes, and the *tap*
 //! the changes on each disk.
+//!
+//! The push deadline needs a quiet cluster. The repair deadline needs a *healthy* one: a full mesh on a reliable
+//! network, without an active fault. `cluster.calm` tells since when that holds. `quiet_at` is the time at which the
+//! scenario's faults end for good.
 
 use std::time::Duration;
 
@@ -23,6 +27,8 @@ use crate::models::tap::ChangeNo;
 /// In a push tree, a change may overtake its dependency and need repair. The push deadline applies only if the document
 /// had no other write for this time.
 const SOLE_WRITE_FOR: Duration = Duration::from_secs(3);
+/// The push deadline applies only while this many of the seed servers, through which the others join, are running.
+const RUNNING_SEEDS_MIN: usize = 2;
 
 /// A change whose push is under way.
 #[derive(Debug)]
@@ -48,8 +54,11 @@ pub(super) fn on_acknowledged<D: Document>(
     }
 
     // The push can be judged only if the streams have had time to open, and no queue drops it.
-    let Some((quiet, timing)) = cluster.quiet() else { return };
-    if quiet < timing.stream() || !cluster.scenario.bounds.has_default_queues() || cluster.active_seeds() < 2 {
+    let Some((quiet_for, timing)) = cluster.quiet() else { return };
+    if quiet_for < timing.stream()
+        || !cluster.scenario.bounds.has_default_queues()
+        || cluster.active_seeds() < RUNNING_SEEDS_MIN
+    {
         return;
     }
 
@@ -91,8 +100,8 @@ pub(super) fn on_overdue<D: Document>(cluster: &mut Cluster<D>, cx: &mut Context
         return;
     }
 
-    let is_calm = !cluster.calm.is_disturbed() && cluster.is_healthy();
-    let healthy_for = if is_calm {
+    let is_healthy = !cluster.calm.is_disturbed() && cluster.is_healthy();
+    let healthy_for = if is_healthy {
         cluster.now.since(cluster.calm.last_disturbance().max(cluster.calm.changed_at()))
     } else {
         Duration::ZERO

@@ -1,4 +1,8 @@
 //! Applies the fault schedule to real processes.
+//!
+//! Faults can overlap, so a machine counts its *holds*: the reasons for which it is down. A kill adds a hold, and a
+//! *release* removes one. The process starts once none is left. `routes` is the network between the processes, and also
+//! keeps the run's clock and its observer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +65,8 @@ impl Supervisor {
             }
 
             self.supervise()?;
+
+            // A fenced process refuses writes even after its duplicate has gone, so restart it.
             for node in self.schedule.fenced_without_duplicate() {
                 if self.machines[node].is_running() {
                     self.kill(node, End::Killed).await?;

@@ -1,9 +1,10 @@
 //! A reader of a feed with `limit` never holds more documents, and holds the first ones once writes pause. A count
 //! equals the matches in a list.
 //!
-//! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//! A *window* is the first documents by their time of modification. Each session has followed one. While writes paused,
+//! it also listed the whole collection into `rows`, and had the server count the documents with the field `LIST`.
 //!
-//! The documents called *ledgers* only grow.
+//! The documents called *ledgers* only grow, and no client deletes them.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ fn check_count(session: &WindowSession, verdicts: &mut Verdicts) {
     if listed == *count {
         verdicts.hold(Promise::Queries);
     } else if step.collection == LEDGERS {
-        // In other collections, a document can be created and deleted between the two lists.
+        // In other collections, a document can be created and deleted around the count, so that no list shows it.
         let what = format!("{count} ledgers are counted, and {listed} listed");
         verdicts.breach(Promise::Queries, *at, step.node, &what);
     }
@@ -71,6 +72,7 @@ fn held_by_reader(session: &WindowSession) -> Option<Vec<(&str, &str)>> {
 
 /// The keys and etags that the reader should hold, computed from the list of the whole collection.
 fn first_in_list(session: &WindowSession) -> Vec<(&str, &str)> {
+    // A filtered reader follows the feed with `where=or(m1.neq.true,m2.eq.true)`.
     let matches = |row: &&Value| !session.is_filtered || row["value"]["m1"] != true || row["value"]["m2"] == true;
     let mut found: Vec<&Value> = rows(&session.rows).filter(matches).collect();
     found.sort_by(|one, other| {

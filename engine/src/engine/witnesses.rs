@@ -7,6 +7,8 @@
 //! A report also says whether its sender may lack documents of its zone, as an empty replacement does.
 //!
 //! A report is a list of members and their rounds. These flags travel as extra entries with reserved node ids.
+//!
+//! The *sources* of a scope are the servers from which this node has ever fetched it.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +76,7 @@ impl Witnesses {
 
     /// Whether the peer has reported, and has not said that it may lack documents of its zone.
     pub(super) fn holds_zone(&self, peer: NodeId) -> bool {
-        self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| !peer.lacks_zone)
+        self.peers.get(&(Scope::Global, peer)).is_some_and(|flags| !flags.lacks_zone)
     }
 
     pub(super) fn forget(&mut self, peer: NodeId, scope: &Scope) {
@@ -114,14 +116,15 @@ impl Witnesses {
         is_connected: impl Fn(NodeId) -> bool,
     ) -> bool {
         let has_no_source = |scope| replica.scope_state(scope).is_some_and(|state| state.sources().is_empty());
-        self.peers.iter().any(|((scope, node), peer)| peer.has_doubts && is_connected(*node) && has_no_source(scope))
+        self.peers.iter().any(|((scope, peer), flags)| flags.has_doubts && is_connected(*peer) && has_no_source(scope))
     }
 
     /// Whether the peer may never have fetched this node's data of the scope.
     fn has_never_fetched(&self, peer: NodeId, scope: &Scope) -> bool {
         match self.peers.get(&(scope.clone(), peer)) {
             Some(flags) => flags.has_never_fetched,
-            // The report of a zone follows the global one, so it is still to come. Release 4524b05 sends neither.
+            // If the global report has arrived, that of the zone is still to come, so assume the worst. A peer with
+            // neither report counts as having fetched, because release 4524b05 sends none.
             None => self.peers.contains_key(&(Scope::Global, peer)),
         }
     }
@@ -129,9 +132,10 @@ impl Witnesses {
     /// Whether the peer can confirm this node's doubtful documents.
     pub(super) fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
         !self.has_never_fetched(peer, scope)
-            && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
+            && self.peers.get(&(scope.clone(), peer)).is_none_or(|flags| !flags.has_doubts)
     }
 
+    /// Whether a connected peer that holds the scope can confirm the local documents.
     pub(super) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
         // If a node has lost its id with its data, no peer has fetched from the new id. The peers of its first sync
         // hold what is left.
@@ -145,15 +149,20 @@ pub(super) fn has_unfetched(membership: &Membership, replica: &Replica<impl Docu
     unfetched(membership, replica, zone).next().is_some()
 }
 
-/// The members of this node's `zone` that are down and may hold documents which it lacks. A node lacks none once it has
-/// synced with the member, or has entered a round after a sync with any member.
+/// The members of this node's `zone` that are down, and may hold documents which it lacks because it has never fetched
+/// from them.
 pub(super) fn unfetched<'a>(
     membership: &'a Membership,
     replica: &'a Replica<impl Document>,
     zone: &'a Scope,
 ) -> impl Iterator<Item = NodeId> {
-    let state = replica.scope_state(zone).filter(|state| !state.rounds().has_begun() || state.sources().is_empty());
-    state.into_iter().flat_map(move |state| {
+    // A node lacks nothing once it has synced with any member and has entered a stability round.
+    let incomplete = replica.scope_state(zone).filter(|state| {
+        let is_complete = state.rounds().has_begun() && !state.sources().is_empty();
+        !is_complete
+    });
+
+    incomplete.into_iter().flat_map(move |state| {
         let down = membership.departures().missing().filter(|missing| zone.is_held_in(&missing.record.zone));
         down.map(|missing| missing.record.node).filter(|node| !state.sources().contains(node))
     })

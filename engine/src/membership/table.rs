@@ -1,10 +1,10 @@
 //! The member table, and the hashes by which two nodes compare their tables.
 //!
-//! Ids form a ring. A *run* is a sorted vector of the members whose ids share a prefix. A *bucket* is the unit of a
-//! sync; unlike runs, buckets are the same on all nodes.
+//! Ids form a ring. A *block* is a sorted vector of the members whose ids share a prefix. A *bucket* is the unit of a
+//! sync; unlike blocks, buckets are the same on all nodes.
 //!
 //! A *sync* exchanges the buckets whose hashes differ. A member is *live* while it is alive or suspect, and *restored*
-//! if it is known only from this node's previous run.
+//! if it is known only from this node's previous boot.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use super::message::BUCKETS;
 use super::{Record, Status};
 use crate::identity::NodeId;
 
-/// Average run length at which all runs split.
-const RUN: usize = 32;
+/// Average block length at which all blocks split.
+const BLOCK_LEN_AVERAGE_MAX: usize = 32;
 const BITS_MAX: u32 = u16::BITS;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,12 +23,12 @@ struct Zone {
     suspect: usize,
 }
 
-/// All peers in id order, with cached counts and hashes. Sorted runs are smaller than a map and allow access by
+/// All peers in id order, with cached counts and hashes. Sorted blocks are smaller than a map and allow access by
 /// position.
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     /// Indexed by the first `bits` bits of the id.
-    runs: Vec<Vec<Entry>>,
+    blocks: Vec<Vec<Entry>>,
     bits: u32,
     len: usize,
     /// The sum of the [`state_hash`] of the members in each bucket.
@@ -42,7 +42,7 @@ pub(super) struct MemberTable {
 impl MemberTable {
     pub(super) fn new() -> Self {
         Self {
-            runs: vec![Vec::new()],
+            blocks: vec![Vec::new()],
             bits: 0,
             len: 0,
             buckets: vec![0; BUCKETS],
@@ -53,20 +53,20 @@ impl MemberTable {
     }
 
     pub(super) fn get(&self, node: &NodeId) -> Option<&Entry> {
-        let run = self.runs.get(self.run_of(node))?;
-        run.get(search(run, node).ok()?)
+        let block = self.blocks.get(self.block_of(node))?;
+        block.get(search(block, node).ok()?)
     }
 
     /// Callers must not change fields that are counted or hashed.
     pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut Entry> {
-        let run_at = self.run_of(node);
-        let run = self.runs.get_mut(run_at)?;
-        let at = search(run, node).ok()?;
-        run.get_mut(at)
+        let block_index = self.block_of(node);
+        let block = self.blocks.get_mut(block_index)?;
+        let at = search(block, node).ok()?;
+        block.get_mut(at)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.runs.iter().flatten()
+        self.blocks.iter().flatten()
     }
 
     /// Goes once around the ring from a position. Sampling by position is uniform; sampling by random id is not.
@@ -75,11 +75,11 @@ impl MemberTable {
     }
 
     fn node_at(&self, mut position: usize) -> Option<NodeId> {
-        for run in &self.runs {
-            if let Some(entry) = run.get(position) {
+        for block in &self.blocks {
+            if let Some(entry) = block.get(position) {
                 return Some(entry.node());
             }
-            position -= run.len();
+            position -= block.len();
         }
         None
     }
@@ -92,13 +92,13 @@ impl MemberTable {
 
     /// Goes once around the ring, starting after `node`.
     pub(super) fn iter_after(&self, node: NodeId) -> impl Iterator<Item = &Entry> {
-        let index = self.run_of(&node);
-        let earlier_runs = self.runs[..index].iter().flatten();
-        let later_runs = self.runs[index + 1..].iter().flatten();
+        let index = self.block_of(&node);
+        let earlier_blocks = self.blocks[..index].iter().flatten();
+        let later_blocks = self.blocks[index + 1..].iter().flatten();
 
-        let run = &self.runs[index];
-        let (up_to_node, after_node) = run.split_at(run.partition_point(|entry| entry.node() <= node));
-        after_node.iter().chain(later_runs).chain(earlier_runs).chain(up_to_node)
+        let block = &self.blocks[index];
+        let (up_to_node, after_node) = block.split_at(block.partition_point(|entry| entry.node() <= node));
+        after_node.iter().chain(later_blocks).chain(earlier_blocks).chain(up_to_node)
     }
 
     pub(super) fn next_after(&self, node: &NodeId, wanted: impl Fn(&Entry) -> bool) -> Option<NodeId> {
@@ -121,6 +121,7 @@ impl MemberTable {
         self.zones.get(zone).map_or(0, |zone| zone.suspect)
     }
 
+    /// Each zone, with the number of its live members.
     pub(super) fn zones(&self) -> impl Iterator<Item = (&str, usize)> {
         self.zones.iter().map(|(zone, counts)| (zone.as_str(), counts.live))
     }
@@ -129,6 +130,7 @@ impl MemberTable {
         &self.buckets
     }
 
+    /// The hash of the whole table. Nodes with equal hashes need no sync.
     pub(super) fn view(&self) -> u64 {
         self.view
     }
@@ -137,22 +139,22 @@ impl MemberTable {
         self.remove(&entry.node());
         self.count(&entry);
         self.len += 1;
-        if self.len > RUN * self.runs.len() && self.bits < BITS_MAX {
+        if self.len > BLOCK_LEN_AVERAGE_MAX * self.blocks.len() && self.bits < BITS_MAX {
             self.split();
         }
 
-        let run_at = self.run_of(&entry.node());
-        if let Some(run) = self.runs.get_mut(run_at) {
-            let at = search(run, &entry.node()).expect_err("the member's old entry was removed");
-            if run.len() == run.capacity() {
+        let block_index = self.block_of(&entry.node());
+        if let Some(block) = self.blocks.get_mut(block_index) {
+            let at = search(block, &entry.node()).expect_err("the member's old entry was removed");
+            if block.len() == block.capacity() {
                 // Grow slowly: these vectors dominate memory in large clusters.
-                run.reserve_exact(1 + run.len() / 8);
+                block.reserve_exact(1 + block.len() / 8);
             }
-            run.insert(at, entry);
+            block.insert(at, entry);
         }
     }
 
-    /// Splits every run in two, by the next bit of the id.
+    /// Splits every block in two, by the next bit of the id.
     fn split(&mut self) {
         self.bits += 1;
         let bits = self.bits;
@@ -161,19 +163,19 @@ impl MemberTable {
             low.shrink_to_fit();
             [low, high]
         };
-        self.runs = std::mem::take(&mut self.runs).into_iter().flat_map(halves).collect();
-        assert_eq!(self.runs.len(), 1_usize << bits, "every prefix of an id has a run");
+        self.blocks = std::mem::take(&mut self.blocks).into_iter().flat_map(halves).collect();
+        assert_eq!(self.blocks.len(), 1_usize << bits, "every prefix of an id has a block");
     }
 
-    fn run_of(&self, node: &NodeId) -> usize {
+    fn block_of(&self, node: &NodeId) -> usize {
         first_bits(node, self.bits)
     }
 
     pub(super) fn remove(&mut self, node: &NodeId) -> Option<Entry> {
-        let run_at = self.run_of(node);
-        let run = self.runs.get_mut(run_at)?;
-        let at = search(run, node).ok()?;
-        let entry = run.remove(at);
+        let block_index = self.block_of(node);
+        let block = self.blocks.get_mut(block_index)?;
+        let at = search(block, node).ok()?;
+        let entry = block.remove(at);
         self.len -= 1;
         self.uncount(&entry);
         Some(entry)
@@ -240,8 +242,8 @@ fn first_bits(node: &NodeId, bits: u32) -> usize {
     usize::from(u16::from_be_bytes([high, low])) >> (BITS_MAX - bits)
 }
 
-fn search(run: &[Entry], node: &NodeId) -> Result<usize, usize> {
-    run.binary_search_by(|entry| entry.node().cmp(node))
+fn search(block: &[Entry], node: &NodeId) -> Result<usize, usize> {
+    block.binary_search_by(|entry| entry.node().cmp(node))
 }
 
 pub(super) fn bucket(node: &NodeId) -> usize {

@@ -2,8 +2,7 @@
 //!
 //! The *cut* is the point in the history up to which a snapshot reaches. A full state has two trees: the *merged* tree
 //! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads.
-//! [`tree`](super::tree) explains their positions and markers, and what it means to cover a write. A *stamp* says what
-//! a change has seen.
+//! A *stamp* says what a change has seen.
 //!
 //! A snapshot is a chain of Automerge changes that rebuild the plain tree, so earlier releases can load it as a base.
 //! The last change is empty, and its message holds the rest of the state.
@@ -13,6 +12,17 @@
 //!
 //! A *life* is one creation of the document, with its own top-level map. A *tally* holds the increments of a number.
 //! *Copies* map the plain tree's values to the merged ones, and *receipts* remember idempotency keys.
+//!
+//! These terms come from [`tree`](super::tree):
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | position | a point in a list, which follows the one that its author saw before it |
+//! | marker | the position to which a move has taken an element |
+//! | cover | to overwrite a value together with the writes inside it that the author had seen |
+//! | stranded | of a write: inside an overwritten value, but not covered |
+//! | united | of concurrent values: read as one |
+//! | repeat | an increment that another attempt of the same request has made too |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +54,7 @@ const UNPACKED_BYTES_MAX: usize = 256 << 20;
 
 /// The part of a state that Automerge changes cannot express.
 #[derive(Serialize, Deserialize)]
-struct Rest {
+struct ExtraState {
     stamps: Stamps,
     merged: Pruned,
     /// Texts are left out of `merged` if the plain tree has them.
@@ -52,6 +62,7 @@ struct Rest {
     copies: Copies,
     receipts: Receipts,
     replayed: BTreeMap<Author, Replayed>,
+    /// The state began at a base of an earlier release, which drops the notes that say what authors meant.
     may_lack_notes: bool,
 }
 
@@ -81,8 +92,9 @@ pub(super) fn encode(state: &FullState, later: &[&HeldChange]) -> Option<Bytes> 
     receipts.prune(&is_settled);
 
     let replayed = state.replayed.clone();
-    let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes: state.may_lack_notes };
-    let message = format!("{STATE_PREFIX}{}", pack(&rest));
+    let extra =
+        ExtraState { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes: state.may_lack_notes };
+    let message = format!("{STATE_PREFIX}{}", pack(&extra));
     Some(changes(&plain.ops(), history.last_op(), &message).concat().into())
 }
 
@@ -120,23 +132,23 @@ pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<Ful
 
     let mut ops = Vec::new();
     let mut room = OPERATIONS_MAX;
-    let mut rest = None;
+    let mut extra = None;
     for change in chunks(bytes) {
         let change = change?;
         room = room.checked_sub(chunk::operations(change)?)?;
         ops.extend(Op::decode_all(&Change::try_from(change).ok()?.decode())?);
-        rest = packed_rest(change);
+        extra = packed_extra_state(change);
     }
 
-    match rest {
+    match extra {
         Some(packed) => restore(genesis, cut, &ops, unpack(packed, UNPACKED_BYTES_MAX)?),
         None => from_earlier_release(genesis, cut, ops),
     }
 }
 
-/// Builds the plain tree from `ops`, and all else from `rest`.
-fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], rest: Rest) -> Option<FullState> {
-    let Rest { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } = rest;
+/// Builds the plain tree from `ops`, and all else from `extra`.
+fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], extra: ExtraState) -> Option<FullState> {
+    let ExtraState { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } = extra;
     let roots = roots(&stamps);
     let history = History::from_snapshot(genesis, cut, stamps)?;
     let mut state = FullState { copies, receipts, replayed, may_lack_notes, ..FullState::new(history) };
@@ -157,7 +169,7 @@ fn restore(genesis: ChangeHash, cut: &Cut, ops: &[Op], rest: Rest) -> Option<Ful
 
 /// Whether this release wrote the snapshot.
 pub(super) fn has_notes(bytes: &[u8]) -> bool {
-    chunks(bytes).last().flatten().and_then(packed_rest).is_some()
+    chunks(bytes).last().flatten().and_then(packed_extra_state).is_some()
 }
 
 /// Loads a snapshot of an earlier release, which holds only the plain tree.
@@ -190,8 +202,8 @@ fn chunks(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     })
 }
 
-/// The packed [`Rest`] in a change's message, if it has one.
-fn packed_rest(change: &[u8]) -> Option<&str> {
+/// The packed [`ExtraState`] in a change's message, if it has one.
+fn packed_extra_state(change: &[u8]) -> Option<&str> {
     std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(STATE_PREFIX)
 }
 
@@ -270,14 +282,14 @@ impl Pruning<'_> {
     fn merged(tree: &Tree, roots: BTreeSet<Id>, pinned: BTreeSet<Id>, is_settled: &dyn Fn(Id) -> bool) -> Pruned {
         let mut pruning = Pruning { tree, is_settled, pinned, kept: Pruned::default() };
         for root in roots {
-            pruning.contents(root, false);
+            pruning.keep_contents(root, false);
         }
         pruning.kept
     }
 
     fn plain(tree: &Tree, is_settled: &dyn Fn(Id) -> bool) -> Pruned {
         let mut pruning = Pruning { tree, is_settled, pinned: BTreeSet::new(), kept: Pruned::default() };
-        pruning.contents(Id::ROOT, false);
+        pruning.keep_contents(Id::ROOT, false);
         let Pruned { mut nodes, positions } = pruning.kept;
 
         // Automerge has no position without an insertion, so those of kept positions stay too, emptied.
@@ -296,17 +308,17 @@ impl Pruning<'_> {
     ///
     /// With `keeps_all`, the container is overwritten by an unsettled operation, which may have covered writes that
     /// a later change still sees as conflicts.
-    fn contents(&mut self, container: Id, keeps_all: bool) {
+    fn keep_contents(&mut self, container: Id, keeps_all: bool) {
         for (id, node) in self.tree.children(container).filter_map(|id| Some((id, self.tree.node(id)?))) {
             let is_unsettled = node.overwritten_by.iter().any(|by| !(self.is_settled)(by.id));
             let is_needed = node.is_live() || is_unsettled || keeps_all || self.pinned.contains(&id);
             // A removed value also stays while it holds a concurrent write, which reads list as a conflict.
             if is_needed || self.tree.stranded_in(id, &|_| false).is_some() {
                 self.keep(id, node);
-                self.contents(id, keeps_all || is_unsettled);
+                self.keep_contents(id, keeps_all || is_unsettled);
             }
         }
-        self.positions(container);
+        self.keep_positions(container);
     }
 
     fn keep(&mut self, id: Id, node: &Node) {
@@ -318,7 +330,8 @@ impl Pruning<'_> {
     }
 
     fn prune_tally(&self, counter: Id, tally: &mut IncrementTally) {
-        // A write that covers one settled increment covers all of them, so the latest of each kind stands for the rest.
+        // A write that covers one settled increment covers all of them, so two stand for the rest: the latest by an
+        // earlier release, and the latest by this one.
         let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
         let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
         tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
@@ -333,7 +346,8 @@ impl Pruning<'_> {
     }
 
     /// Keeps the needed positions of a list whose values are already pruned.
-    fn positions(&mut self, list: Id) {
+    fn keep_positions(&mut self, list: Id) {
+        // The walk goes backwards, so `kept.last()` is the next kept position of the list.
         let mut kept: Vec<(Id, Position)> = Vec::new();
         for (id, position) in self.tree.sequence(list).into_iter().rev() {
             let shows_element = self.has_kept_value(position) || self.is_needed_marker(position, list);
@@ -345,7 +359,8 @@ impl Pruning<'_> {
             }
         }
 
-        // Following the nearest earlier position with a lower id keeps the order.
+        // A position may have followed one that is dropped. Each now follows the nearest earlier one with a lower id,
+        // which keeps the order.
         let mut before: Vec<Id> = Vec::new();
         for (id, position) in kept.into_iter().rev() {
             before.truncate(before.partition_point(|earlier| *earlier < id));

@@ -2,17 +2,24 @@
 //!
 //! Changes by [purged actors](super::actors) are never admitted. A node that holds one drops it and its descendants.
 //!
-//! Each actor writes only one document, so the set of purged actors identifies the purged documents. The set
-//! replicates, and also carries two facts about an actor, as numbers derived from it. Its *end* says that no more of
-//! its changes will arrive. Its *flag* says that its document records replays.
+//! Each actor writes only one document, so the set of purged actors identifies the purged documents. That set holds
+//! ranges of numbers, and replicates. An actor has three numbers, and purging each of them states another fact:
 //!
-//! A purge includes the actors whose changes the document has replayed. Then a causal token that names one of them is
-//! still answered, and a restored disk does not create the document again. They must not be purged earlier, or a node
-//! that lacks the replay would answer that token. Only the content names them, so a delete *flags* the few documents
-//! whose purge has to load it.
+//! | Number | Once it is in the set |
+//! |---|---|
+//! | the actor's own | the actor's document is purged |
+//! | its [*end*](end_of) | no more of its changes will arrive, so causal tokens stop waiting for them |
+//! | its [*flag*](flag_of) | its document has replayed late edits, so a purge must load the content |
 //!
-//! The cluster has never held the changes of such an actor, so it purges the actor's [end](end_of) too. That tells a
-//! restored disk to list them as unplaced edits: the replay may have covered only some.
+//! For example, a server returns with a late edit by actor A, which is replayed into a document of actor B:
+//!
+//! 1. Only the content names A. A itself must not be purged yet, or a node that lacks the replay would answer a causal
+//!    token that names A.
+//! 2. A client deletes the document. [`Retained::flag_replays`] adds B's flag to the set.
+//! 3. The tombstone expires. [`Retained::purge_tombstone`] sees the flag, loads the content, and adds B, A and A's end.
+//!    The token is thus still answered.
+//! 4. A disk with A's changes is restored. A is purged, so the document does not return. A's end tells that node to
+//!    list the changes as unplaced edits: the cluster has never held them, and the replay may have covered only some.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +38,7 @@ use crate::replication::store::meta::{PURGED, meta_write};
 use crate::replication::store::outbox::{ActorRange, Effect};
 use crate::replication::store::records::{DocKey, DocumentRecord, scope_tag};
 
-/// Repair finds purged documents beyond this limit.
+/// The most documents that peers have purged and that await a local check. Repair finds any further ones.
 const ANNOUNCED_MAX: usize = 65_536;
 
 /// What became of a document that has changes of purged actors.
@@ -169,7 +176,8 @@ impl<D: Document> Retained<D> {
         added
     }
 
-    /// Returns the sums to send to the peer. Forgets comparisons with peers that are no longer connected.
+    /// Starts to compare the purged actors with those of a peer, and returns the digests of the local set to send it.
+    /// Forgets comparisons with peers that are no longer connected.
     pub(crate) fn begin_comparing(
         &mut self,
         scope: &Scope,
@@ -182,7 +190,7 @@ impl<D: Document> Retained<D> {
         Some(state.purged.sums().to_vec())
     }
 
-    /// Returns whether a comparison was running.
+    /// Ends the comparison of purged actors with a peer. Returns whether one was running.
     pub(crate) fn end_comparing(&mut self, scope: &Scope, peer: NodeId) -> bool {
         self.scopes.get_mut(scope).is_some_and(|state| state.uncompared.remove(&peer))
     }
@@ -198,6 +206,7 @@ impl<D: Document> Retained<D> {
 
             // Not keyed with the cluster's secret, which changes when an empty node joins.
             let prefix = [PURGED, &scope_tag(&[0; 32], scope)].concat();
+            // A range's row is keyed by its first number. Without a `last`, the row is removed.
             for (first, last) in &unsaved {
                 let range = last.map(|last| (scope, (first, last)));
                 store.write(meta_write(&prefix, &first.to_be_bytes(), range.as_ref()));
@@ -270,8 +279,10 @@ impl<D: Document> Retained<D> {
         record.heads.iter().all(|head| log.author_of(head).is_some_and(|(_, seq)| seq == 1))
     }
 
-    /// If the document is deleted, purges actors that began on its dropped history. Otherwise one could repeat a
-    /// recreation that the delete no longer covers. The actors that this history has `replayed` go with it.
+    /// Purges the actors whose first change is among the `left_out` ones, which the document's history has dropped, and
+    /// the actors that those changes have `replayed`. It does so only if the document is deleted.
+    ///
+    /// Such an actor could otherwise deliver a recreation of the document again, which the delete no longer covers.
     pub(crate) fn purge_left_out(
         &mut self,
         store: &mut Store,
@@ -286,7 +297,8 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// The actor for a local edit. `None` without a retention.
+    /// Chooses the actor for a local edit: usually the one with which this node has already written the document. It
+    /// has a number, so that it can be purged. Returns `None` without a retention.
     pub(crate) fn numbered_actor(&mut self, store: &Store, open: &Documents<D>, key: &DocKey) -> Option<Actor> {
         let retention = self.retention.as_ref()?;
         let document = open.get(key)?;

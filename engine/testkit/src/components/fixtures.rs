@@ -10,31 +10,34 @@ use crate::draw::Draw;
 use crate::forge::ForgedHistory;
 use crate::rules::Changes;
 
+/// The id of a test document: in `zone`, or else global.
 pub(super) fn note(zone: Option<&str>, key: &str) -> DocumentId {
     crate::id(zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into())), key)
 }
 
+/// The history of one document.
 pub(super) struct Generated {
     pub(super) id: DocumentId,
+    /// The headers of the changes, by hash.
     pub(super) changes: Changes,
-    /// In causal order.
+    /// The encoded changes, in causal order.
     pub(super) chunks: Vec<Bytes>,
 }
 
 impl Generated {
     /// Draws `count` changes, including invalid ones, on random branches. Keeps at least one.
     pub(super) fn new(draw: &mut Draw, target: &DocumentId, count: usize) -> Self {
-        let me = NodeId(draw.bytes()[..16].try_into().expect("16 bytes"));
-        let mut own = ForgedHistory::new(Backend::Model, target, me);
+        let author = NodeId(draw.bytes()[..16].try_into().expect("16 bytes"));
+        let mut history = ForgedHistory::new(Backend::Model, target, author);
         let mut changes = Changes::new();
         let mut chunks = Vec::new();
         let mut drawn = 0;
         while drawn < count || chunks.is_empty() {
             drawn += 1;
-            let Some(chunk) = own.write(draw, Backend::Model, me) else { continue };
+            let Some(chunk) = history.write(draw, Backend::Model, author) else { continue };
             let header = ModelDocument::header(&chunk).expect("it is a change");
             if changes.insert(header.hash, header.clone()).is_none() {
-                own.add(header, chunk.clone());
+                history.add(header, chunk.clone());
                 chunks.push(chunk);
             }
         }
@@ -46,7 +49,8 @@ impl Generated {
         let id = target.clone();
         let mut authors = [1, 2].map(|number| {
             let actor = Actor::new(NodeId([number; 16]), &Boot([number; 16]), &id, 0);
-            (actor, ModelDocument::new(&id), true)
+            let is_new = true;
+            (actor, ModelDocument::new(&id), is_new)
         });
         let mut changes = Changes::new();
         let mut chunks = Vec::new();
@@ -68,7 +72,7 @@ pub(super) fn value_of(id: &DocumentId, chunks: &[Bytes]) -> Result<Value, Strin
     Ok(document.value())
 }
 
-/// All zeros for a malformed chunk.
+/// The hash of an encoded change, or all zeros if it is malformed.
 pub(super) fn hash_of(chunk: &Bytes) -> ChangeHash {
     ModelDocument::header(chunk).map_or(ChangeHash([0; 32]), |header| header.hash)
 }

@@ -1,4 +1,6 @@
 //! Edits with exactly one flaw.
+//!
+//! Each comes with the result that the *oracle*, the testkit's own model of edits, expects on the value `base`.
 
 use knot_engine::documents::Edit;
 use serde_json::{Value, json};
@@ -8,10 +10,10 @@ use crate::Backend;
 use crate::draw::Draw;
 
 /// A field that is never generated.
-const NONE: &str = "none";
+const MISSING_FIELD: &str = "none";
 
 /// Draws a flawed PUT, patch or increment. The oracle decides whether a borderline edit is refused.
-pub(super) fn flawed_edit(draw: &mut Draw, base: &Value, document: Backend) -> (Edit, Expected) {
+pub(super) fn flawed_edit(draw: &mut Draw, base: &Value, backend: Backend) -> (Edit, Expected) {
     match draw.between(0, 20) {
         0 | 1 => put(draw),
         2 => {
@@ -28,11 +30,11 @@ pub(super) fn flawed_edit(draw: &mut Draw, base: &Value, document: Backend) -> (
             (Edit::JsonPatch(patch), Expected::Refused(Refusal::Patch))
         }
         5..8 => {
-            let wrong = missing_pointer(draw, base);
+            let missing = missing_pointer(draw, base);
             let end = pointer_past_end(draw, base, 0);
-            let pointer = draw.pick(&["", "a", "/none/a", wrong.as_str(), end.as_str()]).to_string();
+            let pointer = draw.pick(&["", "a", "/none/a", missing.as_str(), end.as_str()]).to_string();
             let by = values::step(draw);
-            let expected = oracle::increased(base, &pointer, by, document);
+            let expected = oracle::increased(base, &pointer, by, backend);
             (Edit::Increment { pointer, by }, expected)
         }
         _ => patch(draw, base),
@@ -61,6 +63,7 @@ pub(super) fn put(draw: &mut Draw) -> (Edit, Expected) {
 /// A value that resembles `value`, but fails a `test` against it.
 fn unequal_value(value: Option<&Value>) -> Value {
     match value.and_then(Value::as_f64) {
+        // In a huge number, rounding would swallow the half.
         Some(number) if number.abs() < 1e9 => json!(number + 0.5),
         _ => json!([value]),
     }
@@ -73,7 +76,7 @@ pub(super) fn near_miss(draw: &mut Draw, value: &Value) -> Value {
         Value::Object(fields) => match (draw.index(3), fields.keys().next_back().cloned()) {
             (0, Some(key)) => drop(fields.remove(&key)),
             (1, Some(key)) => fields[&key] = near_miss(draw, &fields[&key]),
-            _ => drop(fields.insert(NONE.to_owned(), Value::Null)),
+            _ => drop(fields.insert(MISSING_FIELD.to_owned(), Value::Null)),
         },
         Value::Array(elements) => match (draw.index(3), elements.pop()) {
             (0, Some(_)) => {}
@@ -89,19 +92,21 @@ pub(super) fn near_miss(draw: &mut Draw, value: &Value) -> Value {
 fn flawed_operation(draw: &mut Draw, value: &Value) -> Value {
     let pointers = patch::pointers(value);
     let pointer = if pointers.is_empty() { "/none".to_owned() } else { draw.pick(&pointers).clone() };
-    let wrong = missing_pointer(draw, value);
+    let missing = missing_pointer(draw, value);
     let op = draw.pick(&["add", "remove", "replace", "test"]).to_string();
 
     match draw.between(0, 16) {
         0 | 1 => json!({ "op": "test", "path": pointer, "value": unequal_value(value.pointer(&pointer)) }),
-        2 => json!({ "op": "test", "path": wrong, "value": null }),
-        3 => json!({ "op": "remove", "path": wrong }),
-        4 => json!({ "op": "replace", "path": wrong, "value": 1 }),
-        5 => json!({ "op": "add", "path": format!("{wrong}/a"), "value": 1 }),
+        2 => json!({ "op": "test", "path": missing, "value": null }),
+        3 => json!({ "op": "remove", "path": missing }),
+        4 => json!({ "op": "replace", "path": missing, "value": 1 }),
+        5 => json!({ "op": "add", "path": format!("{missing}/a"), "value": 1 }),
         6 => json!({ "op": "add", "path": pointer_past_end(draw, value, 1), "value": 1 }),
+        // A value cannot move into itself.
         7 => json!({ "op": "move", "from": pointer, "path": format!("{pointer}/a") }),
-        8 => json!({ "op": "move", "from": wrong, "path": "/a" }),
-        9 => json!({ "op": "copy", "from": wrong, "path": "/a" }),
+        8 => json!({ "op": "move", "from": missing, "path": "/a" }),
+        9 => json!({ "op": "copy", "from": missing, "path": "/a" }),
+        // A pointer must begin with a slash, and its only escapes are `~0` and `~1`.
         10 => json!({ "op": op, "path": format!("a{pointer}"), "value": 1 }),
         11 => json!({ "op": op, "path": format!("{pointer}~2"), "value": 1 }),
         12 => draw
@@ -130,20 +135,21 @@ fn missing_pointer(draw: &mut Draw, value: &Value) -> String {
     let parent = if pointers.is_empty() || draw.chance(300) { String::new() } else { draw.pick(&pointers).clone() };
     let token = match value.pointer(&parent) {
         Some(Value::Array(elements)) => invalid_index(draw, elements.len(), elements.len()),
-        _ => NONE.to_owned(),
+        _ => MISSING_FIELD.to_owned(),
     };
     format!("{parent}/{token}")
 }
 
-/// An invalid array index, or one `by` past the end.
+/// A pointer into an array of `value`. Its index is malformed, or `by` more than the length.
 fn pointer_past_end(draw: &mut Draw, value: &Value, by: usize) -> String {
     let pointers = patch::pointers(value);
     let arrays = pointers.into_iter().filter_map(|pointer| Some((value.pointer(&pointer)?.as_array()?.len(), pointer)));
     let arrays: Vec<(usize, String)> = arrays.collect();
     if arrays.is_empty() {
-        return format!("/{NONE}/{NONE}");
+        return format!("/{MISSING_FIELD}/{MISSING_FIELD}");
     }
     let (length, pointer) = draw.pick(&arrays);
+    // `-` would be a valid place to add to, so a malformed index replaces it.
     format!("{pointer}/{}", invalid_index(draw, *length, length + by).replace('-', "+0"))
 }
 
@@ -154,6 +160,7 @@ fn invalid_index(draw: &mut Draw, length: usize, out_of_range: usize) -> String 
         1 => format!("0{}", length.saturating_sub(1)),
         2 => "+0".to_owned(),
         3 => "a".to_owned(),
+        // This is one more than `u64::MAX`.
         4 => "18446744073709551616".to_owned(),
         _ => out_of_range.to_string(),
     }

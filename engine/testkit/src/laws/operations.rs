@@ -5,6 +5,8 @@
 //!
 //! The log also keeps what the specification leaves open but must stay fixed once it is decided, such as the order of
 //! concurrently inserted elements.
+//!
+//! Concurrent values are *merged* if they read as one, as two objects in one field do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,12 +41,13 @@ pub(super) struct Operation {
     pub(super) within: Vec<Id>,
     pub(super) key: Key,
     pub(super) action: Action,
+    /// The operations whose values this one replaces or removes.
     pub(super) overwrites: Vec<Id>,
     /// Where an insertion or a move puts its element.
     pub(super) position: Option<Position>,
     /// Concurrent insertions with equal sources are one element.
     pub(super) source: Option<Source>,
-    /// Those insertions, as far as the model had recorded them before this one.
+    /// The insertions that are one element with this one, as far as the model had recorded them before it.
     pub(super) twins: Vec<Id>,
 }
 
@@ -77,17 +80,20 @@ pub(super) enum Action {
 /// A point in an array. Positions never change their order; a move gives its element a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Position {
+    /// The position of the element that had this index when the array was set.
     Initial(usize),
+    /// The position that this insertion or move has created.
     Of(Id),
     /// Whichever position won for an element, given its last operation and all writes to it.
     Winner(Id, Writes),
 }
 
+/// Where an inserted element comes from.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Source {
-    /// A difference inserted this value after this element, or at the start.
+    /// A PUT or merge patch inserted this value after this element, or at the start.
     Difference(Value, Option<Key>),
-    /// A JSON Patch moved the value here from the register with this path.
+    /// A JSON Patch moved the value here from the field or element with this path.
     Moved(Vec<Key>),
 }
 
@@ -112,7 +118,9 @@ impl Operations {
     /// The happens-before relation.
     pub(super) fn saw(&self, later: Id, earlier: Id) -> bool {
         let write = self[earlier].write;
-        self[later].seen >> write & 1 == 1 || self[later].write == write && earlier < later
+        let has_seen_write = (self[later].seen >> write) & 1 == 1;
+        let follows_in_same_write = self[later].write == write && earlier < later;
+        has_seen_write || follows_in_same_write
     }
 
     /// The value that an operation set.
@@ -140,6 +148,7 @@ impl Operations {
         let mut found = BTreeSet::new();
         let mut open = vec![first];
         while let Some(from) = open.pop() {
+            // `Initial(0)` is the least position, so this finds all pairs that begin with `from`.
             let pairs = self.order.range((from, Position::Initial(0))..).take_while(|(left, _)| *left == from);
             open.extend(pairs.map(|(_, right)| *right).filter(|right| found.insert(*right)));
         }

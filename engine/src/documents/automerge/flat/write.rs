@@ -6,6 +6,10 @@
 //! what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. Targets and ids
 //! therefore come in pairs. An operation names the plain one, and gets a *role* in the change's note if the merged one
 //! differs.
+//!
+//! An element's *identity* is a hash by which equal concurrent insertions become one element.
+//!
+//! A function returns `None` if the draft does not fit the stored value, or if a counter would overflow.
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
@@ -24,9 +28,10 @@ use crate::documents::automerge::view::Item;
 use crate::documents::automerge::written::Written;
 
 /// Returns the operations, and the size that the document will have. `first` is the id of the first operation.
+/// `recreates` says that the edit brings back a deleted document.
 pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreates: bool) -> Option<(Written, Size)> {
     let mut writer = FlatWriter { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
-    writer.stored(root, draft)?;
+    writer.write_draft(root, draft)?;
     let FlatWriter { mut written, overwritten, size } = writer;
     written.has_effect = recreates || written.next() != first;
     // The values of a deleted document stay in its old top-level map of the merged tree.
@@ -34,47 +39,54 @@ pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreate
 }
 
 struct FlatWriter {
+    /// The operations so far, with their note.
     written: Written,
+    /// The values of the merged tree that those operations overwrite.
     overwritten: BTreeSet<Id>,
+    /// The size of the document after them.
     size: Size,
 }
 
 /// The element that a new one follows.
 #[derive(Clone, Copy)]
 enum Neighbour {
+    /// An element that the list already has, or `None` at its start.
     Stored(Option<SlotIndex>),
+    /// An element that this change inserts, with its operation and its identity.
     Inserted(Id, Digest),
 }
 
 impl FlatWriter {
-    fn stored(&mut self, stored: Subtree<'_>, draft: &Draft<'_>) -> Option<()> {
+    /// Writes what the draft does to an existing field or element.
+    fn write_draft(&mut self, stored: Subtree<'_>, draft: &Draft<'_>) -> Option<()> {
         match draft {
             Draft::Kept => {}
             Draft::Removed => {
-                let ([target, _], predecessor) = (stored.targets(), self.overwrite(stored));
+                let [target, _] = stored.targets();
+                let predecessor = self.overwrite(stored);
                 self.written.push(target, OpAction::Delete, vec![predecessor]);
             }
             Draft::Written(value) => {
                 let predecessor = self.overwrite(stored);
-                self.value(stored.targets(), vec![predecessor], value);
+                self.write_value(stored.targets(), vec![predecessor], value);
             }
             Draft::Counter(total) => {
                 let predecessor = self.overwrite(stored);
                 self.set(stored.targets(), vec![predecessor], Atom::Counter(*total));
             }
             Draft::Incremented(by) => self.increment(stored, *by)?,
-            Draft::Object(fields) => self.object(stored, fields)?,
-            Draft::Array(pieces) => self.array(stored, pieces)?,
+            Draft::Object(fields) => self.write_object(stored, fields)?,
+            Draft::Array(pieces) => self.write_array(stored, pieces)?,
         }
         Some(())
     }
 
-    fn object(&mut self, map: Subtree<'_>, fields: &BTreeMap<Cow<'_, str>, Draft<'_>>) -> Option<()> {
+    fn write_object(&mut self, map: Subtree<'_>, fields: &BTreeMap<Cow<'_, str>, Draft<'_>>) -> Option<()> {
         let (removed, others): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, draft)| matches!(draft, Draft::Removed));
         for (key, draft) in others.into_iter().chain(removed) {
             match (map.field(key), draft) {
-                (Some(stored), draft) => self.stored(stored, draft)?,
-                (None, Draft::Written(value)) => self.value(map.field_targets(key), Vec::new(), value),
+                (Some(stored), draft) => self.write_draft(stored, draft)?,
+                (None, Draft::Written(value)) => self.write_value(map.field_targets(key), Vec::new(), value),
                 (None, Draft::Counter(total)) => self.set(map.field_targets(key), Vec::new(), Atom::Counter(*total)),
                 (None, _) => return None,
             }
@@ -82,18 +94,20 @@ impl FlatWriter {
         Some(())
     }
 
-    fn array(&mut self, list: Subtree<'_>, pieces: &[Piece<'_>]) -> Option<()> {
-        let is_removed =
+    fn write_array(&mut self, list: Subtree<'_>, pieces: &[Piece<'_>]) -> Option<()> {
+        let removed_index =
             |piece: &Piece<'_>| if let Piece::Stored(at, Draft::Removed) = piece { Some(*at) } else { None };
         let removed: Vec<Subtree<'_>> =
-            pieces.iter().filter_map(is_removed).filter_map(|at| list.element(at)).collect();
+            pieces.iter().filter_map(removed_index).filter_map(|at| list.element(at)).collect();
 
         // Elements with one identity read as one, so a new element must avoid those of the elements that stay.
-        let stored = LazyCell::new(|| {
+        let identities = LazyCell::new(|| {
             let freed: BTreeSet<Digest> = removed.iter().map(|element| list.slots.identity(element.index)).collect();
             (list.slots.identities(list.index), freed)
         });
-        let (mut neighbour, mut tags) = (Neighbour::Stored(None), BTreeSet::new());
+        let mut reserved = BTreeSet::new();
+
+        let mut neighbour = Neighbour::Stored(None);
         for piece in pieces {
             neighbour = match piece {
                 Piece::Stored(_, Draft::Removed) => continue,
@@ -101,25 +115,32 @@ impl FlatWriter {
                 Piece::Kept(run) => Neighbour::Stored(Some(list.element(run.end - 1)?.index)),
                 Piece::Stored(at, draft) => {
                     let element = list.element(*at)?;
-                    self.stored(element, draft)?;
+                    self.write_draft(element, draft)?;
                     Neighbour::Stored(Some(element.index))
                 }
                 Piece::Inserted(value, origin) => {
-                    let (id, (targets, before)) = (self.written.next(), neighbour.in_list(list));
-                    self.value(targets, Vec::new(), value);
-                    let take = |tag: Digest| (!stored.0.contains(&tag) || stored.1.contains(&tag)) && tags.insert(tag);
-                    Neighbour::Inserted(
-                        id,
-                        self.written.identify(id, origin, before, || Item::new(value).shape(), take),
-                    )
+                    let id = self.written.next();
+                    let (targets, neighbour_identity) = neighbour.in_list(list);
+                    self.write_value(targets, Vec::new(), value);
+
+                    let reserve = |identity: Digest| {
+                        let (existing, freed) = &*identities;
+                        let is_free = !existing.contains(&identity) || freed.contains(&identity);
+                        is_free && reserved.insert(identity)
+                    };
+                    let shape = || Item::new(value).shape();
+                    Neighbour::Inserted(id, self.written.identify(id, origin, neighbour_identity, shape, reserve))
                 }
             };
         }
-        removed.into_iter().try_for_each(|element| self.stored(element, &Draft::Removed))
+
+        removed.into_iter().try_for_each(|element| self.write_draft(element, &Draft::Removed))
     }
 
     fn increment(&mut self, stored: Subtree<'_>, by: i64) -> Option<()> {
-        let ([target, _], id_pair, id) = (stored.targets(), stored.slots.id_pair(stored.index), self.written.next());
+        let id = self.written.next();
+        let [target, _] = stored.targets();
+        let id_pair = stored.slots.id_pair(stored.index);
         let [plain, counter] = [id_pair.plain, id_pair.merged].map(|serial| stored.slots.ids().id(serial));
 
         // Automerge cannot add to an integer, so the plain tree gets a counter with the total instead.
@@ -138,34 +159,39 @@ impl FlatWriter {
 
     /// Records that a value is overwritten, and returns its id in the plain tree.
     fn overwrite(&mut self, stored: Subtree<'_>) -> Id {
-        let (slots, index) = (stored.slots, stored.index);
-        let (id_pair, Size { nodes, bytes }) = (slots.id_pair(index), slots.size_of(index));
+        let Subtree { slots, index } = stored;
+        let id_pair = slots.id_pair(index);
+        let Size { nodes, bytes } = slots.size_of(index);
+
         self.size = Size { nodes: self.size.nodes - nodes, bytes: self.size.bytes - bytes };
         self.overwritten.insert(slots.ids().id(id_pair.merged));
         slots.ids().id(id_pair.plain)
     }
 
     /// Writes a value and its contents, depth first.
-    fn value(&mut self, targets: [Target; 2], predecessors: Vec<Id>, value: &Value) {
+    fn write_value(&mut self, targets: [Target; 2], predecessors: Vec<Id>, value: &Value) {
         let container = self.written.next();
         self.set(targets, predecessors, Atom::from_json(value));
+
         let mut after = None;
         let fields = value.as_object().into_iter().flatten().collect::<BTreeMap<_, _>>();
         for (key, field) in fields {
             let target = Target { container, key: OpKey::Field(key.as_str().into()) };
-            self.value([target.clone(), target], Vec::new(), field);
+            self.write_value([target.clone(), target], Vec::new(), field);
         }
         for element in value.as_array().into_iter().flatten() {
             let target = Target { container, key: OpKey::After(after.replace(self.written.next())) };
-            self.value([target.clone(), target], Vec::new(), element);
+            self.write_value([target.clone(), target], Vec::new(), element);
         }
     }
 
+    /// Writes one scalar, or an empty map or list.
     fn set(&mut self, [plain, merged]: [Target; 2], predecessors: Vec<Id>, atom: Atom) {
-        let key = if let OpKey::Field(key) = &plain.key { key.len() } else { 0 };
-        let scalar = if atom.is_container() { 0 } else { SCALAR_BYTES };
-        let bytes = if let Atom::Text(text) = &atom { text.len() } else { scalar };
-        self.size = Size { nodes: self.size.nodes + 1, bytes: self.size.bytes + key + bytes };
+        let key_bytes = if let OpKey::Field(key) = &plain.key { key.len() } else { 0 };
+        let scalar_bytes = if atom.is_container() { 0 } else { SCALAR_BYTES };
+        let value_bytes = if let Atom::Text(text) = &atom { text.len() } else { scalar_bytes };
+        self.size = Size { nodes: self.size.nodes + 1, bytes: self.size.bytes + key_bytes + value_bytes };
+
         if plain != merged {
             self.written.role(self.written.next(), OpRole::Put(merged));
         }

@@ -1,4 +1,11 @@
 //! Refutation, fencing, view comparison, and the rate limits on each.
+//!
+//! Each run plays the peers of one server, sends it membership messages, and checks its replies.
+//!
+//! A server *refutes* a claim about itself by *outbidding* it with a higher incarnation, which counts its starts and
+//! refutations. A claim is *disowned* if the member's own record wins although it is lower. A *view* is the hash of a
+//! member table; if views keep differing, the server starts a *sync* with a digest. A `Nack` serves as a message that
+//! only shows that its sender runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,34 +19,48 @@ use super::table::{BEGIN, connect, digest, record};
 use crate::components::{Checked, check};
 use crate::draw::Draw;
 
+/// The number of the server under test. Its peers have the next ones.
+const SERVER: usize = 500;
+/// A peer besides [`Exchange::peer`].
+const OTHER_PEER: usize = SERVER + 2;
+/// A member that takes the name of a peer.
+const NAMESAKE: usize = 600;
+/// The server has not heard of the members from this number on.
+const FIRST_UNKNOWN: usize = 700;
+
 const PEERS: usize = 4;
-const REMIND: Duration = Duration::from_millis(200);
+/// The least time between two accusations, or two refutations, sent to one peer.
+const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 /// Consecutive view mismatches that trigger a sync.
-const DIFFER: usize = 3;
-const COMPARE: Duration = Duration::from_secs(2);
+const MISMATCHES_MIN: usize = 3;
+/// The least time between two syncs with one peer.
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// How many foreign boots of itself a server tracks.
-const STARTS: usize = 64;
-const RISES: usize = 3;
+const BOOTS_TRACKED: usize = 64;
+/// Another boot counts as a running duplicate once it has outbid the server more often than this.
+const OUTBIDS_TOLERATED: usize = 3;
 
 struct Exchange {
     server: Membership,
+    /// The peer whose incoming messages the checks see.
     peer: Arc<Record>,
     now: Instant,
+    /// 1 if the peers have only streams, and 2 with datagrams. Accusations and refutations use each transport.
     transports: usize,
 }
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut exchange = Exchange::new(draw);
     match draw.index(10) {
-        9 => exchange.check_invalid(),
-        8 => exchange.check_beyond_reach(draw),
-        7 => exchange.check_unknown_start(draw),
-        6 => exchange.check_stuck(draw),
-        5 => exchange.check_name_clash(),
         0 => exchange.check_duplicate(draw),
         1 => exchange.check_accused(draw),
         2 => exchange.check_refutation(draw),
         3 => exchange.check_views(draw),
+        5 => exchange.check_name_clash(),
+        6 => exchange.check_stuck_stream(draw),
+        7 => exchange.check_unknown_start(draw),
+        8 => exchange.check_claim_too_high(draw),
+        9 => exchange.check_invalid(),
         _ => exchange.check_own_record(draw),
     }
 }
@@ -47,8 +68,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
 impl Exchange {
     fn new(draw: &mut Draw) -> Self {
         let random = Random::new(&draw.bytes(), "membership");
-        let mut server = Membership::new(Config::default(), record(500, 1, 0), random, Faults::default(), BEGIN);
-        let peers: Vec<Arc<Record>> = (1..=PEERS).map(|number| Arc::new(record(500 + number, 1, 0))).collect();
+        let mut server = Membership::new(Config::default(), first_record(SERVER), random, Faults::default(), BEGIN);
+        let peers: Vec<Arc<Record>> = (1..=PEERS).map(|number| Arc::new(first_record(SERVER + number))).collect();
         let transports = 1 + draw.index(2);
         for peer in &peers {
             connect(&mut server, peer);
@@ -77,13 +98,13 @@ impl Exchange {
         self.drain()
     }
 
-    fn count_about(&self, of: NodeId, replies: &[Message]) -> usize {
+    fn count_gossip_about(&self, of: NodeId, replies: &[Message]) -> usize {
         let tells = |message: &&Message| matches!(message, Message::Gossip { updates } if updates.iter().any(|update| update.node() == of));
         replies.iter().filter(tells).count()
     }
 
     /// Waits for `time` or one microsecond less. Returns true in the first case.
-    fn wait_for(&mut self, draw: &mut Draw, time: Duration) -> bool {
+    fn wait_fully_or_almost(&mut self, draw: &mut Draw, time: Duration) -> bool {
         let is_over = draw.chance(500);
         self.now = self.now + if is_over { time } else { time - Duration::from_micros(1) };
         is_over
@@ -91,14 +112,15 @@ impl Exchange {
 
     /// Another boot that keeps outbidding this one is a duplicate process. The lower boot is fenced.
     fn check_duplicate(&mut self, draw: &mut Draw) -> Checked {
-        let others = *draw.pick(&[0, STARTS - 1, STARTS]);
+        // Other boots come first. If they fill all slots, the server cannot track the duplicate.
+        let others = *draw.pick(&[0, BOOTS_TRACKED - 1, BOOTS_TRACKED]);
         let is_higher = draw.chance(700);
         let duplicate = Boot([if is_higher { 0xff } else { 0 }; 16]);
         let remembered: Vec<Boot> =
             (0..others).map(|_| Boot(draw.bytes()[..16].try_into().unwrap_or([1; 16]))).collect();
-        let rises = std::iter::repeat_n(duplicate, RISES + 3);
+        let outbids = std::iter::repeat_n(duplicate, OUTBIDS_TOLERATED + 3);
         let mut times = 0;
-        for boot in remembered.into_iter().chain(rises) {
+        for boot in remembered.into_iter().chain(outbids) {
             let me = Arc::clone(&self.server.me().record);
             let incarnation = Incarnation { refutations: me.incarnation.refutations + 1, ..me.incarnation };
             let update = alive(Record { boot, incarnation, ..Record::clone(&me) });
@@ -111,7 +133,7 @@ impl Exchange {
             times += usize::from(boot == duplicate);
             let fenced = Action::Fenced { boot: duplicate };
             let is_fenced = std::iter::from_fn(|| self.server.poll_action()).any(|action| action == fenced);
-            let is_expected = times == RISES + 1 && is_higher && others < STARTS;
+            let is_expected = times == OUTBIDS_TOLERATED + 1 && is_higher && others < BOOTS_TRACKED;
             check!(is_fenced == is_expected, others, times, is_higher, is_fenced)?;
             if is_fenced {
                 return Ok(());
@@ -125,19 +147,20 @@ impl Exchange {
     /// A suspect is notified immediately, and reminded when it sends a message.
     fn check_accused(&mut self, draw: &mut Draw) -> Checked {
         let accused = Arc::clone(&self.peer);
-        let accuser = record(502, 1, 0).node;
+        let accuser = first_record(OTHER_PEER).node;
         let standing = Standing { status: Status::Suspect, accuser: Some(accuser), ..Standing::ALIVE };
         let update = Update::Full { record: Arc::clone(&accused), standing };
         let replies = self.send(accuser, Message::Gossip { updates: vec![update] });
-        let actual = self.count_about(accused.node, &replies);
+        let actual = self.count_gossip_about(accused.node, &replies);
         check!(actual == self.transports, actual, self.transports)?;
         for _ in 0..3 {
-            let expected = if self.wait_for(draw, REMIND) { self.transports } else { 0 };
+            let expected = if self.wait_fully_or_almost(draw, RESEND_INTERVAL) { self.transports } else { 0 };
             let replies = self.send(accused.node, Message::Nack { seq: 1 });
-            let actual = self.count_about(accused.node, &replies);
+            let actual = self.count_gossip_about(accused.node, &replies);
             check!(actual == expected, actual, expected)?;
+            // Trigger a reminder, so that the next wait begins with a full interval.
             if expected == 0 {
-                self.now = self.now + REMIND;
+                self.now = self.now + RESEND_INTERVAL;
                 self.send(accused.node, Message::Nack { seq: 1 });
             }
         }
@@ -153,12 +176,12 @@ impl Exchange {
         };
         self.send(self.peer.node, accuse());
         check!(self.server.me().record.incarnation > me.incarnation)?;
-        let denials = |exchange: &Self, replies: &[Message]| exchange.count_about(me.node, replies);
-        self.check_reminds(draw, accuse, self.transports, denials).map(drop)
+        let count_refutations = |exchange: &Self, replies: &[Message]| exchange.count_gossip_about(me.node, replies);
+        self.check_rate_limit(draw, accuse, self.transports, count_refutations).map(drop)
     }
 
     /// Repeats a message and checks that replies are rate-limited. Returns how often it was sent.
-    fn check_reminds(
+    fn check_rate_limit(
         &mut self,
         draw: &mut Draw,
         send: impl Fn() -> Message,
@@ -173,25 +196,26 @@ impl Exchange {
             let actual = count(self, &replies);
             let expected = if is_expected { answers } else { 0 };
             check!(actual == expected, send(), actual, expected)?;
+            // Trigger a reply, so that the next wait begins with a full interval.
             if !is_expected {
-                self.now = self.now + REMIND;
+                self.now = self.now + RESEND_INTERVAL;
                 times += 1;
                 self.send(self.peer.node, send());
             }
-            is_expected = self.wait_for(draw, REMIND);
+            is_expected = self.wait_fully_or_almost(draw, RESEND_INTERVAL);
         }
         Ok(times)
     }
 
     /// A claim too high to outbid is answered with the server's own record.
-    fn check_beyond_reach(&mut self, draw: &mut Draw) -> Checked {
+    fn check_claim_too_high(&mut self, draw: &mut Draw) -> Checked {
         let me = Arc::clone(&self.server.me().record);
         let incarnation = Incarnation { starts: me.incarnation.starts + STARTS_SKIPPED_MAX, refutations: u32::MAX };
         let boot = if draw.chance(500) { me.boot } else { Boot([0xff; 16]) };
         let claim = Record { boot, incarnation, ..Record::clone(&me) };
         let send = || Message::Gossip { updates: vec![alive(claim.clone())] };
         let is_digest = |message: &&Message| matches!(message, Message::SyncDigest { answer: false, .. });
-        let claims = self.check_reminds(draw, send, 1, |_, replies| replies.iter().filter(is_digest).count())?;
+        let claims = self.check_rate_limit(draw, send, 1, |_, replies| replies.iter().filter(is_digest).count())?;
         self.check_disowned(claims)?;
         let reported = self.server.me().record.incarnation;
         check!(reported == me.incarnation, me.incarnation, reported)
@@ -199,36 +223,37 @@ impl Exchange {
 
     /// After gossip about a later, unknown boot, one view mismatch triggers a sync.
     fn check_unknown_start(&mut self, draw: &mut Draw) -> Checked {
-        self.now = self.now + COMPARE;
-        let other = record(502, 1, 0);
+        self.now = self.now + SYNC_INTERVAL;
+        let other = first_record(OTHER_PEER);
         let is_later = draw.chance(500);
         let incarnation = Incarnation { starts: if is_later { 2 } else { 0 }, refutations: 0 };
         let update = Update::Brief { node: other.node, boot: Boot([9; 16]), incarnation, standing: Standing::ALIVE };
         self.send(self.peer.node, Message::Gossip { updates: vec![update] });
         let view = (self.server.view_hash() ^ 1).to_le_bytes();
         let replies = self.send(self.peer.node, Message::Ping { seq: 1, view, updates: Vec::new() });
-        let compares = replies.iter().any(|message| matches!(message, Message::SyncDigest { answer: true, .. }));
-        check!(compares == is_later, incarnation, compares)
+        let starts_sync = replies.iter().any(|message| matches!(message, Message::SyncDigest { answer: true, .. }));
+        check!(starts_sync == is_later, incarnation, starts_sync)
     }
 
     /// A stream that stayed silent during a suspicion is closed once a datagram arrives.
-    fn check_stuck(&mut self, draw: &mut Draw) -> Checked {
+    fn check_stuck_stream(&mut self, draw: &mut Draw) -> Checked {
         self.send(self.peer.node, Message::Nack { seq: 1 });
-        self.now = self.now + REMIND;
+        self.now = self.now + RESEND_INTERVAL;
         let peer = Arc::clone(&self.peer);
-        let accuser = record(502, 1, 0).node;
+        let accuser = first_record(OTHER_PEER).node;
         let standing = Standing { status: Status::Suspect, accuser: Some(accuser), ..Standing::ALIVE };
         let update = Update::Full { record: Arc::clone(&peer), standing };
         self.send(accuser, Message::Gossip { updates: vec![update] });
         let speaks = draw.chance(300);
         if speaks {
-            self.now = self.now + REMIND;
+            self.now = self.now + RESEND_INTERVAL;
             self.send(peer.node, Message::Nack { seq: 1 });
         }
-        let is_long = self.wait_for(draw, Config::default().cross_zone_timeout_max + Duration::from_micros(1));
+        let is_long =
+            self.wait_fully_or_almost(draw, Config::default().cross_zone_timeout_max + Duration::from_micros(1));
         let incarnation = Incarnation { refutations: 1, ..peer.incarnation };
-        let denial = Message::Gossip { updates: vec![alive(Record { incarnation, ..Record::clone(&peer) })] };
-        self.server.handle_message(peer.node, Via::Datagram, denial, self.now);
+        let refutation = Message::Gossip { updates: vec![alive(Record { incarnation, ..Record::clone(&peer) })] };
+        self.server.handle_message(peer.node, Via::Datagram, refutation, self.now);
         let closes = Action::Disconnect { peer: peer.node };
         let is_closed = std::iter::from_fn(|| self.server.poll_action()).any(|action| action == closes);
         check!(is_closed == (is_long && !speaks), is_long, speaks, is_closed)
@@ -236,8 +261,8 @@ impl Exchange {
 
     /// A duplicate name is reported on join and rejoin, but not on each refutation.
     fn check_name_clash(&mut self) -> Checked {
-        connect(&mut self.server, &Arc::new(record(601, 1, 0)));
-        let mut other = Record { name: self.peer.name.clone(), ..record(600, 1, 0) };
+        connect(&mut self.server, &Arc::new(first_record(NAMESAKE + 1)));
+        let mut other = Record { name: self.peer.name.clone(), ..first_record(NAMESAKE) };
         let steps =
             [(Status::Alive, 1), (Status::Suspect, 0), (Status::Alive, 0), (Status::Failed, 0), (Status::Alive, 1)];
         for (status, expected) in steps {
@@ -254,28 +279,29 @@ impl Exchange {
         Ok(())
     }
 
+    /// Enough view mismatches in a row start a sync, but at most one in each interval.
     fn check_views(&mut self, draw: &mut Draw) -> Checked {
-        let mut differ = 0;
-        let mut compared: Option<Instant> = None;
+        let mut mismatches = 0;
+        let mut synced_at: Option<Instant> = None;
         for _ in 0..40 {
-            let step = *draw.pick(&[Duration::ZERO, Duration::from_millis(700), COMPARE / 2, COMPARE]);
+            let step = *draw.pick(&[Duration::ZERO, Duration::from_millis(700), SYNC_INTERVAL / 2, SYNC_INTERVAL]);
             self.now = self.now + step;
             let differs = draw.chance(850);
             let view = self.server.view_hash() ^ u64::from(differs);
-            differ = if differs { differ + 1 } else { 0 };
-            let pauses = compared.is_some_and(|compared| self.now.since(compared) < COMPARE);
-            let is_expected = differ >= DIFFER && !pauses;
+            mismatches = if differs { mismatches + 1 } else { 0 };
+            let has_just_synced = synced_at.is_some_and(|synced_at| self.now.since(synced_at) < SYNC_INTERVAL);
+            let is_expected = mismatches >= MISMATCHES_MIN && !has_just_synced;
             let before = self.server.stats().syncs;
             let replies =
                 self.send(self.peer.node, Message::Ping { seq: 1, view: view.to_le_bytes(), updates: Vec::new() });
-            let asks =
+            let digests =
                 replies.iter().filter(|message| matches!(message, Message::SyncDigest { answer: true, .. })).count();
-            check!(asks == usize::from(is_expected), differ, asks)?;
+            check!(digests == usize::from(is_expected), mismatches, digests)?;
             let counted = self.server.stats().syncs - before;
-            check!(counted == asks as u64, asks, counted)?;
+            check!(counted == digests as u64, digests, counted)?;
             if is_expected {
-                differ = 0;
-                compared = Some(self.now);
+                mismatches = 0;
+                synced_at = Some(self.now);
             }
         }
         Ok(())
@@ -284,7 +310,8 @@ impl Exchange {
     /// If gossip overstates a peer's incarnation and the peer does not outbid it, the peer's own record wins.
     fn check_own_record(&mut self, draw: &mut Draw) -> Checked {
         let peer = Arc::clone(&self.peer);
-        let other = record(502, 1, 0).node;
+        let other = first_record(OTHER_PEER).node;
+        // The number of starts by which the gossip is ahead. With none, it is one refutation ahead.
         let skipped = *draw.pick(&[0, 1, STARTS_SKIPPED_MAX, STARTS_SKIPPED_MAX + 1]);
         let refutations = if skipped == 0 { 1 } else { 0 };
         let incarnation = Incarnation { starts: peer.incarnation.starts + skipped, refutations };
@@ -302,7 +329,7 @@ impl Exchange {
             let replies = self.send(peer.node, digest(&peer));
             // The first time, a refutation may still be in flight.
             let own_record_wins = skipped > 0 && times > 1;
-            let shown = self.count_about(peer.node, &replies);
+            let shown = self.count_gossip_about(peer.node, &replies);
             let expected = usize::from(!own_record_wins);
             check!(shown == expected, times, shown)?;
             self.check_held(if own_record_wins { peer.incarnation } else { incarnation })?;
@@ -314,12 +341,13 @@ impl Exchange {
         if skipped == 0 {
             return self.check_disowned(0);
         }
+        // The peer's record has won once, and the server has ignored the repeated gossip twice.
         self.check_disowned(3)?;
 
         // Gossip about the genuine boot is still accepted.
         let incarnation = Incarnation { refutations: 1, ..peer.incarnation };
-        let denial = alive(Record { incarnation, ..Record::clone(&peer) });
-        self.send(other, Message::Gossip { updates: vec![denial] });
+        let refutation = alive(Record { incarnation, ..Record::clone(&peer) });
+        self.send(other, Message::Gossip { updates: vec![refutation] });
         self.check_held(incarnation)
     }
 
@@ -328,11 +356,14 @@ impl Exchange {
         check!(counted == expected, expected, counted)
     }
 
+    /// Gossip with too many updates, and a digest with another member's record, are counted as invalid and ignored.
     fn check_invalid(&mut self) -> Checked {
         let peer = self.peer.node;
-        let news =
-            |count: usize| Message::Gossip { updates: (0..count).map(|at| alive(record(700 + at, 1, 0))).collect() };
-        let foreign = digest(&Arc::new(record(502, 1, 0)));
+        let news = |count: usize| Message::Gossip {
+            updates: (0..count).map(|at| alive(first_record(FIRST_UNKNOWN + at))).collect(),
+        };
+        let foreign = digest(&Arc::new(first_record(OTHER_PEER)));
+        // Each message comes with the total of invalid ones after it.
         for (message, expected) in [(news(UPDATES_MAX + 1), 1), (foreign, 2), (news(UPDATES_MAX), 2)] {
             self.send(peer, message);
             let counted = self.server.stats().invalid;
@@ -343,10 +374,16 @@ impl Exchange {
         check!(known == expected, known, expected)
     }
 
+    /// Checks the incarnation that the server holds for the peer.
     fn check_held(&self, expected: Incarnation) -> Checked {
         let held = self.server.record(&self.peer.node).map(|record| record.incarnation);
         check!(held == Some(expected), held, expected)
     }
+}
+
+/// The record of a member in its first start, before any refutation.
+fn first_record(number: usize) -> Record {
+    record(number, 1, 0)
 }
 
 fn alive(record: Record) -> Update {

@@ -1,4 +1,13 @@
 //! Two diverged servers compare sums, and each fetches only the changes that it lacks.
+//!
+//! The check carries every frame between the servers, numbered 0 and 1, and compares it with its own model:
+//!
+//! | Frame | Content |
+//! |---|---|
+//! | `Compare` | a prefix of storage keys, and a digest, or *sum*, of each *child*: that prefix with one more byte |
+//! | `Differences` | for each child that differs: its documents, or the advice to fetch it whole or compare deeper |
+//! | `Want` | the documents to fetch, with the requester's heads |
+//! | `Window` | the changes that follow those heads |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,11 +27,16 @@ const DOCUMENTS: u64 = 30;
 const CHANGES: usize = 6;
 /// Every nth seed has enough documents for several levels of comparison.
 const MANY_ONE_IN: u64 = 64;
-const MANY: u64 = 18_000;
+const MANY_REMAINDER: u64 = 7;
+const MANY_DOCUMENTS: u64 = 18_000;
+/// In such a run, the share of documents that a server may lack.
 const LACKED_PER_MILLE: u64 = 150;
 
-const PLACE_BYTES: usize = 24;
+/// The length of a document's storage key, whose first `SCOPE_BYTES` stand for its scope.
+const KEY_BYTES: usize = 24;
 const SCOPE_BYTES: usize = 8;
+/// The row of a change has its format and its quarantine code before the change itself.
+const ROW_HEADER_BYTES: usize = 2;
 const CHILDREN: usize = 256;
 /// Above this many documents, a child that the peer lacks entirely is fetched as a range.
 const WHOLE_MIN: usize = 8;
@@ -40,25 +54,25 @@ struct Comparisons {
     servers: [TestNode; 2],
     streams: [SessionId; 2],
     written: BTreeMap<DocumentId, Generated>,
-    /// Storage keys, which are equal on all servers.
-    places: BTreeMap<Bytes, DocumentId>,
+    /// The documents by their storage keys, which are equal on all servers.
+    by_key: BTreeMap<Bytes, DocumentId>,
     held: [Held; 2],
     /// Each server's heads at the time of its pending comparisons.
-    asked: [BTreeMap<u32, Asked>; 2],
+    asked: [BTreeMap<u32, PendingComparison>; 2],
     /// The heads in pending requests, restricted to those known to the responder.
     wanted: [BTreeMap<u32, Vec<DocumentHeads>>; 2],
 }
 
 /// A pending comparison: its key prefix, and the heads that the sender had under it.
-struct Asked {
-    place: Bytes,
+struct PendingComparison {
+    key_prefix: Bytes,
     heads: BTreeMap<DocumentId, Vec<ChangeHash>>,
 }
 
 pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
-    let many = seed % MANY_ONE_IN == 7;
+    let many = seed % MANY_ONE_IN == MANY_REMAINDER;
     let mut written = BTreeMap::new();
-    for number in 0..if many { MANY } else { draw.between(1, DOCUMENTS) } {
+    for number in 0..if many { MANY_DOCUMENTS } else { draw.between(1, DOCUMENTS) } {
         let target = note(draw.chance(100).then_some(ZONE), &format!("k{number}"));
         let count = if many { 1 } else { 1 + draw.index(CHANGES) };
         written.insert(target.clone(), Generated::new(draw, &target, count));
@@ -69,15 +83,15 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         servers,
         streams: [SessionId(0); 2],
         written,
-        places: BTreeMap::new(),
+        by_key: BTreeMap::new(),
         held: [Held::new(), Held::new()],
         asked: [BTreeMap::new(), BTreeMap::new()],
         wanted: [BTreeMap::new(), BTreeMap::new()],
     };
-    for at in [0, 1] {
-        comparisons.fill(draw, at, if many { 1_000 - LACKED_PER_MILLE } else { 500 });
+    for side in [0, 1] {
+        comparisons.fill(draw, side, if many { 1_000 - LACKED_PER_MILLE } else { 500 });
     }
-    comparisons.note_places();
+    comparisons.read_storage_keys();
 
     let before = Duration::from_millis(draw.between(0, 2_000));
     for server in &mut comparisons.servers {
@@ -87,9 +101,9 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
 }
 
 impl Comparisons {
-    /// Gives server `at` the whole history of some documents, and a random part of the others.
-    fn fill(&mut self, draw: &mut Draw, at: usize, whole_per_mille: u64) {
-        let source = self.servers[at].connect(ZONE);
+    /// Gives server `side` the whole history of some documents, and a random part of the others.
+    fn fill(&mut self, draw: &mut Draw, side: usize, whole_per_mille: u64) {
+        let source = self.servers[side].connect(ZONE);
         for (id, document) in &self.written {
             let mut held: BTreeSet<ChangeHash> = document.changes.keys().copied().collect();
             if !draw.chance(whole_per_mille) {
@@ -101,33 +115,32 @@ impl Comparisons {
             let is_held = |chunk: &&Bytes| held.contains(&hash_of(chunk));
             let chunks: Vec<Bytes> = document.chunks.iter().filter(is_held).cloned().collect();
             if !chunks.is_empty() {
-                self.servers[at].push(source, id, chunks);
-                self.held[at].insert(id.clone(), held);
+                self.servers[side].push(source, id, chunks);
+                self.held[side].insert(id.clone(), held);
             }
         }
     }
 
     /// Reads the storage key of each document from the servers' disks.
-    fn note_places(&mut self) {
-        let of = |document: (&DocumentId, &Generated)| {
-            let id = document.0.clone();
-            document.1.chunks.iter().map(move |chunk| (chunk.clone(), id.clone())).collect::<Vec<_>>()
-        };
-        let documents: BTreeMap<Bytes, DocumentId> = self.written.iter().flat_map(of).collect();
+    fn read_storage_keys(&mut self) {
+        let mut documents: BTreeMap<Bytes, DocumentId> = BTreeMap::new();
+        for (id, document) in &self.written {
+            documents.extend(document.chunks.iter().map(|chunk| (chunk.clone(), id.clone())));
+        }
+
         for server in &self.servers {
-            let image = &server.disk;
-            let changes = image.iter().filter(|((table, _), _)| *table == Table::Changes);
-            let placed = changes.filter_map(|((_, key), value)| {
-                Some((key.slice(..PLACE_BYTES), documents.get(&value.slice(2..))?.clone()))
+            let changes = server.disk.iter().filter(|((table, _), _)| *table == Table::Changes);
+            let keyed = changes.filter_map(|((_, key), value)| {
+                Some((key.slice(..KEY_BYTES), documents.get(&value.slice(ROW_HEADER_BYTES..))?.clone()))
             });
-            self.places.extend(placed);
+            self.by_key.extend(keyed);
         }
     }
 
     /// Both converge, and then start no more repairs.
     fn check_convergence(&mut self) -> Checked {
         // The first wire version has no hints, so every repair compares.
-        let identities = [0, 1].map(|at| PeerIdentity { wire: 1, ..self.servers[1 - at].engine.identity() });
+        let identities = [0, 1].map(|side| PeerIdentity { wire: 1, ..self.servers[1 - side].engine.identity() });
         let [one, other] = identities;
         self.streams = [self.servers[0].accept(one), self.servers[1].accept(other)];
         self.run_for(CONVERGED_AFTER)?;
@@ -136,7 +149,8 @@ impl Comparisons {
             let is_held = self.held.iter().any(|held| held.contains_key(id));
             let union: BTreeSet<ChangeHash> =
                 self.held.iter().filter_map(|held| held.get(id)).flatten().copied().collect();
-            let stored = |at: usize| self.servers[at].engine.summary(id).map_or(0, |summary| summary.changes as usize);
+            let stored =
+                |side: usize| self.servers[side].engine.summary(id).map_or(0, |summary| summary.changes as usize);
             let has_all = !is_held || (stored(0), stored(1)) == (union.len(), union.len());
             check!(has_all, stored(0), stored(1), union.len(), document.id)?;
         }
@@ -156,6 +170,7 @@ impl Comparisons {
             for server in &mut self.servers {
                 server.wait(STEP);
             }
+            // `|` forwards in both directions each time, until neither server has more to say.
             while self.forward(0)? | self.forward(1)? {}
         }
         Ok(())
@@ -207,12 +222,12 @@ impl Comparisons {
     /// The sums must count every document that the sender holds under the prefix.
     fn check_compare(&mut self, from: usize, request: u32, scope: &Scope, prefix: &[u8], sums: &[Sum]) -> Checked {
         let is_in_scope = |(_, id): &(&Bytes, &DocumentId)| id.scope() == scope;
-        let Some((any, _)) = self.places.iter().find(is_in_scope) else { return Ok(()) };
-        let place: Bytes = [&any[..SCOPE_BYTES], prefix].concat().into();
-        let heads = self.heads_below(from, &place);
+        let Some((key_in_scope, _)) = self.by_key.iter().find(is_in_scope) else { return Ok(()) };
+        let key_prefix: Bytes = [&key_in_scope[..SCOPE_BYTES], prefix].concat().into();
+        let heads = self.heads_below(from, &key_prefix);
         let count = sums.iter().map(|sum| sum.count).sum::<u64>();
         check!(count == heads.len() as u64, count, heads.len())?;
-        self.asked[from].insert(request, Asked { place, heads });
+        self.asked[from].insert(request, PendingComparison { key_prefix, heads });
         Ok(())
     }
 
@@ -247,15 +262,15 @@ impl Comparisons {
         check!(is_lacked, document)
     }
 
-    /// The answer that server `at` must give to a comparison.
-    fn differences(&self, at: usize, theirs: &Asked) -> Differences {
+    /// The answer that server `side` must give to a comparison.
+    fn differences(&self, side: usize, theirs: &PendingComparison) -> Differences {
         let mut differences = Differences::default();
         let mut listed_bytes = 0;
         for child in 0..CHILDREN {
             let child = u8::try_from(child).unwrap_or(0);
-            let place: Bytes = [&theirs.place[..], &[child]].concat().into();
-            let ours: Vec<DocumentHeads> = self.in_order(at, &place);
-            let named = self.places.range(place.clone()..).take_while(|(at, _)| at.starts_with(&place));
+            let key_prefix: Bytes = [&theirs.key_prefix[..], &[child]].concat().into();
+            let ours: Vec<DocumentHeads> = self.heads_in_key_order(side, &key_prefix);
+            let named = self.by_key.range(key_prefix.clone()..).take_while(|(key, _)| key.starts_with(&key_prefix));
             let of_theirs: BTreeMap<&DocumentId, &Vec<ChangeHash>> =
                 named.filter_map(|(_, id)| theirs.heads.get_key_value(id)).collect();
             let same = ours.len() == of_theirs.len()
@@ -271,7 +286,7 @@ impl Comparisons {
             } else {
                 // All changes predate the session, so even recent ones are listed.
                 let bytes = |(id, heads): &DocumentHeads| {
-                    id.collection().len() + id.key().len() + ZONE_BYTES_MAX + 32 * heads.len()
+                    id.collection().len() + id.key().len() + ZONE_BYTES_MAX + size_of::<ChangeHash>() * heads.len()
                 };
                 listed_bytes += ours.iter().map(bytes).sum::<usize>();
                 differences.documents.extend(ours);
@@ -280,18 +295,19 @@ impl Comparisons {
         differences
     }
 
-    fn heads_below(&self, at: usize, place: &Bytes) -> BTreeMap<DocumentId, Vec<ChangeHash>> {
-        self.in_order(at, place).into_iter().collect()
+    fn heads_below(&self, side: usize, key_prefix: &Bytes) -> BTreeMap<DocumentId, Vec<ChangeHash>> {
+        self.heads_in_key_order(side, key_prefix).into_iter().collect()
     }
 
-    fn in_order(&self, at: usize, place: &Bytes) -> Vec<DocumentHeads> {
-        let below = self.places.range(place.clone()..).take_while(|(at, _)| at.starts_with(place));
-        let held = below.filter(|(_, id)| self.held[at].contains_key(id));
-        held.map(|(_, id)| (id.clone(), self.heads(at, id))).collect()
+    fn heads_in_key_order(&self, side: usize, key_prefix: &Bytes) -> Vec<DocumentHeads> {
+        let below = self.by_key.range(key_prefix.clone()..).take_while(|(key, _)| key.starts_with(key_prefix));
+        let held = below.filter(|(_, id)| self.held[side].contains_key(id));
+        held.map(|(_, id)| (id.clone(), self.heads(side, id))).collect()
     }
 
-    fn heads(&self, at: usize, id: &DocumentId) -> Vec<ChangeHash> {
-        let Some(held) = self.held[at].get(id) else { return Vec::new() };
+    /// The heads of a document on one server, according to the model.
+    fn heads(&self, side: usize, id: &DocumentId) -> Vec<ChangeHash> {
+        let Some(held) = self.held[side].get(id) else { return Vec::new() };
         let changes = &self.written[id].changes;
         let seen: BTreeSet<&ChangeHash> =
             held.iter().filter_map(|hash| changes.get(hash)).flat_map(|change| &change.deps).collect();

@@ -3,6 +3,15 @@
 //! The page shows two kinds of disagreement. A *conflict* is stored in the document: servers have concurrently written
 //! different values to a field. A *dispute* exists only in the editor: the user's unsaved text changes a field that
 //! another write has changed since the editor opened.
+//!
+//! The editor names its *base*, the version that the user began with. A save merges the user's text (`mine`) with
+//! the current value (`theirs`) against that base.
+//!
+//! Changes are numbered from 0, and the page shows one part of them:
+//!
+//! ```text
+//! 0 .. trimmed .. start .. older pages .. earlier .. this page .. before .. newer pages .. changes
+//! ```
 
 use askama::Template;
 use axum::Extension;
@@ -63,7 +72,7 @@ struct HistoryLine {
     /// The abbreviated hash.
     short: String,
     hash: String,
-    /// The parent version, unless trimmed.
+    /// The version before this change, with which the link "Diff" compares it. `None` if that is trimmed.
     before: Option<String>,
     quarantine: Option<String>,
 }
@@ -73,7 +82,7 @@ struct DisputedField {
     pointer: String,
     mine: Option<String>,
     theirs: Option<String>,
-    /// `mine`, `theirs` or empty.
+    /// The user's choice: `mine`, `theirs`, or empty if there is none yet.
     decided: String,
 }
 
@@ -89,6 +98,7 @@ struct DocumentPage {
     path: String,
     /// The stored value, or `None` if the document is deleted.
     value: Option<Value>,
+    /// The stored value as indented JSON.
     text: Option<String>,
     /// The text in the editor.
     draft: String,
@@ -96,6 +106,7 @@ struct DocumentPage {
     choices: Vec<DisputedField>,
     /// The ETag when the editor opened.
     opened: String,
+    /// The ETag that a save submits. It differs from `opened` if a live refresh has found a newer version.
     etag: String,
     /// The heads of the version that `etag` names, separated by commas. It is empty if they are unknown.
     base: String,
@@ -174,7 +185,7 @@ impl ServerNames {
 }
 
 impl HistoryLine {
-    fn new(api: &Shared, entry: HistoryEntry, before: Option<String>, servers: &ServerNames, now: i64) -> Self {
+    fn new(api: &Shared, entry: HistoryEntry, parent: Option<String>, servers: &ServerNames, now: i64) -> Self {
         let editor = if entry.is_expiry() { None } else { entry.editor.as_ref() };
         Self {
             at: Moment::new(entry.time, now),
@@ -184,7 +195,7 @@ impl HistoryLine {
             bytes: entry.bytes,
             short: entry.hash.chars().take(SHORT_HASH_CHARS).collect(),
             hash: entry.hash,
-            before,
+            before: parent,
             quarantine: entry.quarantine,
         }
     }
@@ -216,8 +227,8 @@ impl DocumentPage {
         let shown: Vec<String> = history.iter().map(|entry| entry.hash.clone()).collect();
         let lines = history.into_iter().rev().map(|entry| {
             let has_parents = !reaches_trimmed || entry.deps.iter().all(|parent| shown.contains(parent));
-            let before = has_parents.then(|| parent_version(&entry.deps));
-            HistoryLine::new(api, entry, before, &servers, now)
+            let parent = has_parents.then(|| parent_version(&entry.deps));
+            HistoryLine::new(api, entry, parent, &servers, now)
         });
 
         let text = read.as_ref().map(|view| pretty(&view.value));
@@ -420,8 +431,10 @@ fn resolution(document: &Value, Conflict { pointer, values }: &Conflict, index: 
     }
 
     // The winner has removed the value. Restoring it resolves the conflict, even if the same patch removes it again.
-    let add = json!({"op": "add", "path": pointer, "value": values.get(1)?.value});
+    let first_loser = values.get(1)?;
+    let add = json!({"op": "add", "path": pointer, "value": first_loser.value});
     let (parent, _) = pointer.rsplit_once('/')?;
+    // The pointer of a removed element appends it, so the second operation needs the index that it gets.
     let added = match document.pointer(parent)?.as_array() {
         Some(array) => format!("{parent}/{}", array.len()),
         None => pointer.clone(),

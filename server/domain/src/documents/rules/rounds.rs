@@ -9,6 +9,9 @@
 //! ```
 //!
 //! The option `recreates` lets a patch start from an empty value if its document is deleted.
+//!
+//! A round waits for copies of its edits only after it has released its locks: on a leaf for the cluster, and otherwise
+//! for replicas. An edit's *growth* is the documents and bytes that it adds to an area.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -48,6 +51,7 @@ struct Round {
     requests: Vec<EditRequest>,
     /// One verdict for each edit, including the refused ones.
     verdicts: Vec<Verdict>,
+    /// One of the edits was checked against an existing value.
     has_live_document: bool,
 }
 
@@ -97,7 +101,7 @@ impl Rounds<'_, '_> {
         }
         let mut guard = self.writer.rules.lock(&rules).await?;
         if let Mode::DryRun(run) = &self.options.mode {
-            // The ledger lacks what the earlier records of a dry run would have written.
+            // The areas' recorded usage lacks what the earlier edits of a dry run would have written.
             for (grown, growth) in &run.growth {
                 guard.count_where(|area| area == grown, *growth);
             }
@@ -107,10 +111,11 @@ impl Rounds<'_, '_> {
         // The waits for replicas come after the write, so that an unreachable peer keeps nothing locked.
         self.shorten_timeouts(&mut requests);
         let cluster_wait = if self.is_dry_run() { None } else { self.writer.holdings.take_wait(&mut requests) };
-        let waits: Vec<_> = requests.iter_mut().map(take_wait).collect();
+        let replica_waits: Vec<_> = requests.iter_mut().map(take_replica_wait).collect();
 
         let mut options = self.options.reborrow();
-        // If the document expires meanwhile, the patch alone would become its unchecked value.
+        // A patch was checked together with the existing value. If that expires meanwhile, a recreation would store the
+        // patch alone, which may break the schema.
         options.recreates &= !has_live_document;
         let Performed { outcomes, totals } = self.writer.perform(self.by.caller(), requests, options).await?;
         let mut edits = outcomes.await?;
@@ -120,7 +125,7 @@ impl Rounds<'_, '_> {
             wait.finish(&mut edits).await;
         }
         let waits: Vec<_> =
-            edits.iter_mut().zip(waits).map(|(edited, wait)| self.await_replicas(edited, wait)).collect();
+            edits.iter_mut().zip(replica_waits).map(|(edited, wait)| self.await_replicas(edited, wait)).collect();
         try_join_all(waits).await?;
 
         let mut totals = totals.into_iter();
@@ -172,13 +177,13 @@ impl Rounds<'_, '_> {
             };
 
             // The earlier edits of this round may fail or free room, so the next round judges an edit that lacks it.
-            let room = growth.as_ref().map_or(Ok(()), |growth| guard.check(rules, *growth));
-            if room.is_err() && !round.requests.is_empty() {
+            let quota_check = growth.as_ref().map_or(Ok(()), |growth| guard.check(rules, *growth));
+            if quota_check.is_err() && !round.requests.is_empty() {
                 break;
             }
 
             let request = self.waiting.pop_front().expect("each document has an edit");
-            let checked = room.map_err(DocumentError::from).and(growth);
+            let checked = quota_check.map_err(DocumentError::from).and(growth);
             let checked = checked.map_err(|error| failed_precondition(&request, &current).unwrap_or(error));
             let verdict = match checked {
                 Ok(growth) => {
@@ -201,7 +206,7 @@ impl Rounds<'_, '_> {
         Ok(round)
     }
 
-    /// Reads a document. A dry run sees what its earlier records would have written.
+    /// Reads a document. A dry run sees what its earlier edits would have written.
     async fn read(&self, id: &DocumentId) -> Result<Current, Stopped> {
         if let Mode::DryRun(run) = &self.options.mode
             && let Some(current) = run.read(id)
@@ -251,13 +256,14 @@ impl Rounds<'_, '_> {
         }
     }
 
+    /// Deducts the time that the request has taken so far.
     fn shorten_timeouts(&self, requests: &mut [EditRequest]) {
         for request in requests {
             request.timeout = request.timeout.saturating_sub(self.began.elapsed());
         }
     }
 
-    /// Performs the wait that [`take_wait`] has taken from a successful edit, and notes its result in `edited`.
+    /// Performs the wait that [`take_replica_wait`] has taken from a successful edit, and notes its result in `edited`.
     async fn await_replicas(
         &self,
         edited: &mut Result<Edited, EditError>,
@@ -276,7 +282,7 @@ impl Rounds<'_, '_> {
 }
 
 /// Moves the wait for replicas out of the request, and into a second edit that changes nothing.
-fn take_wait(request: &mut EditRequest) -> Option<EditRequest> {
+fn take_replica_wait(request: &mut EditRequest) -> Option<EditRequest> {
     let replicas = std::mem::take(&mut request.replicas);
     if replicas == 0 {
         return None;
@@ -297,7 +303,7 @@ fn failed_precondition(request: &EditRequest, current: &Current) -> Option<Docum
 
     let holds = |wanted: &EtagMatch| current.is_some_and(|etag| large::matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;
-    // A large write may be continuing its own creation.
+    // A large write takes several changes, so an interrupted attempt of it may have created the document.
     let fails_if_none_match = if_none_match.as_ref().is_some_and(holds) && !large::is_large_edit(&request.edit);
     let fails_if_match = !if_match.as_ref().is_none_or(holds);
     if fails_if_none_match || fails_if_match { Some(EditError::Precondition { current }.into()) } else { None }

@@ -16,6 +16,11 @@
 //!
 //! When the cluster purges a document, it remembers the actors of its changes as *purged*, and so recognises an old
 //! copy.
+//!
+//! After a restore from a backup, the cluster can lack data that it has not purged. Such a token or push is *lost*.
+//!
+//! The hub announces its changes right after each response. So once response 2 has arrived, the leaf has heard of all
+//! changes from before request 1. `announced_until` records that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,13 +72,13 @@ pub(super) struct Connection {
     pub(super) token_actor: Option<Vec<u8>>,
     /// The server's own URL, which may differ from the dialed one.
     pub(super) url: Option<String>,
-    /// Whether the last pong had [`Addendum::Copied`].
+    /// The last pong said that another running leaf has the same node key.
     pub(super) is_copied: bool,
-    /// Whether the last pong had [`Addendum::KeepsDeadlines`].
+    /// The last pong said that all members understand a change which keeps its document's deadline.
     pub(super) keeps_deadlines: bool,
-    /// See [`Addendum::Welcome`].
+    /// The welcome said that the server lacks this leaf's last push.
     pub(super) is_push_lost: bool,
-    /// See [`Addendum::Welcome`]. Release 4847fd2 reports none.
+    /// The current boot of the server, then those of other live members. Release 4847fd2 reports none.
     pub(super) runs: Vec<Boot>,
 }
 
@@ -88,11 +93,13 @@ pub(super) struct PurgeAnswer {
 /// Why a connection has ended. Only a denial of the hub sets more than `problem`.
 pub(super) struct Ended {
     pub(super) problem: Problem,
+    /// The cluster of the server that has denied the leaf.
     pub(super) cluster: Option<ClusterId>,
+    /// The leaf has lost its access. This is false if another server may decide differently.
     pub(super) signs_out: bool,
-    /// See [`Addendum::TokenLost`].
+    /// The cluster lacks the token, and has not purged it.
     pub(super) is_token_lost: bool,
-    /// See [`Addendum::PushLost`].
+    /// The server lacks this leaf's last push, so its denial may rest on outdated data.
     pub(super) is_push_lost: bool,
 }
 
@@ -144,6 +151,7 @@ impl Connection {
 
         // A server of release 4847fd2 sends no welcome.
         if let Some(Addendum::Welcome { token_actor, url, is_push_lost, runs, .. }) = addendum {
+            // A server that sends a welcome also exchanges progress reports.
             connection.link.has_progress = true;
             connection.token_actor = token_actor;
             connection.url = Some(url);
@@ -195,13 +203,15 @@ impl Connection {
         Ok(Some(true))
     }
 
-    /// Asks the server to purge the actors of these creations, and returns whether it has. Release 4847fd2 never does.
+    /// Reports documents that this leaf has created and dropped. The server purges their actors, so that an old copy
+    /// of the leaf cannot create them again. Returns whether it has; release 4847fd2 never does.
     pub(super) async fn report_dropped(&mut self, creations: Vec<Creation>) -> Result<bool, Ended> {
         let (_, addendum) = self.exchange(&(Request::Ping, Some(DroppedCreations(creations)))).await?;
         Ok(matches!(addendum, Some(Addendum::CreationsPurged)))
     }
 
-    /// Returns whether the pong is padded too. Release 51b150e7 and earlier ones ignore the padding.
+    /// Sends a large ping, with which a network check loads the link. Returns whether the pong is padded too. Release
+    /// 51b150e7 and earlier ones ignore the padding.
     pub(super) async fn ping_padded(&mut self) -> Result<bool, Ended> {
         let (_, addendum) = self.exchange(&(Request::Ping, None::<DroppedCreations>, PADDING)).await?;
         Ok(matches!(addendum, Some(Addendum::Padding(_))))

@@ -77,35 +77,40 @@ impl Store {
     /// Restores each part from the storage. `token` is the digest of the configured token.
     pub(super) async fn load(&self, origin: &str, token: &str) -> Result<(), AccountError> {
         let read = |storage: &dyn Storage| {
-            let (count, last) = refused::count(storage)?;
-            Ok((read_meta(storage, LEAF_STATE_KEY)?, read_meta(storage, ERASE)?, count, last))
+            let (refused_count, last_refused) = refused::count(storage)?;
+            Ok((read_meta(storage, LEAF_STATE_KEY)?, read_meta(storage, ERASE)?, refused_count, last_refused))
         };
-        let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(to_account_error)?;
+        let (state, erase_marker, refused_count, last_refused) =
+            self.handle().with_storage(read).await?.map_err(to_account_error)?;
 
         let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let mut saved: Saved = crate::records::read(&state);
-        saved.last_refused = saved.last_refused.max(last);
+        saved.last_refused = saved.last_refused.max(last_refused);
         // Release 4847fd2 did not record which collections it had fetched.
         saved.fetched.get_or_insert_with(|| saved.held.clone());
+        // The servers for failover were announced by the origin that was configured then.
         if saved.origin != origin {
             saved.servers.clear();
         }
 
-        if erase.is_some() {
+        // The files may still hold the bytes of removed documents.
+        if erase_marker.is_some() {
             self.removal.resume_erasing();
         }
         self.monitor.update(|status| {
+            // A new token may restore the access, so the status shows only a sign-out of the configured one.
             status.signed_out = saved.signed_out.is_some() && saved.token == token;
             let is_signed_in = saved.signed_out.is_none();
             status.user = if is_signed_in { saved.user.clone() } else { None };
             status.password_mark = if is_signed_in { saved.password_mark.clone() } else { None };
             status.offline_since = saved.last_contact.or(status.offline_since);
             status.servers.clone_from(&saved.servers);
-            status.refused = refused;
+            status.refused = refused_count;
         });
         self.state.restore(saved);
 
-        // The next listing tries again, so a full disk need not stop the leaf.
+        // A crash may have left edits both in their document and in the list of refused changes. This removes that
+        // entry. Adding the next entry tries it again, so a full disk need not stop the leaf.
         self.refused.withdraw_interrupted().await.ok();
         self.state.configure_engine().await?;
         Ok(self.monitor.count_waiting().await?)

@@ -10,6 +10,9 @@
 //!
 //! A *frame* is one checksummed write. An *entry* holds the rows of one document that were written together. Its *head*
 //! names these rows, without their content.
+//!
+//! A *listing* is the payload of one frame of the keys file. Commits write only the data file, and
+//! [`Segment::extend_keys`] later lists its durable part.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -114,6 +117,7 @@ pub(super) struct Segment {
     /// Names the segment in the index, until the store closes.
     pub(super) number: u32,
     pub(super) data: Arc<dyn SegmentFile>,
+    /// The store's random number, from which all checksum seeds derive.
     salt: u64,
     /// Seeds the checksums of the data file.
     seed: u64,
@@ -188,9 +192,10 @@ impl Segment {
         Window::new(keys, self.keys_seed(), u32::MAX)
     }
 
-    /// The frame that follows the last one.
+    /// Begins the frame that will follow the last one of the data file.
     pub(super) fn next_frame(&self, capacity_bytes: usize) -> NewFrame {
         let mut frame = NewFrame::new(self.seed, self.end(), capacity_bytes);
+        // A data file begins with a copy of the salt, so that it stays readable without the store's manifest.
         if self.end() == 0 {
             salt::put_copy(&mut frame, self.salt);
         }
@@ -326,6 +331,7 @@ impl Segment {
         while offset < range.end && heads.len() < HEADS_BYTES {
             let Some((payload, next)) = window.frame(offset)? else { return Err(self.damaged_commit()) };
             let is_parsed = for_each_head(payload, |at, head, head_bytes| {
+                // The copy of the salt holds no row.
                 if salt::is_copy(&head.group) {
                     return;
                 }

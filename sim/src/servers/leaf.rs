@@ -1,4 +1,6 @@
 //! What makes a simulated machine a leaf, and what the checkers see of its disk.
+//!
+//! The checkers search the raw bytes that a leaf stores for data which it must not hold.
 
 use std::fmt;
 use std::sync::Weak;
@@ -9,10 +11,11 @@ use knot_server::storage::{Storage, StorageError, Table, for_each_row};
 /// The state that only the machine of a leaf has.
 #[derive(Default)]
 pub(super) struct LeafState {
-    /// Replaces a member's `knot.toml`.
+    /// The leaf's `knot.toml`. Without it, the machine is configured as a member.
     pub(super) config: Option<String>,
-    /// The values committed since the last search.
+    /// The values of all rows committed since a checker last took them, one after another.
     pub(super) committed: Vec<u8>,
+    /// The store of the latest process. It is gone while that process is down.
     pub(super) storage: Option<Weak<dyn Storage>>,
 }
 

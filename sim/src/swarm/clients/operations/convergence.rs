@@ -1,6 +1,7 @@
 //! Waits until the servers agree on their members and on the digests of their scopes.
 //!
-//! Operations can name any collection, so this compares digests where the audit of the steps compares lists.
+//! A scenario's client requests, its *operations*, can name any collection. So this module compares the digests of
+//! whole scopes, instead of listing known collections.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::swarm::history::operations::Expired;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Polls the servers until they have converged. Returns the time since `quiet`, or the difference that remains.
+/// Polls the servers until they have converged. Returns the time since `quiet`, when faults and writes
+/// ended, or else the difference that remains at the deadline.
 pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, String> {
     let scenario = &client.swarm.scenario;
     let deadline = quiet + settle_bound(scenario.nodes.len());
@@ -39,7 +41,7 @@ async fn check_settled(client: &Client) -> Result<(), String> {
         return Ok(());
     }
 
-    let expired = expired(client).await?;
+    let expired = finish_retention(client).await?;
     client.history.lock().operations.expired = Some(expired);
 
     // A server may have replayed edits meanwhile.
@@ -57,7 +59,7 @@ async fn compare_servers(client: &Client) -> Result<(), String> {
         let name = scenario.nodes[node].name.as_str();
         let view = cluster_view(client, node).await.map_err(|why| format!("{name} {why}"))?;
 
-        // Members outside a healed core may have any status.
+        // If the scenario names a core, only the faults of those servers end. The others may have any status.
         let alive: BTreeSet<&str> = view.alive.iter().map(String::as_str).collect();
         let has_right_members = if scenario.core.is_empty() { alive == names } else { names.is_subset(&alive) };
         if !has_right_members {
@@ -104,11 +106,14 @@ async fn cluster_view(client: &Client, node: usize) -> Result<ClusterView, Strin
     })
 }
 
-/// Force-leaves the members that never return. Fails while a server has tombstones or pending edits.
-async fn expired(client: &Client) -> Result<Expired, String> {
+/// Force-leaves the members that never return, because trims and purges wait for them. Fails while a server has
+/// tombstones, or late edits that await their replay.
+///
+/// Returns how much the servers have trimmed and purged, and the fields of the edits that they could not replay.
+async fn finish_retention(client: &Client) -> Result<Expired, String> {
     let scenario = &client.swarm.scenario;
     let mut expired = Expired::default();
-    let mut with_tombstones = None;
+    let mut tombstone_error = None;
     for node in living(scenario) {
         let status = client.get(node, "/api/cluster/status").await?;
         let history = &status["history"];
@@ -116,7 +121,7 @@ async fn expired(client: &Client) -> Result<Expired, String> {
 
         // This error waits until the end, so that all servers get their force-leaves.
         if rows(&status["scopes"]).any(|scope| scope["deleted"] != 0) {
-            with_tombstones = Some(format!("n{node} still has tombstones: {history}"));
+            tombstone_error = Some(format!("n{node} still has tombstones: {history}"));
         }
         expired.changes += history["trimmed_changes"].as_u64().unwrap_or_default();
         expired.tombstones += history["purged_documents"].as_u64().unwrap_or_default();
@@ -129,5 +134,5 @@ async fn expired(client: &Client) -> Result<Expired, String> {
             expired.unplaced.extend(written_fields(&entry["value"]));
         }
     }
-    with_tombstones.map_or(Ok(expired), Err)
+    tombstone_error.map_or(Ok(expired), Err)
 }

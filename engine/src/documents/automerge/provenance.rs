@@ -3,6 +3,9 @@
 //!
 //! It walks the *view*, which is the document as JSON with the ids of each value. A *rival* is a value that has lost a
 //! conflict. A *life* is one creation of the document, and a *receipt* is a remembered idempotency key.
+//!
+//! Each value gets a *fingerprint*, which is equal only for values that the same writes have made. If a client changes
+//! `/a/b` and changes it back, the JSON is as before, but `/a/b`, `/a` and the document have new fingerprints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +23,12 @@ pub(super) fn lineage(state: &FullState) -> Lineage {
     let lives = state.lives();
     let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
     let mut walk = LineageWalk::new(&state.merged);
-    walk.item(&Item::of(Content::Object(read::document(state))), false);
+    walk.visit(&Item::of(Content::Object(read::document(state))), Recorded::AllValues);
 
-    // This walk covers overwritten values too, so it runs only after `Document::watch_increments`.
+    // A second walk covers overwritten values too. A replay asks for it with `Document::watch_increments`.
+    let is_watched_by_replay = state.unkeyed.is_some();
     let mut writes = Vec::new();
-    if state.unkeyed.is_some() {
+    if is_watched_by_replay {
         for life in &lives {
             collect_writes(&state.merged, life.root, &"".into(), &mut writes);
         }
@@ -69,14 +73,24 @@ fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut V
     }
 }
 
+/// Adds the operation that has written `value`, and those that have overwritten it.
 fn record_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
     let removals = tree.node(value).into_iter().flat_map(|node| &node.overwritten_by).map(|by| by.id);
     writes.extend(removals.chain([value]).map(|id| (id, Arc::clone(pointer))));
 }
 
+/// Which of the visited values get an entry in [`Lineage::values`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recorded {
+    AllValues,
+    /// This applies inside arrays and rivals.
+    OnlyCounters,
+}
+
 /// A walk over a view that collects [`Lineage::values`] and [`Lineage::losers`].
 struct LineageWalk<'a> {
     tree: &'a Tree,
+    /// The JSON pointer of the value that the walk is visiting.
     pointer: String,
     values: BTreeMap<String, Provenance>,
     losers: Vec<(String, Fingerprint)>,
@@ -88,7 +102,7 @@ impl<'a> LineageWalk<'a> {
     }
 
     /// Visits a value and its contents. Its fingerprint hashes the ids of its writes and the fingerprints inside it.
-    fn item(&mut self, item: &Item, is_in_array: bool) -> Fingerprint {
+    fn visit(&mut self, item: &Item, recorded: Recorded) -> Fingerprint {
         let mut bytes = Vec::new();
         for id in &item.stored {
             bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
@@ -98,7 +112,7 @@ impl<'a> LineageWalk<'a> {
         match &item.content {
             Content::Object(object) => {
                 for (key, field) in &object.fields {
-                    bytes.extend(self.below(key, field, is_in_array));
+                    bytes.extend(self.visit_child(key, field, recorded));
                 }
                 for (key, rivals) in &object.removed {
                     self.record_losers(Some(key), rivals);
@@ -106,7 +120,7 @@ impl<'a> LineageWalk<'a> {
             }
             Content::Array(array) => {
                 for (index, element) in array.elements.iter().enumerate() {
-                    bytes.extend(self.below(&index.to_string(), &element.item, true));
+                    bytes.extend(self.visit_child(&index.to_string(), &element.item, Recorded::OnlyCounters));
                 }
                 self.record_losers(None, &array.removed);
             }
@@ -116,7 +130,7 @@ impl<'a> LineageWalk<'a> {
         let fingerprint = blake3::hash(&bytes).as_bytes().first_chunk().copied().unwrap_or_default();
 
         let is_counter = matches!(item.content, Content::Scalar(Atom::Counter(_)));
-        if is_counter || !is_in_array {
+        if is_counter || recorded == Recorded::AllValues {
             let created_by = item.stored.iter().map(operation_id).collect();
             let start = item.stored.iter().filter_map(|id| self.tree.node(*id)).find_map(read::start);
             self.values.insert(self.pointer.clone(), Provenance { created_by, fingerprint, is_counter, start });
@@ -133,10 +147,12 @@ impl<'a> LineageWalk<'a> {
             }
 
             let mut inside = Self::new(self.tree);
-            let fingerprint = inside.item(&rival.item, true);
+            let fingerprint = inside.visit(&rival.item, Recorded::OnlyCounters);
             for (_, loser) in inside.losers {
                 self.losers.push((pointer.clone(), loser));
             }
+
+            // A rival that reads like the winner has lost nothing.
             if !rival.was_equal {
                 self.losers.push((pointer, fingerprint));
             }
@@ -144,10 +160,10 @@ impl<'a> LineageWalk<'a> {
     }
 
     /// Visits the field or element `token` of the current value.
-    fn below(&mut self, token: &str, item: &Item, is_in_array: bool) -> Fingerprint {
+    fn visit_child(&mut self, token: &str, item: &Item, recorded: Recorded) -> Fingerprint {
         let parent = self.pointer.len();
         pointer_push(&mut self.pointer, token);
-        let fingerprint = self.item(item, is_in_array);
+        let fingerprint = self.visit(item, recorded);
         self.pointer.truncate(parent);
         fingerprint
     }

@@ -45,7 +45,7 @@ pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
 /// One written value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
-    /// Never [`OpKey::After`].
+    /// The field or element that holds the value. [`Tree::add`] turns an [`OpKey::After`] into the new element.
     pub(super) target: Target,
     pub(super) atom: Atom,
     pub(super) overwritten_by: Vec<Writer>,
@@ -261,7 +261,8 @@ impl Tree {
         Some(())
     }
 
-    /// Makes a new element the twin of the concurrent insertions with its tag, value by value.
+    /// Pairs a new element with the concurrent insertions of its identity. Each value inside it becomes the *twin* of
+    /// the corresponding value there, so that a writer that removes one removes both.
     pub(super) fn pair_with_attempts(&mut self, id: Id) -> Option<()> {
         // List the element and all values inside it.
         let mut values = vec![id];
@@ -280,7 +281,10 @@ impl Tree {
                 let (node, other) = (self.nodes.get(value)?, self.nodes.get(&twin)?);
                 (node.atom == other.atom && node.shape == other.shape).then_some((*value, twin))
             };
-            for (value, twin) in values.iter().map(twin).collect::<Option<Vec<_>>>().unwrap_or_default() {
+
+            // Either every value has a twin in this attempt, or none is paired.
+            let Some(pairs) = values.iter().map(twin).collect::<Option<Vec<_>>>() else { continue };
+            for (value, twin) in pairs {
                 let other = self.nodes.get_mut(&twin)?;
                 other.twins = [&other.twins[..], &[value]].concat().into();
 
@@ -296,7 +300,7 @@ impl Tree {
         Some(())
     }
 
-    /// Covers the values and increments inside `id` that are `seen`.
+    /// Covers the values and increments inside `id` that the author of an overwrite had `seen`, but not `id` itself.
     pub(super) fn cover(&mut self, id: Id, seen: &impl Fn(Id) -> bool) {
         let mut next = vec![id];
         while let Some(inner) = next.pop() {
@@ -318,7 +322,8 @@ impl Tree {
         }
     }
 
-    /// `None` unless `id` is an integer or counter.
+    /// Adds `amount` to a number, and records `by` as an uncovered write. Returns `None` unless `id` is an integer or
+    /// counter.
     pub(super) fn increment(&mut self, id: Id, amount: i64, by: Option<Writer>) -> Option<()> {
         let node = self.nodes.get_mut(&id).filter(|node| node.total().is_some())?;
         let tally = node.tally.get_or_insert_default();
@@ -330,7 +335,9 @@ impl Tree {
     /// Records that an increment repeats one of the counter `original`.
     pub(super) fn repeat(&mut self, Increment { id, counter, by }: Increment, original: Id) {
         if let Some(node) = self.nodes.get_mut(&counter) {
-            node.tally.get_or_insert_default().repeats.entry(id).or_insert((by, Vec::new())).1.push(original);
+            let tally = node.tally.get_or_insert_default();
+            let (_, originals) = tally.repeats.entry(id).or_insert((by, Vec::new()));
+            originals.push(original);
         }
     }
 
@@ -406,7 +413,9 @@ impl Tree {
         fields.chain(elements.flat_map(|position| &position.values)).copied()
     }
 
-    /// The greatest uncovered write inside `id` that is not `hidden`. Legacy writes count only if `counts_legacy`.
+    /// The greatest id of an uncovered write inside `id`. Legacy writes count only if `counts_legacy`.
+    ///
+    /// A write is `hidden`, and never counts, if a later creation of the document has seen it.
     pub(super) fn uncovered_in(&self, id: Id, counts_legacy: bool, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
         let counts = |by: &Writer| (counts_legacy || !by.is_legacy) && !hidden(by.id);
         let tally = self.nodes.get(&id)?.tally.iter().flat_map(|tally| tally.uncovered.values());
@@ -425,13 +434,13 @@ impl Tree {
         self.uncovered_in(id, counts_legacy, hidden).or(counts.then_some(id))
     }
 
-    /// The greatest write inside an overwritten value that no overwrite has seen, or a value that
-    /// [lost](super::note::OpRole::Loses) from the start.
-    ///
-    /// Earlier releases trim such writes if both sides are theirs, so those never count.
+    /// The greatest id of a stranded write inside the overwritten value `id`: one that no overwrite has seen.
     pub(super) fn stranded_in(&self, id: Id, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
         let node = self.nodes.get(&id)?;
-        if matches!(node.overwritten_by[..], [by] if by.id == id) && !node.is_covered && !hidden(id) {
+
+        // A value that is written only to be listed as a conflict (`OpRole::Loses`) overwrites itself.
+        let was_written_as_loser = matches!(node.overwritten_by[..], [by] if by.id == id);
+        if was_written_as_loser && !node.is_covered && !hidden(id) {
             return Some(id);
         }
 
@@ -439,7 +448,10 @@ impl Tree {
         if !can_hold_writes {
             return None;
         }
-        self.uncovered_in(id, node.overwritten_by.iter().any(|by| !by.is_legacy), hidden)
+
+        // Earlier releases trim a stranded write if both it and the overwrites are theirs, so that one never counts.
+        let counts_legacy = node.overwritten_by.iter().any(|by| !by.is_legacy);
+        self.uncovered_in(id, counts_legacy, hidden)
     }
 
     /// The number of values, overwritten ones included.

@@ -4,6 +4,14 @@
 //! it means something else, and lists the *merged* values, those that reads show, which the change overwrites. The
 //! *scratch field* takes operations that Automerge must not show. An element's *identity* is a hash that equal
 //! concurrent insertions share, and its *shape* is the hash of its value.
+//!
+//! A change is built in three steps:
+//!
+//! 1. The writer adds operations and their roles.
+//! 2. `finish` records what they overwrite, and settles their order.
+//! 3. `with_note` or `encode_by` appends the operations that carry the note.
+//!
+//! A change can be planned before its author is known. `by` and `encode_by` then put the author into its ids.
 
 use std::collections::BTreeSet;
 
@@ -83,15 +91,17 @@ impl Written {
         mut take: impl FnMut(Digest) -> bool,
     ) -> Digest {
         let (identity, role) = match origin {
+            // For a PUT or merge patch, equal insertions after the same neighbour are one element.
             ElementOrigin::Differed => {
                 let shape = shape();
-                let mut attempts = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
-                let (identity, attempt) = attempts.find(|(identity, _)| take(*identity)).unwrap_or_default();
+                let mut candidates = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
+                let (identity, attempt) = candidates.find(|(identity, _)| take(*identity)).unwrap_or_default();
                 (identity, OpRole::Follows(attempt))
             }
+            // Insertions for the same reason, such as the retries of one request, are one element.
             ElementOrigin::Given(reason) => {
-                let mut attempts = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
-                let identity = attempts.find(|identity| take(*identity)).unwrap_or_default();
+                let mut candidates = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
+                let identity = candidates.find(|identity| take(*identity)).unwrap_or_default();
                 (identity, OpRole::Identity(identity))
             }
             ElementOrigin::Added | ElementOrigin::Stored(_) => return Digest::unique(id),
@@ -101,7 +111,8 @@ impl Written {
         identity
     }
 
-    /// Call after the last operation, with the merged values that the change overwrites.
+    /// Call after the last operation, with the merged values that the change overwrites. These can differ from the
+    /// *predecessors* (`preds`), which are the values that its operations replace in the plain tree.
     pub(super) fn finish(mut self, mut overwritten: BTreeSet<Id>) -> Self {
         self.has_effect |= !overwritten.is_empty();
 
@@ -130,13 +141,15 @@ impl Written {
 
     /// Like encoding the result of [`Written::by`] and [`Written::with_note`], without a copy of the operations.
     pub(super) fn encode_by(&self, author: Author, recreates: bool, receipt: Option<Receipt>) -> Operations {
-        let mut rest = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
-        rest.rename_own(|id| id.author = author);
-        let closing = Note { recreates, receipt, ..rest.note }.ops(Id { author, ..self.next() }, rest.scratch);
-        Operations::from_ops(self.ops.iter().chain(&closing), &[self.first.author, author])
+        let mut without_ops = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
+        without_ops.rename_own(|id| id.author = author);
+        let note_ops =
+            Note { recreates, receipt, ..without_ops.note }.ops(Id { author, ..self.next() }, without_ops.scratch);
+        Operations::from_ops(self.ops.iter().chain(&note_ops), &[self.first.author, author])
     }
 
-    /// Returns the operations, followed by those that carry the note.
+    /// Returns the operations, followed by those that carry the note. The note also says whether the change `recreates`
+    /// a deleted document, which request with an idempotency key it carries out, and which late changes it `replays`.
     pub(super) fn with_note(
         self,
         recreates: bool,
@@ -164,8 +177,9 @@ impl Written {
         }
 
         // A role can put a value into another container than its operation names.
-        let is_plain = self.scratch.is_empty() && self.note.roles.iter().all(|(index, _)| levels[*index as usize] == 0);
-        if !is_plain || levels.is_sorted() {
+        let can_reorder =
+            self.scratch.is_empty() && self.note.roles.iter().all(|(index, _)| levels[*index as usize] == 0);
+        if !can_reorder || levels.is_sorted() {
             return;
         }
         self.ops.sort_by_cached_key(|op| levels[index_of(op.id)]);

@@ -5,6 +5,9 @@
 //! the hour. Only A has decided, so its change *overrules* B's, although B's deadline is later.
 //!
 //! A *position* numbers the changes of a log in causal order. A *live* head is one that is not quarantined.
+//!
+//! Each entry of the log has in `decision` the position of the latest decision among itself and its ancestors, or 0 if
+//! none is known. An *expiry* is two changes of one author: a marker with the effect `Expires`, and then a delete.
 
 use super::{Log, LogEntry, position_of};
 use crate::documents::ChangeKind;
@@ -40,7 +43,8 @@ impl Log {
     pub(crate) fn record_effect(&mut self, effect: DeadlineEffect) {
         let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
 
-        // Only a later change shows that a delete has ended a deadline: it may have created the document again.
+        // A delete ends the deadline, but counts as a decision only for the changes after it, which may have created
+        // the document again.
         let decision_of = |dep: &u32| {
             self.entry(*dep).map_or(0, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
         };
@@ -59,7 +63,7 @@ impl Log {
     pub(crate) fn overruling(&self, head: &ChangeHash, other: &ChangeHash) -> Option<DeadlineEffect> {
         let own = self.entry_of(head)?;
         let theirs = self.entry_of(other)?;
-        // An ancestor of `head` cannot be later than its decision.
+        // `own.decision` is the latest decision that `head` has seen. Only a later one is certainly unknown to it.
         if own.decides() || own.decision >= theirs.decision {
             return None;
         }
@@ -97,13 +101,13 @@ impl Log {
     }
 
     /// Searches backwards from `heads` for a wanted entry that `seen_by` have not seen. The search continues only
-    /// behind the entries that `passes` accepts.
+    /// behind the entries that `may_search_behind` accepts.
     fn has_unseen(
         &self,
         heads: &[ChangeHash],
         seen_by: &[ChangeHash],
         is_wanted: impl Fn(&LogEntry) -> bool,
-        passes: impl Fn(&LogEntry) -> bool,
+        may_search_behind: impl Fn(&LogEntry) -> bool,
     ) -> bool {
         let seen = self.ancestors(&self.positions(seen_by));
         let mut next = self.positions(heads);
@@ -117,7 +121,7 @@ impl Log {
             if is_wanted(entry) {
                 return true;
             }
-            if passes(entry) && !is_visited[position as usize] {
+            if may_search_behind(entry) && !is_visited[position as usize] {
                 is_visited[position as usize] = true;
                 next.extend(self.deps_at(position));
             }

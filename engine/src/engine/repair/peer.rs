@@ -3,6 +3,14 @@
 //! A peer reports its root. If the local scope has or once had that root, the peer has nothing new. Otherwise each
 //! *tick*, the periodic comparison of roots, counts a *mismatch*. Enough of them in a row start a *pull*, which fetches
 //! the differences.
+//!
+//! A root arrives in one of three ways:
+//!
+//! | Way | What it tells |
+//! |---|---|
+//! | a datagram | a recent root, which a later one may have overtaken |
+//! | the *stream*, which is the peer session | the peer's roots in their order |
+//! | the *answer* to a question of this node | a root that the peer had after the question was sent |
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -14,7 +22,7 @@ use crate::identity::NodeId;
 use crate::replication::Sum;
 use crate::time::Instant;
 
-/// A root unchanged this long goes to every peer.
+/// Once a root has been unchanged this long, the node sends it to every peer, and pushes no longer explain a lag.
 pub(super) const ROOT_STABLE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -36,7 +44,8 @@ pub(super) struct PeerScope {
     pub(super) agreed_at: Option<Instant>,
     /// The root with which the peer last answered a question, and when that question was sent.
     pub(super) answered: Option<(Sum, Instant)>,
-    /// The latest time at which both nodes held the same data, by the answers before `answered`.
+    /// The latest time at which both nodes held the same data, as earlier answers have shown. It preserves their result
+    /// when a new answer replaces `answered`.
     pub(super) confirmed_at: Option<Instant>,
     /// The last root that a tick has sent to the peer. `None` until the first tick or pull.
     pub(super) announced: Option<Sum>,
@@ -44,11 +53,11 @@ pub(super) struct PeerScope {
     pub(super) differs_since: Option<Instant>,
     /// The consecutive ticks at which `theirs` was unknown here.
     pub(super) mismatches: u32,
-    /// Consecutive mismatches that start a pull.
+    /// The number of consecutive mismatches that starts a pull. It doubles after a fruitless pull, up to a limit.
     pub(super) threshold: u32,
-    /// How many pulls in a row have put off comparing sums, although the roots still differed.
+    /// How many pulls in a row have skipped the search for differing documents, because the roots might soon agree.
     pub(super) postponed_comparisons: u32,
-    /// Since when a pull has waited for the [head](super::head) of this zone.
+    /// Since when a pull from another zone has waited for the [head](super::head), a member that fetches for this zone.
     pub(super) deferred_since: Option<Instant>,
 }
 
@@ -119,7 +128,8 @@ impl PeerScope {
             Some(_) => None,
         };
 
-        if theirs.count > 0 {
+        let has_documents = theirs.count > 0;
+        if has_documents {
             self.agreed_at = self.agreed_at.max(held);
         }
         self.set_nothing_new(held.is_some());

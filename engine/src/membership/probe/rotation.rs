@@ -37,7 +37,8 @@ impl Rotation {
         if is_cross_zone { any_live(core) } else { self.next_in_pass(core) }
     }
 
-    /// Adds a member to the current pass, at a random position.
+    /// Adds a member to the current pass, at a random position, if this node may have to watch it. The test here is
+    /// generous: `next_in_pass` applies the exact rule when the member's turn comes.
     pub(super) fn insert(&mut self, core: &mut Core, mesh: &Mesh, node: NodeId) {
         let zone = core.table.get(&node).map(|entry| &entry.record().zone);
         let mine = &core.me.record.zone;
@@ -75,8 +76,10 @@ fn any_live(core: &mut Core) -> Option<NodeId> {
     core.table.iter_from_position(position).find(|entry| entry.is_live()).map(Entry::node)
 }
 
-/// Whether this node probes `entry`. Members probe their own zone, and small zones probe each other. If that gives
-/// too few probers, rendezvous hashing adds more.
+/// Whether this node probes `entry`. Members probe their own zone, and small zones probe each other.
+///
+/// If all small zones together have too few members, those also probe the large zones. In return, rendezvous hashing
+/// chooses further watchers for each of them.
 fn watches(core: &Core, entry: &Entry) -> bool {
     let own_zone = &core.me.record.zone;
     let its_zone = &entry.record().zone;

@@ -9,6 +9,12 @@
 //!
 //! For example, a compaction that moves the start from 480 to 544 passes 512, and writes slots 0 and 2. The one that
 //! passes 1,024 writes slots 0 and 1, so slot 2 still serves a change that is 500 changes late.
+//!
+//! A compaction has three steps. `compact` chooses the cut, a job builds the snapshot, and `on_compacted` shortens the
+//! log in memory and stores the snapshot.
+//!
+//! Each open document adapts two limits: `changes_max` is the length of its log at which the next compaction is due,
+//! and `changes_kept` is how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
 
 use super::Documents;
 use super::document::ContentState;
@@ -20,7 +26,8 @@ use crate::storage::Write;
 
 /// Snapshot bytes that cost about as much as one edit.
 const BYTES_PER_CHANGE: usize = 128;
-/// The same for a document that was loaded. It may be loaded for each edit, which then pays for its whole log.
+/// Replaces [`BYTES_PER_CHANGE`] after a load, so that compaction comes sooner. The document may be loaded for each
+/// edit, which then pays for its whole log.
 const BYTES_PER_LOADED_CHANGE: usize = 16 * BYTES_PER_CHANGE;
 /// Slot pairs: first slot, and distance in multiples of [`Compaction::after`]. The slots alternate, so one is always
 /// that far back.
@@ -73,7 +80,8 @@ impl Compaction {
         self.removals(key, usize::MAX).chain([Image::removal(&key)])
     }
 
-    /// Removes snapshots that are obsolete once only `stored` changes remain.
+    /// Removes the snapshots that are obsolete once trimming has left only `stored` of a log's `changes`: those of each
+    /// pair whose distance exceeds what is left.
     pub(super) fn removals_beyond(self, key: DocKey, stored: usize, changes: usize) -> impl Iterator<Item = Write> {
         let pairs = self.pairs().filter(move |(_, distance)| stored < *distance && *distance <= changes);
         pairs.flat_map(|(slot, _)| [slot, slot + 1]).map(move |slot| Snapshot::removal(&key, slot))
@@ -94,7 +102,8 @@ impl<D: Document> Documents<D> {
         self.compact_if_due(store, key)
     }
 
-    /// Like [`Documents::compact`], even if requests wait. If each of them takes a job, their queue may never be empty.
+    /// Like [`Documents::compact`], but does not yield to the requests that wait for the document. If each of them
+    /// takes a job, their queue may never be empty.
     pub(super) fn compact_if_due(&mut self, store: &mut Store, key: DocKey) -> Option<Box<ContentUpdate<D>>> {
         let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
         if !may_write {
@@ -105,7 +114,8 @@ impl<D: Document> Documents<D> {
         let log = open.log.as_ref()?;
         let record = open.record.as_ref()?;
         let kept = self.compaction.kept.max(open.changes_kept);
-        let is_due = log.changes_after_cut() >= open.changes_max.max(self.compaction.after).max(kept * 2);
+        let due_length = open.changes_max.max(self.compaction.after).max(kept * 2);
+        let is_due = log.changes_after_cut() >= due_length;
         if !is_due || record.quarantined > 0 {
             return None;
         }
@@ -136,6 +146,8 @@ impl<D: Document> Documents<D> {
 
         let old_start = log.start();
         *log = log.since(&snapshot.cut);
+
+        // The log now begins at the snapshot instead of the base, and the next load may begin there too.
         open.needs_whole_log = false;
         open.base = None;
         open.start_before = None;

@@ -5,6 +5,9 @@
 //!
 //! The model does not predict winners. If it has `{"a": 1|2}` and the read is `{"a": 2}`, it *adopts* 2 as the winner,
 //! and then demands a conflict at `/a` that lists 1. The order of elements is adopted too, and binds all later reads.
+//!
+//! `Operations` holds the model's writes and the order that is fixed so far, and `seen` selects the writes that the
+//! reader has. Where several winners or orders fit a read, `Choices` picks one; the caller can try each in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +52,7 @@ fn check_conflicts_hold_only_losers(
         }
 
         for side in conflict.values.iter().map(|side| &side.value).filter(|side| *side != present) {
-            if !here().any(|loser| loser.is_in(operations, side, true)) {
+            if !here().any(|loser| loser.is_in(operations, side, Containment::Alone)) {
                 let losers = here().map(|loser| sketch(loser.node)).collect::<Vec<_>>().join(", ");
                 return Err(format!("{side} is no loser at {pointer}; the model has [{losers}]"));
             }
@@ -70,7 +73,7 @@ fn check_conflicts_hold_all_losers(
         let sides = conflicts.flat_map(|conflict| &conflict.values[1..]).map(|side| &side.value);
         // A loser that reads the same as the winner need not be listed, nor a null in a removed field.
         let present = value.pointer(&loser.pointer).unwrap_or(&Value::Null);
-        if !sides.chain([present]).any(|side| loser.is_in(operations, side, false)) {
+        if !sides.chain([present]).any(|side| loser.is_in(operations, side, Containment::AmongOthers)) {
             return Err(format!("a conflict at {} must show {}", loser.pointer, sketch(loser.node)));
         }
     }
@@ -85,16 +88,27 @@ struct Loser<'a> {
     node: &'a Node,
 }
 
+/// What else a listed value may hold on the path to a loser.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Containment {
+    /// Each container on the path has exactly one field or element.
+    Alone,
+    AmongOthers,
+}
+
 impl Loser<'_> {
-    /// Whether the listed value `side` contains this loser. With `is_alone`, `side` may hold nothing else.
-    fn is_in(&self, operations: &Operations, side: &Value, is_alone: bool) -> bool {
+    /// Whether the listed value `side` contains this loser.
+    fn is_in(&self, operations: &Operations, side: &Value, containment: Containment) -> bool {
+        let allows_others = containment == Containment::AmongOthers;
+
+        // Follow the path. The model knows no indexes, so a step into an array leads to all its elements.
         let found = self.path.iter().fold(vec![side], |values, key| {
             let children = values.into_iter().map(|value| match (key, value) {
                 (Key::Field(name), Value::Object(fields)) => (fields.len(), fields.get(name).into_iter().collect()),
                 (Key::Initial(_) | Key::Inserted(_), Value::Array(all)) => (all.len(), all.iter().collect()),
                 _ => (0, Vec::new()),
             });
-            children.filter(|(count, _)| !is_alone || *count == 1).flat_map(|(_, children)| children).collect()
+            children.filter(|(count, _)| allows_others || *count == 1).flat_map(|(_, children)| children).collect()
         });
         found.into_iter().any(|value| fits(operations, self.node, value))
     }
@@ -232,6 +246,7 @@ impl<'a> Arrangement<'a> {
         Some(Self { operations, elements, values, following, dead_ends: BTreeSet::new() })
     }
 
+    /// Returns the index of the element that shows each value, or `None` if no assignment fits.
     fn choose(mut self, choices: &mut Choices) -> Option<Vec<usize>> {
         let mut order = Vec::new();
         while order.len() < self.values.len() {
@@ -269,6 +284,9 @@ impl<'a> Arrangement<'a> {
     }
 
     /// Whether element `at` can show the next value without contradicting an order that is already fixed.
+    ///
+    /// An element may be shown at any of its `positions`, and `position` is a name for the one at which it is shown.
+    /// That name must fit the fixed order, and so must at least one of the candidates.
     fn may_follow(&self, order: &[usize], at: usize) -> bool {
         let element = self.elements[at];
         let others = || self.elements.iter().enumerate().filter(|(other, _)| *other != at);
@@ -300,7 +318,10 @@ fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Lose
         for (at, node) in register.values.iter().chain(&register.lost).enumerate() {
             let pointer = loser.pointer.clone();
             let path = [&loser.path[..], &[&register.key]].concat();
-            collect_nested(Loser { pointer, path, node }, register.values.len() != 1 || at > 0, losers);
+
+            // The enclosing loser already shows a value that is the only possible winner.
+            let is_sole_winner = register.values.len() == 1 && at == 0;
+            collect_nested(Loser { pointer, path, node }, !is_sole_winner, losers);
         }
     }
     if is_required {
@@ -308,6 +329,7 @@ fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Lose
     }
 }
 
+/// Collects the losers of `register`, and then those inside its winner. `lost` holds the values that can never win.
 fn collect_losers<'a>(register: &'a Register, pointer: String, losers: &mut Vec<Loser<'a>>) {
     for node in register.values.iter().skip(1).chain(&register.lost) {
         collect_nested(Loser { pointer: pointer.clone(), path: Vec::new(), node }, true, losers);

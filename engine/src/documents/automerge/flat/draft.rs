@@ -6,6 +6,9 @@
 //! That description is a *draft*. For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
 //! `Object({"b": Array([Kept(0..1), Inserted(6)])})`. The `differ*` functions compute it for a PUT or merge patch.
 //! After `None`, the caller builds the full state, which decides.
+//!
+//! A JSON Patch or an increment starts from `Kept`, and expands the draft along each path. Removing index 1 of an array
+//! of three elements turns `[Kept(0..3)]` into `[Kept(0..1), Stored(1, Removed), Kept(2..3)]`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +26,7 @@ use crate::documents::automerge::rows::Literal;
 use crate::documents::automerge::view::ElementOrigin;
 use crate::documents::json::{self, array_index, pointer_tokens};
 
-/// Each operation of a JSON Patch searches the pieces that earlier ones have left.
+/// The longest JSON Patch. Its cost can be quadratic, since each operation searches the pieces of the earlier ones.
 const OPERATIONS_MAX: usize = 1_024;
 
 /// What becomes of a field or element.
@@ -59,6 +62,7 @@ pub(super) fn of<'a>(root: Subtree<'_>, edit: &'a Edit, receipt: Option<&Receipt
         Edit::JsonPatch(patch) => {
             let operations = patch.as_array().filter(|operations| operations.len() <= OPERATIONS_MAX)?;
             for (index, operation) in operations.iter().enumerate() {
+                // With an idempotency key, a retry of the request inserts the same element, and not a second one.
                 let origin =
                     || receipt.map_or(ElementOrigin::Added, |receipt| ElementOrigin::Given(receipt.insertion(index)));
                 draft.patch(root, operation, origin)?;
@@ -91,7 +95,9 @@ pub(super) fn recreation<'a>(root: Subtree<'_>, edit: &'a Edit) -> Option<Draft<
 
 /// Completes the drafts of a map by removing every field that they do not name.
 fn without_others<'a>(map: Subtree<'_>, mut drafts: BTreeMap<Cow<'a, str>, Draft<'a>>) -> Draft<'a> {
-    map.children().for_each(|field| _ = drafts.entry(field.key().to_owned().into()).or_insert(Draft::Removed));
+    for field in map.children() {
+        drafts.entry(field.key().to_owned().into()).or_insert(Draft::Removed);
+    }
     Draft::Object(drafts)
 }
 
@@ -106,10 +112,13 @@ fn differ<'a>(stored: Subtree<'_>, value: &'a Value, body: Body, level: usize) -
 }
 
 fn differ_fields<'a>(map: Subtree<'_>, fields: &'a Map<String, Value>, body: Body, level: usize) -> Option<Draft<'a>> {
-    let (mut drafts, mut found) = (BTreeMap::new(), 0);
+    let mut drafts = BTreeMap::new();
+    let mut fields_found = 0;
     for (key, value) in fields {
-        let stored = map.element(found).filter(|next| next.key() == key).or_else(|| map.field(key));
-        found += usize::from(stored.is_some());
+        // If the request has the fields in their stored order, the next one matches without a search.
+        let stored = map.element(fields_found).filter(|next| next.key() == key).or_else(|| map.field(key));
+        fields_found += usize::from(stored.is_some());
+
         let draft = match stored {
             _ if body == Body::MergePatch && value.is_null() => stored.map_or(Draft::Kept, |_| Draft::Removed),
             Some(stored) => differ(stored, value, body, level + 1)?,
@@ -119,16 +128,24 @@ fn differ_fields<'a>(map: Subtree<'_>, fields: &'a Map<String, Value>, body: Bod
             drafts.insert(Cow::Borrowed(key.as_str()), draft);
         }
     }
-    if body == Body::Put && found < map.len() {
+
+    // A PUT removes the fields that it does not name.
+    if body == Body::Put && fields_found < map.len() {
         let others = map.children().map(Subtree::key).filter(|key| !fields.contains_key(*key));
         drafts.extend(others.map(|key| (Cow::Owned(key.to_owned()), Draft::Removed)));
     }
     Some(if drafts.is_empty() { Draft::Kept } else { Draft::Object(drafts) })
 }
 
+/// Compares a stored array with the requested one. The *source* of a requested element is the stored one that it keeps
+/// or replaces. A stored element that is no source is removed.
 fn differ_array<'a>(list: Subtree<'_>, values: &'a [Value], level: usize) -> Option<Draft<'a>> {
     let Some(sources) = elements::sources(list, values)? else { return Some(Draft::Kept) };
-    let (mut pieces, mut removed, mut next) = (Vec::new(), Vec::new(), 0);
+
+    let mut pieces = Vec::new();
+    let mut removed = Vec::new();
+    // The first stored index that the loop has not passed.
+    let mut next = 0;
     for ((source, is_equal), value) in sources.into_iter().zip(values) {
         let (at, draft) = match source {
             ElementSource::Stays(at) if is_equal => (at, Draft::Kept),
@@ -141,36 +158,52 @@ fn differ_array<'a>(list: Subtree<'_>, values: &'a [Value], level: usize) -> Opt
                 continue;
             }
         };
-        (next <= at).then(|| removed.extend(next..at))?;
+
+        // Sources that are out of order amount to a move.
+        if at < next {
+            return None;
+        }
+        removed.extend(next..at);
         next = at + 1;
+
         match (draft, pieces.last_mut()) {
             (Draft::Kept, Some(Piece::Kept(run))) if run.end == at => run.end = next,
             (Draft::Kept, _) => pieces.push(Piece::Kept(at..next)),
             (draft, _) => pieces.push(Piece::Stored(at, draft)),
         }
     }
+
     pieces.extend(removed.into_iter().chain(next..list.len()).map(|at| Piece::Stored(at, Draft::Removed)));
     Some(Draft::Array(pieces))
 }
 
+/// The draft that writes `value` as a whole. Returns `None` if a document cannot hold it at this level.
 fn written(value: &Value, body: Body, level: usize) -> Option<Draft<'_>> {
     json::check_part(value, level).ok().map(|()| Draft::Written(body.written(value)))
 }
 
 impl<'a> Draft<'a> {
-    /// `None` also if the operation concerns a value that an earlier one has written, removed or entered.
+    /// Applies one operation of a JSON Patch.
     fn patch(&mut self, root: Subtree<'_>, operation: &'a Value, origin: impl Fn() -> ElementOrigin) -> Option<()> {
         let text = |field: &str| operation.get(field)?.as_str();
-        let (name, path) = (text("op")?, pointer_tokens(text("path")?)?);
+        let name = text("op")?;
+        let path = pointer_tokens(text("path")?)?;
         let value = || operation.get("value").filter(|value| json::check_part(value, path.len()).is_ok());
         let (token, above) = path.split_last()?;
         let (parent, container) = self.descend(root, above)?;
+
         if let ("add", Self::Array(pieces)) = (name, &mut *parent) {
             let at = if token == "-" { pieces.len() } else { split(pieces, array_index(token)?)? };
             pieces.insert(at, Piece::Inserted(value()?, origin()));
             return Some(());
         }
-        let (draft, stored) = parent.child(container, token).filter(|(draft, _)| matches!(draft, Self::Kept))?;
+
+        // Once an earlier operation has written, removed or entered the value, `stored` may be out of date.
+        let (draft, stored) = parent.child(container, token)?;
+        if !matches!(draft, Self::Kept) {
+            return None;
+        }
+
         *draft = match (name, stored) {
             ("add" | "replace", Some(stored)) if stored.equals(value()?, Equality::Value) => Self::Kept,
             ("add", _) | ("replace", Some(_)) => Self::Written(Cow::Borrowed(value()?)),
@@ -181,6 +214,7 @@ impl<'a> Draft<'a> {
         Some(())
     }
 
+    /// Applies an increment. A missing field becomes a counter, and `sum` checks the range of the total.
     fn increment(&mut self, root: Subtree<'_>, path: &[String], by: i64) -> Option<()> {
         let (token, above) = path.split_last()?;
         let (parent, container) = self.descend(root, above)?;
@@ -214,12 +248,14 @@ impl<'a> Draft<'a> {
                 Some((fields.entry(Cow::Owned(token.to_owned())).or_insert(Self::Kept), stored.field(token)))
             }
             Self::Array(pieces) => {
+                // Give the element a piece of its own: split its run after it, and then before it.
                 let index = array_index(token)?;
                 let at = split(pieces, index.checked_add(1)?)? - 1;
                 let at = if pieces[at].len() > 1 { split(pieces, index)? } else { at };
                 if let Piece::Kept(run) = &pieces[at] {
                     pieces[at] = Piece::Stored(run.start, Self::Kept);
                 }
+
                 let Piece::Stored(index, draft) = &mut pieces[at] else { return None };
                 Some((draft, Some(stored.element(*index)?)))
             }
@@ -229,7 +265,7 @@ impl<'a> Draft<'a> {
 }
 
 impl Piece<'_> {
-    /// Its elements after the edit.
+    /// The number of its elements after the edit.
     fn len(&self) -> usize {
         match self {
             Self::Kept(run) => run.len(),
@@ -239,7 +275,8 @@ impl Piece<'_> {
     }
 }
 
-/// Returns the fewest pieces that hold the first `elements` elements, after splitting a run for that.
+/// Makes a piece end after the first `elements` elements, and returns the number of pieces up to there. Returns `None`
+/// if the array is shorter.
 fn split(pieces: &mut Vec<Piece<'_>>, mut elements: usize) -> Option<usize> {
     let mut taken = 0;
     while elements > 0 {

@@ -9,6 +9,12 @@
 //!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
+//!
+//! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`join`]:
+//!
+//! 1. orders the changes after the common base, and finds both insertions in one class;
+//! 2. applies those changes to the base again without the insertion with the higher id, which gives `["x"]`;
+//! 3. *carries* concurrent writes from the old place of each moved element to its new place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -158,7 +164,7 @@ struct CopyClasses {
     /// The classes of each write. It has several if it was repeated by a change that had seen it.
     writes: BTreeMap<WriteKey, Vec<usize>>,
     /// Child classes of each container class.
-    within: BTreeMap<usize, Vec<usize>>,
+    children: BTreeMap<usize, Vec<usize>>,
 }
 
 impl CopyClasses {
@@ -175,13 +181,14 @@ impl CopyClasses {
             let copy = CopiedOp { id, change: index };
 
             // The contents of a new container join a class only together with that container.
-            let content = if contents.is_within(op) { None } else { contents.hashes.get(number).copied().flatten() };
+            let content =
+                if contents.is_in_new_container(op) { None } else { contents.hashes.get(number).copied().flatten() };
             let Some(content) = content else {
                 self.new_class(copy, op);
                 continue;
             };
 
-            let write = self.write(op, content);
+            let write = self.write_key(op, content);
             let moved = moved_from
                 .get(&copy.id)
                 .map(|from| WriteKey { location: Location::Moved(self.name(from)), ..write.clone() });
@@ -189,7 +196,7 @@ impl CopyClasses {
                 .concurrent_class(&write, index, region)
                 .or_else(|| self.concurrent_class(moved.as_ref()?, index, region));
             match class {
-                Some(class) => self.join(class, index, change, number, &contents),
+                Some(class) => self.join_class(class, index, change, number, &contents),
                 None => {
                     let class = self.new_class(copy, op);
                     for write in moved.into_iter().chain([write]) {
@@ -211,7 +218,7 @@ impl CopyClasses {
         if let ObjectId::Id(container) = &op.obj
             && let Some(container) = self.class_of.get(container)
         {
-            self.within.entry(*container).or_default().push(class);
+            self.children.entry(*container).or_default().push(class);
         }
 
         self.class_of.insert(copy.id.clone(), class);
@@ -220,7 +227,14 @@ impl CopyClasses {
     }
 
     /// Adds an operation to a class, and its children to the child classes.
-    fn join(&mut self, class: usize, index: usize, change: &ExpandedChange, number: usize, contents: &ChangeContents) {
+    fn join_class(
+        &mut self,
+        class: usize,
+        index: usize,
+        change: &ExpandedChange,
+        number: usize,
+        contents: &ChangeContents,
+    ) {
         let mut joins = vec![(class, number)];
         while let Some((class, number)) = joins.pop() {
             let id = id_of(change, number);
@@ -229,13 +243,13 @@ impl CopyClasses {
                 copies.push(CopiedOp { id, change: index });
             }
 
-            let classes = self.within.get(&class).map(Vec::as_slice).unwrap_or_default();
-            let numbers = contents.within.get(&number).map(Vec::as_slice).unwrap_or_default();
+            let classes = self.children.get(&class).map(Vec::as_slice).unwrap_or_default();
+            let numbers = contents.children.get(&number).map(Vec::as_slice).unwrap_or_default();
             joins.extend(classes.iter().copied().zip(numbers.iter().copied()));
         }
     }
 
-    fn write(&self, op: &Op, content: [u8; 32]) -> WriteKey {
+    fn write_key(&self, op: &Op, content: [u8; 32]) -> WriteKey {
         let location = match &op.key {
             Key::Map(key) => Location::Field(key.to_string()),
             Key::Seq(ElementId::Head) => Location::Element(None),
@@ -268,11 +282,11 @@ impl CopyClasses {
         let mut removed = BTreeMap::new();
         let mut parts: Vec<Part> = Vec::new();
         for (index, change) in region.changes.iter().enumerate() {
-            let removes = Removal::new(self, region, index, change, &mut removed);
+            let duplicates = DeletedDuplicates::new(self, region, index, change, &mut removed);
             let mut continues_part = false;
             for (number, op) in change.operations.iter().enumerate() {
                 let id = id_of(change, number);
-                let op = if self.representative(&id) == id { self.renamed(op, &removes) } else { None };
+                let op = if self.representative(&id) == id { self.renamed(op, &duplicates) } else { None };
                 let Some(op) = op else {
                     continues_part = false;
                     continue;
@@ -292,9 +306,9 @@ impl CopyClasses {
     }
 
     /// Redirects references to representatives. Drops deletes that only remove duplicates.
-    fn renamed(&self, op: &Op, removes: &Removal) -> Option<Op> {
+    fn renamed(&self, op: &Op, duplicates: &DeletedDuplicates) -> Option<Op> {
         let is_delete = matches!(op.action, OpType::Delete);
-        let replaced = op.pred.iter().filter(|id| !is_delete || !removes.only_copies.contains(id));
+        let replaced = op.pred.iter().filter(|id| !is_delete || !duplicates.ids.contains(id));
         let mut replaced: Vec<OpId> = replaced.map(|id| self.representative(id)).collect();
         if is_delete && replaced.is_empty() {
             return None;
@@ -318,12 +332,13 @@ impl CopyClasses {
     }
 }
 
-/// Duplicates that a change deleted while keeping another copy.
-struct Removal {
-    only_copies: BTreeSet<OpId>,
+/// The copies that a change has deleted while it kept another of their class. Such a delete must not reach the
+/// representative, which stands for the kept copy too.
+struct DeletedDuplicates {
+    ids: BTreeSet<OpId>,
 }
 
-impl Removal {
+impl DeletedDuplicates {
     /// `removed` maps each copy to the changes that deleted it.
     fn new(
         copies: &CopyClasses,
@@ -342,15 +357,15 @@ impl Removal {
             let by = removed.get(&copy.id).map(Vec::as_slice).unwrap_or_default();
             by.iter().any(|by| region.has_seen(index, *by))
         };
-        let mut only_copies = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for id in deleted {
             let Some(class) = copies.class_of.get(id) else { continue };
             let mut known = copies.classes[*class].iter().filter(|copy| region.has_seen(index, copy.change));
             if known.any(|copy| !is_removed(copy)) {
-                only_copies.insert(id.clone());
+                ids.insert(id.clone());
             }
         }
-        Self { only_copies }
+        Self { ids }
     }
 }
 
@@ -359,19 +374,19 @@ struct ChangeContents {
     /// Recursive value hashes; `None` is never deduplicated.
     hashes: Vec<Option<[u8; 32]>>,
     /// Child operations of each new object.
-    within: BTreeMap<usize, Vec<usize>>,
+    children: BTreeMap<usize, Vec<usize>>,
     first: OpId,
 }
 
 impl ChangeContents {
     fn new(change: &ExpandedChange) -> Self {
         let first = id_of(change, 0);
-        let mut contents = Self { hashes: vec![None; change.operations.len()], within: BTreeMap::new(), first };
+        let mut contents = Self { hashes: vec![None; change.operations.len()], children: BTreeMap::new(), first };
         for (number, op) in change.operations.iter().enumerate() {
             if let ObjectId::Id(container) = &op.obj
                 && let Some(container) = contents.number(container)
             {
-                contents.within.entry(container).or_default().push(number);
+                contents.children.entry(container).or_default().push(number);
             }
         }
 
@@ -389,7 +404,7 @@ impl ChangeContents {
     }
 
     /// Whether the same change created the operation's container.
-    fn is_within(&self, op: &Op) -> bool {
+    fn is_in_new_container(&self, op: &Op) -> bool {
         matches!(&op.obj, ObjectId::Id(container) if self.number(container).is_some())
     }
 
@@ -403,10 +418,10 @@ impl ChangeContents {
             OpType::Delete | OpType::Increment(_) | OpType::MarkBegin(_) | OpType::MarkEnd(_) => return None,
         };
 
-        for within in self.within.get(&number).into_iter().flatten() {
+        for child in self.children.get(&number).into_iter().flatten() {
             // Children come later, so they are already hashed.
-            hasher.update(&self.hashes.get(*within).copied().flatten()?);
-            if let Some(Key::Map(key)) = change.operations.get(*within).map(|op| &op.key) {
+            hasher.update(&self.hashes.get(*child).copied().flatten()?);
+            if let Some(Key::Map(key)) = change.operations.get(*child).map(|op| &op.key) {
                 hasher.update(&(key.len() as u64).to_le_bytes()).update(key.as_bytes());
             }
         }

@@ -6,6 +6,9 @@
 //!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
+//!
+//! For example, A moves the element `{"n": 1}` while B sets its `n` to 2. Automerge shows only A's inserted copy.
+//! A three-way merge of `before` (1), theirs (2) and ours (1) gives that copy the 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +25,7 @@ use crate::documents::{Conflict, ConflictValue};
 /// Move detection stops after reading this many elements.
 const ELEMENTS_MAX: usize = 500_000;
 
+/// The deleted element `from`, and the inserted element `to` that is taken to be the same one.
 #[derive(Clone, Debug)]
 pub(super) struct Move {
     pub(super) from: OpId,
@@ -35,7 +39,7 @@ type ListId = (u64, ActorId);
 
 /// The elements that one change has deleted from one list, and inserted into it.
 #[derive(Default)]
-struct Changed<'a> {
+struct ListEdits<'a> {
     deleted: BTreeSet<&'a OpId>,
     inserted: BTreeSet<OpId>,
 }
@@ -71,7 +75,7 @@ impl<'a> Moves<'a> {
     ) -> Vec<Move> {
         let Some(hash) = change.hash else { return Vec::new() };
         let mut moves = Vec::new();
-        for (list, Changed { deleted, inserted }) in changed_lists(change) {
+        for (list, ListEdits { deleted, inserted }) in changed_lists(change) {
             if self.elements_read > ELEMENTS_MAX {
                 break;
             }
@@ -106,7 +110,7 @@ impl<'a> Moves<'a> {
         moves
     }
 
-    /// The values at `heads` of elements moved more than once.
+    /// The values at `heads` of the elements that were moved more than once. Each is the base for merging its copies.
     pub(super) fn common(&mut self, heads: &[ChangeHash], moves: &[Move]) -> BTreeMap<OpId, Value> {
         let mut once = BTreeSet::new();
         let mut again = BTreeSet::new();
@@ -142,15 +146,15 @@ impl<'a> Moves<'a> {
 }
 
 /// What a change does to each list that existed before it.
-fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, Changed<'_>> {
-    let mut lists: BTreeMap<ListId, Changed<'_>> = BTreeMap::new();
+fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, ListEdits<'_>> {
+    let mut lists: BTreeMap<ListId, ListEdits<'_>> = BTreeMap::new();
     for (number, op) in change.operations.iter().enumerate() {
         let ObjectId::Id(OpId(counter, actor)) = &op.obj else { continue };
         if *counter >= change.start_op.get() || op.key.is_map_key() {
             continue;
         }
 
-        let Changed { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
+        let ListEdits { deleted, inserted } = lists.entry((*counter, actor.clone())).or_default();
         if matches!(op.action, OpType::Delete) {
             deleted.extend(op.pred.iter());
         } else if op.insert {
@@ -160,8 +164,10 @@ fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, Changed<'_>> {
     lists
 }
 
-/// Pairs by equality, then identity. Returns the unpaired rest of `before`.
+/// Pairs the deleted elements `before` with the inserted elements `after`, and adds each pair to `moves`. Returns the
+/// deleted elements that have no partner.
 fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut Vec<Move>) -> Vec<(OpId, Value)> {
+    // Pair equal values first, in list order.
     let mut inserted: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
     for (id, value) in after.iter().rev() {
         inserted.entry(value.to_string()).or_default().push(id.clone());
@@ -174,6 +180,7 @@ fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut V
         }
     }
 
+    // Among the rest, an element may have been edited as it moved.
     let left: BTreeSet<OpId> = inserted.into_values().flatten().collect();
     after.retain(|(id, _)| left.contains(id));
     let mut gone = Vec::new();
@@ -188,6 +195,8 @@ fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut V
 
 /// Merges concurrent writes into moved elements and removes duplicates. Returns the conflicts, or `None` if nothing
 /// changed.
+///
+/// `common` comes from [`Moves::common`]. `representative` maps equal concurrent operations to the one that `doc` has.
 pub(super) fn carry(
     doc: &mut Automerge,
     moves: &[Move],
@@ -198,9 +207,9 @@ pub(super) fn carry(
         return None;
     }
 
-    let mut moved: BTreeMap<OpId, Moved<'_>> = BTreeMap::new();
+    let mut moved: BTreeMap<OpId, ElementMoves<'_>> = BTreeMap::new();
     for Move { from, to, before } in moves {
-        let entry = moved.entry(representative(from)).or_insert_with(|| Moved {
+        let entry = moved.entry(representative(from)).or_insert_with(|| ElementMoves {
             before: Vec::new(),
             common: common.get(from).unwrap_or(before),
             to: BTreeSet::new(),
@@ -212,11 +221,12 @@ pub(super) fn carry(
     let mut carrier =
         Carrier { locations: Locations::from_document(doc), doc, conflicts: Vec::new(), is_changed: false };
     for (from, element) in &moved {
-        let mut ends = ends_of(from, &moved);
-        ends.retain(|end| carrier.locations.0.contains_key(end));
-        let Some(survivor) = ends.pop_first() else { continue };
+        // The visible destination with the lowest id survives. It absorbs the others, and then the original.
+        let mut destinations = final_destinations(from, &moved);
+        destinations.retain(|id| carrier.locations.0.contains_key(id));
+        let Some(survivor) = destinations.pop_first() else { continue };
 
-        for duplicate in ends.iter().chain([from]) {
+        for duplicate in destinations.iter().chain([from]) {
             carrier.absorb(&survivor, duplicate, from, element);
         }
     }
@@ -233,7 +243,7 @@ struct Carrier<'a> {
 
 impl Carrier<'_> {
     /// Merges `other` into `survivor`. It is either the deleted `original` or a copy that a concurrent move has made.
-    fn absorb(&mut self, survivor: &OpId, other: &OpId, original: &OpId, element: &Moved<'_>) {
+    fn absorb(&mut self, survivor: &OpId, other: &OpId, original: &OpId, element: &ElementMoves<'_>) {
         let Some(theirs) = value(&*self.doc, other) else { return };
         let Some(ours) = value(&*self.doc, survivor) else { return };
 
@@ -279,7 +289,7 @@ impl Carrier<'_> {
 }
 
 /// All moves of one element.
-struct Moved<'a> {
+struct ElementMoves<'a> {
     /// The value before each move.
     before: Vec<&'a Value>,
     /// The value before all moves.
@@ -313,21 +323,21 @@ fn merge_base(now: &Value, before: &[&Value]) -> Value {
 }
 
 /// Follows an element's moves to its final destinations. Concurrent moves give it several.
-fn ends_of(from: &OpId, moved: &BTreeMap<OpId, Moved<'_>>) -> BTreeSet<OpId> {
-    let mut ends = BTreeSet::new();
+fn final_destinations(from: &OpId, moved: &BTreeMap<OpId, ElementMoves<'_>>) -> BTreeSet<OpId> {
+    let mut destinations = BTreeSet::new();
     let mut seen = BTreeSet::new();
     let mut next = vec![from.clone()];
     while let Some(id) = next.pop() {
         if !seen.insert(id.clone()) {
             continue;
         }
-        if let Some(Moved { to, .. }) = moved.get(&id) {
+        if let Some(ElementMoves { to, .. }) = moved.get(&id) {
             next.extend(to.iter().cloned());
         } else {
-            ends.insert(id);
+            destinations.insert(id);
         }
     }
-    ends
+    destinations
 }
 
 /// Changes the container `id` from `ours` to `merged`. Returns whether that has succeeded.

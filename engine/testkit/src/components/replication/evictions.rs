@@ -1,4 +1,7 @@
 //! An eviction closes sessions and blocks the member across restarts until it is deleted.
+//!
+//! An eviction is a document. The check first evicts some unknown nodes. Each step then evicts or readmits a random
+//! peer, may restart the server, and compares the server's evictions with the expected ones.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +16,10 @@ use crate::node::{Peer, TestNode, ZONE};
 
 const PEERS: usize = 5;
 const STEPS: usize = 8;
+const RESTART_PER_MILLE: u64 = 400;
 /// Some runs have more evictions than one load returns.
 const MANY_PER_MILLE: u64 = 50;
-const MANY: usize = 1_030;
+const MANY_EVICTIONS: usize = 1_030;
 
 /// A server, and the nodes that it should block.
 struct Evictions {
@@ -28,8 +32,8 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut server = TestNode::shuffled(draw, Limits::default());
     let peers: Vec<Peer> = (0..PEERS).map(|_| server.new_peer(ZONE)).collect();
     let mut evictions = Evictions { server, peers, evicted: BTreeSet::new() };
-    let strangers = if draw.chance(MANY_PER_MILLE) { MANY } else { draw.index(3) };
-    for _ in 0..strangers {
+    let unknown_nodes = if draw.chance(MANY_PER_MILLE) { MANY_EVICTIONS } else { draw.index(3) };
+    for _ in 0..unknown_nodes {
         evictions.set_evicted(NodeId(draw.bytes()[..16].try_into().unwrap_or([1; 16])), true);
     }
 
@@ -37,14 +41,15 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         evictions.check_admission()?;
 
         // Evict or readmit a peer. Only an eviction notifies it.
-        let node = draw.pick(&evictions.peers).1.node;
-        let is_new = !evictions.evicted.contains(&node);
+        let (_, record) = draw.pick(&evictions.peers);
+        let node = record.node;
+        let should_evict = !evictions.evicted.contains(&node);
         evictions.server.frames.clear();
-        evictions.set_evicted(node, is_new);
-        let actual = evictions.server.frames.iter().filter(|(_, frame)| *frame == Frame::Evicted).count();
-        check!(actual == usize::from(is_new), node, is_new, actual)?;
+        evictions.set_evicted(node, should_evict);
+        let notices = evictions.server.frames.iter().filter(|(_, frame)| *frame == Frame::Evicted).count();
+        check!(notices == usize::from(should_evict), node, should_evict, notices)?;
 
-        if draw.chance(400) {
+        if draw.chance(RESTART_PER_MILLE) {
             evictions.server.restart();
         }
         let known = evictions.server.engine.evicted();
@@ -69,20 +74,27 @@ impl Evictions {
     /// Reconnects every disconnected peer. The server must refuse and report exactly the evicted ones.
     fn check_admission(&mut self) -> Checked {
         for peer in self.peers.clone() {
-            let node = peer.1.node;
+            let (_, record) = &peer;
+            let node = record.node;
             if self.server.engine.stream_to(node).is_some() {
                 continue;
             }
             self.server.events.clear();
             self.server.open(peer);
-            let is_in = self.server.engine.stream_to(node).is_some();
+            let is_admitted = self.server.engine.stream_to(node).is_some();
             let is_reported = self
                 .server
                 .events
                 .iter()
                 .any(|event| matches!(event, Event::EvictedCame { node: came } if *came == node));
-            let is_out = self.evicted.contains(&node);
-            check!((is_in, is_reported) == (!is_out, is_out), node, is_out, is_in, is_reported)?;
+            let is_evicted = self.evicted.contains(&node);
+            check!(
+                (is_admitted, is_reported) == (!is_evicted, is_evicted),
+                node,
+                is_evicted,
+                is_admitted,
+                is_reported
+            )?;
         }
         Ok(())
     }

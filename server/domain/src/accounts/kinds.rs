@@ -1,5 +1,14 @@
 //! Declares the system collections of accounts. Each [`Kind`] says which permission reads the raw records, how the
 //! in-memory [`Directory`] indexes them, and which open pages refresh when one changes: those that follow a [`Topic`].
+//!
+//! By default, a kind is not indexed, and reading it needs `ManageCluster`. The less obvious fields are:
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `read: None` | no caller may read the raw records, not even with the admin token |
+//! | `is_deferred` | the index loads only after the server is ready |
+//! | `owner` | where a record names its user |
+//! | `affects_rights` | a change reauthorizes the owner's open streams, or all streams if there is no owner |
 
 use super::collections::{
     FAILURES, GROUPS, INVITATIONS, PASSWORDS, ROLES, SEALED, SESSIONS, SHARES, TOKENS, USERS, USES,
@@ -57,7 +66,8 @@ pub(crate) const KINDS: &[Kind] = &[
         affects_rights: true,
         ..Kind::new(SESSIONS)
     },
-    // The indexer tells the receivers' streams, because a change of the giver concerns them too.
+    // Shares affect rights, but the indexer notifies their receivers' streams itself. It must also do that when only
+    // the user who gave a share changes.
     Kind { read: Some(ManageUsers), index: Index::Custom(Directory::set_share), ..Kind::new(SHARES) },
     Kind { read: Some(ManageUsers), topics: &[ACCOUNT_PAGES], ..Kind::new(INVITATIONS) },
     Kind { read: None, owner: OwnedBy::Key, affects_rights: true, ..Kind::new(PASSWORDS) },

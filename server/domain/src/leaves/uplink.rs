@@ -13,6 +13,8 @@
 //! [`Uplink`] also gives the rest of the server the leaf's status and its refused changes. An *entry* is one numbered
 //! refused change, and its *additions* are what it has added to counters and arrays. A collection is *fetched* once its
 //! first sync is complete.
+//!
+//! The module `mirror` keeps the leaf's read-only copies of records, such as its user and the templates.
 
 mod checkpoint;
 mod connection;
@@ -198,13 +200,13 @@ impl Uplink {
     /// exist. If the cluster has withdrawn the collection, only writes are refused.
     pub async fn ensure_fetched(&self, collection: &str, is_write: bool) -> Result<(), Refusal> {
         self.ready().await;
-        let (has_fetched, is_unreadable) =
+        let (has_fetched, may_read_nothing) =
             self.store.state.inspect(|saved| (saved.has_fetched(collection), saved.is_unreadable));
         if has_fetched || !self.store.state.selection().matches(collection) {
             return Ok(());
         }
 
-        let is_withdrawn = is_unreadable || self.store.monitor.status().signed_out;
+        let is_withdrawn = may_read_nothing || self.store.monitor.status().signed_out;
         if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
     }
 
@@ -283,7 +285,8 @@ impl Uplink {
         Ok(self.store.refused.list(after, 1).await?.pop())
     }
 
-    /// Whether the entry's additions can be written without counting twice.
+    /// Whether the entry's additions can be written without counting twice. That is uncertain if the cluster has
+    /// refused another change since [`Uplink::begin_additions`].
     pub async fn is_certain(&self, entry: &RefusedEdit) -> bool {
         let last = self.last_refused().await;
         entry.certain_until.is_none_or(|until| last <= until)
@@ -424,29 +427,39 @@ impl Uplink {
     }
 
     /// Acts on the reason why a connection has ended. Returns true if the leaf has signed out.
+    ///
+    /// | The server's refusal | The leaf |
+    /// |---|---|
+    /// | concerns a new token, or comes from another cluster | keeps its data |
+    /// | shows that a restore has lost the token, or its last use | keeps its data, and warns |
+    /// | withdraws its access for any other reason | signs out |
+    ///
+    /// In each case, a sign of a restore first puts the leaf in doubt.
     async fn on_ended(&self, ended: Ended, server: &str) -> Result<bool, AccountError> {
-        let Ended { problem, cluster, signs_out, is_token_lost, is_push_lost } = ended;
+        let Ended { problem, cluster, signs_out: demands_sign_out, is_token_lost, is_push_lost } = ended;
         let saved = self.store.state.get();
 
         // Only the token that the leaf's data came with can cost it that data, and only in the cluster that issued it.
         let is_known_token = saved.token == self.origin.token.digest();
         let is_token_missing = problem == Problem::TokenUnknown && is_known_token;
         let is_other_cluster = is_token_missing && cluster != saved.cluster;
-        let is_withdrawn = signs_out && is_known_token && !is_other_cluster;
+        let is_withdrawn = demands_sign_out && is_known_token && !is_other_cluster;
 
         // The leaf has used the token recently. If it has expired as unused, the cluster has lost the record of that.
         let is_use_forgotten = problem == Problem::TokenUnused && self.has_recent_contact();
-        let is_restored = is_withdrawn && (is_token_lost || is_use_forgotten);
+        let is_withdrawn_by_restore = is_withdrawn && (is_token_lost || is_use_forgotten);
 
         // Only a cluster that was restored from a backup knows the token under another cluster id.
         let has_new_id = saved.cluster.is_some() && cluster != saved.cluster;
-        let may_be_restored =
-            is_restored || is_other_cluster || is_push_lost || (is_withdrawn && (has_new_id || is_token_missing));
+        let may_be_restored = is_withdrawn_by_restore
+            || is_other_cluster
+            || is_push_lost
+            || (is_withdrawn && (has_new_id || is_token_missing));
         if may_be_restored && saved.signed_out.is_none() {
             self.store.state.save(|saved| saved.is_in_doubt = true).await?;
         }
 
-        if is_restored {
+        if is_withdrawn_by_restore {
             // Nobody has chosen to end the leaf's access, so it keeps its data.
             self.store.monitor.set_warning(Warning::Restored, saved.signed_out.is_none());
         } else if is_withdrawn {
@@ -495,9 +508,12 @@ impl Uplink {
         if saved.user.is_some_and(|user| user != connection.grant.user) {
             // The token is another user's, who must not get the previous user's data.
             mirror::clear(&self.store).await?;
-            // A restored cluster may have lost the account too. The sync then lists what it lacks.
-            if !(saved.is_in_doubt && connection.grant.may_read) {
-                self.store.removal.keep_only(Selection::default(), Some(&Reason::OtherUser)).await?;
+
+            // A restored cluster may have lost the account too. The documents then stay, and the sync lists those that
+            // the cluster lacks.
+            let may_have_lost_account = saved.is_in_doubt && connection.grant.may_read;
+            if !may_have_lost_account {
+                self.remove_all_documents(Some(&Reason::OtherUser)).await?;
             }
         }
 
@@ -553,7 +569,13 @@ impl Uplink {
         let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
         let reason = is_final.then_some(Reason::SignedOut(why));
         mirror::clear(&self.store).await?;
-        self.store.removal.keep_only(Selection::default(), reason.as_ref()).await
+        self.remove_all_documents(reason.as_ref()).await
+    }
+
+    /// Removes the cluster's documents, and lists their unsent changes as refused for `reason`. Without a reason, the
+    /// documents with unsent changes stay.
+    async fn remove_all_documents(&self, reason: Option<&Reason>) -> Result<(), AccountError> {
+        self.store.removal.keep_only(Selection::default(), reason).await
     }
 
     fn show_problem(&self, problem: Problem) {

@@ -79,13 +79,13 @@ impl Container {
 
         let stream = connect_to_loopback(ipv4, ipv6, port).await?;
         let _ = stream.set_nodelay(true);
-        // A cut must reach the service as a reset.
+        // With a linger time of zero, dropping the socket resets the connection, so the service notices a cut.
         let _ = stream.set_zero_linger();
         if closing == Closing::HalfClose {
             return Ok(half_close::from_socket(stream));
         }
 
-        // The halves of `into_split` would end the service's input normally.
+        // Do not use `into_split`: dropping its writer ends the service's input normally, which would hide a cut.
         let (reader, writer) = tokio::io::split(stream);
         let output = attach::decode(attach::pieces(reader), Framing::Raw);
         Ok(Channel { input: Box::pin(writer), output, process: None })
@@ -95,16 +95,19 @@ impl Container {
     pub async fn ssh(&self, login: &SshLogin, mark: &Mark) -> Result<Channel, InsideError> {
         let shell = self.require_shell("start an SSH server").await?;
 
-        // Containers with `network: host` share their ports, and each visitor's server passes on that visitor's mark.
+        // Each visitor needs an SSH server of its own, whose processes inherit that visitor's mark. The port depends on
+        // the container too, because containers with `network: host` share their ports.
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((&self.details.id, mark.visitor()));
         let port = SSH_PORT_FIRST + u16::try_from(hash % SSH_PORTS).unwrap_or_default();
 
-        let digits = port.to_string();
-        let command = [shell, &["-c", SSH, "sh", &login.account, &login.tag, &login.keys, &digits]].concat();
+        let port_text = port.to_string();
+
+        // Run `ssh.sh` to its end. If it fails, `checked` turns its standard error into the error of `output`.
+        let command = [shell, &["-c", SSH, "sh", &login.account, &login.tag, &login.keys, &port_text]].concat();
         let Channel { output, input: _input, .. } = self.start(&command, None, Some(mark)).await?.checked(Some);
         let prepared = output.try_for_each(|_| future::ok(()));
-        let late = |_| InsideError::cannot("start the SSH server", "it takes too long");
-        timeout(CALL_TIMEOUT, prepared).await.map_err(late)??;
+        let timed_out = |_| InsideError::cannot("start the SSH server", "it takes too long");
+        timeout(CALL_TIMEOUT, prepared).await.map_err(timed_out)??;
 
         // SSH servers often close with unread input, and the client notices a cut by itself.
         self.open(port, mark, Closing::MayReset).await
@@ -138,6 +141,8 @@ impl Container {
         let channel = self.start_announced(shell, &command, None, mark).await?;
 
         let channel = Channel { output: half_close::from_relay(channel.output), ..channel };
+
+        // If the script fails, `reason` is its standard error. A failure without one counts as a reset.
         Ok(channel.checked(move |reason| match reason.as_str() {
             "" if closing == Closing::MayReset => None,
             "" => Some(format!("the connection to port {port} in the space was cut")),

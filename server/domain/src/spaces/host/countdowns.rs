@@ -58,30 +58,33 @@ impl Countdowns {
         }
     }
 
-    /// Returns the spaces whose announced stop has to change. `missed` holds the starts that preceded this process.
+    /// Advances the countdown of each container that runs `here`. Returns the spaces whose announced stop must change.
+    ///
+    /// `earlier_starts` has the space id and generation of each start that preceded this process. Its countdown resumes
+    /// after [`RESUME_DELAY`], whereas any other begins now.
     pub(super) fn advance(
         &mut self,
         directory: &Directory,
         here: &Here,
-        missed: &BTreeSet<(String, u64)>,
+        earlier_starts: &BTreeSet<(String, u64)>,
     ) -> Vec<(String, Option<PlannedStop>)> {
         let now = Now { steady_ms: millis(self.started.elapsed()), wall_ms: self.clock.now() };
         // The countdowns that the loop does not put back belong to runs that have ended.
-        let mut earlier = std::mem::take(&mut self.running);
+        let mut previous = std::mem::take(&mut self.running);
         let mut changes = Vec::new();
 
         for seen in here.containers.iter().filter(|seen| seen.state == Container::Running) {
             let Some(record) = current_record(self.local.node_id(), directory, seen) else { continue };
             let announced = planned_stop(directory, record);
             if seen.container_id.is_empty() {
-                // No user can reach it yet.
+                // A scheduler has yet to create the container. No user can reach it, so this time is not idle time.
                 self.local.record_traffic(&record.id);
             }
 
             let run = (record.id.clone(), seen.generation);
-            let mut countdown = match earlier.remove(&run) {
+            let mut countdown = match previous.remove(&run) {
                 Some(countdown) => countdown,
-                None if !missed.contains(&(record.id.clone(), record.generation)) => {
+                None if !earlier_starts.contains(&(record.id.clone(), record.generation)) => {
                     Countdown::begin(seen.generation, now.steady_ms)
                 }
                 None if self.started.elapsed() < RESUME_DELAY => continue,
@@ -92,7 +95,7 @@ impl Countdowns {
                 Some(template) => {
                     countdown.advance(&self.limits(directory, record, template), now.steady_ms, now.wall_ms)
                 }
-                // A leaf has lost access to the template.
+                // A leaf has lost access to the template, so the stop that it has announced stands.
                 None => announced.map(|mut stop| {
                     stop.is_due = stop.at <= now.wall_ms;
                     stop

@@ -1,11 +1,16 @@
-//! Reads redb's allocator state. Below a lost branch, only this distinguishes current leaves from stale ones.
+//! Reads from a redb file which of its pages are in use.
+//!
+//! If a branch page of a B-tree is damaged, a salvage must search the file for the leaf pages below it. Freed pages
+//! still look like leaves, and only the allocator's state tells them from current ones.
 //!
 //! redb divides its file into *regions*, each with a buddy allocator. A block of *order* n has 2^n pages. Each order
 //! has a bitmap in which a zero means a free block, so a page is in use unless some order has it free.
+//!
+//! The comments give each layout as `name (bytes) | ...`. All numbers are little-endian.
 
 use std::collections::BTreeSet;
 
-use super::{Commit, Entries, Pages, REGION_PAGES, StorageError, extent, field, length};
+use super::{Commit, Entries, Pages, REGION_PAGES, StorageError, extent, field, length as u32_at};
 
 const ALLOCATOR_TABLE: &str = "allocator_state";
 /// Pages that were replaced and are still allocated.
@@ -28,14 +33,18 @@ pub(in crate::storage) fn pages_in_use(pages: Pages<'_>, commit: Commit) -> Resu
 fn decode(allocators: &Entries, unreachable: &Entries) -> Option<BTreeSet<u64>> {
     let mut used = BTreeSet::new();
     for (key, allocator) in allocators.iter().filter(|(key, _)| key.first() == Some(&REGION_KEY)) {
-        let first = 1 + length(key, 1)? as u64 * REGION_PAGES;
+        // The key is `REGION_KEY (1) | region (4)`. The file's header takes page 0.
+        let region = u32_at(key, 1)? as u64;
+        let first = 1 + region * REGION_PAGES;
         add_allocated_pages(allocator, first, &mut used)?;
     }
 
     for (_, list) in unreachable {
-        // `count (2) | page numbers (8 each)`
-        for at in 0..usize::from(u16::from_le_bytes(field(list, 0)?)) {
-            for page in extent(u64::from_le_bytes(field(list, 2 + 8 * at)?)) {
+        // `count (2) | block numbers (8 each)`
+        let count = usize::from(u16::from_le_bytes(field(list, 0)?));
+        for at in 0..count {
+            let block = u64::from_le_bytes(field(list, 2 + 8 * at)?);
+            for page in extent(block) {
                 used.remove(&page);
             }
         }
@@ -50,11 +59,11 @@ fn add_allocated_pages(allocator: &[u8], first: u64, used: &mut BTreeSet<u64>) -
     let mut bitmaps: Vec<&[u8]> = Vec::new();
     for tree in parts(allocator, 8, orders)? {
         // `levels (4) | one bitmap for each level`; the last level has a bit for each block of 2^order pages.
-        let mut levels = parts(tree, 4, length(tree, 0)?)?;
+        let mut levels = parts(tree, 4, u32_at(tree, 0)?)?;
         bitmaps.push(levels.pop()?);
     }
 
-    for page in 0..length(allocator, 4)? {
+    for page in 0..u32_at(allocator, 4)? {
         let is_free = bitmaps.iter().enumerate().any(|(order, bitmap)| is_clear(bitmap, page >> order));
         if !is_free {
             used.insert(first + page as u64);
@@ -68,7 +77,7 @@ fn parts(bytes: &[u8], offset: usize, count: usize) -> Option<Vec<&[u8]>> {
     let mut start = offset + 4 * count;
     let mut parts = Vec::new();
     for at in 0..count {
-        let end = length(bytes, offset + 4 * at)?;
+        let end = u32_at(bytes, offset + 4 * at)?;
         parts.push(bytes.get(start..end)?);
         start = end;
     }
@@ -77,6 +86,6 @@ fn parts(bytes: &[u8], offset: usize, count: usize) -> Option<Vec<&[u8]>> {
 
 /// Whether a bit of `bits (4) | bitmap` exists and is zero.
 fn is_clear(bitmap: &[u8], bit: usize) -> bool {
-    let exists = length(bitmap, 0).is_some_and(|bits| bit < bits);
+    let exists = u32_at(bitmap, 0).is_some_and(|bits| bit < bits);
     exists && bitmap.get(4 + bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) == 0)
 }

@@ -4,6 +4,15 @@
 //! derives its edit from the answer.
 //!
 //! Each write and its answer go into the *ledger*. The `Referee` holds that ledger, and collects the violations.
+//!
+//! `on_operation` sends the first request, and the answer comes to one of these methods:
+//!
+//! | Answer | Method | Next step |
+//! |---|---|---|
+//! | a plain read | `on_client_read` | none |
+//! | the read of a patch | `on_patch_read` | draws a random edit, and submits it |
+//! | the read of an application under test | `on_application_read` | submits the application's edit |
+//! | any edit | `on_answer` | after a patch, reads the result |
 
 use std::collections::BTreeMap;
 
@@ -31,8 +40,13 @@ use crate::scenario::{Action, Operation, Target};
 /// One client read in this many also fetches the history.
 const READS_OF_HISTORY: u32 = 4;
 
+/// Whether a read also asks for the document's conflicts.
+const WITH_CONFLICTS: bool = true;
+const WITHOUT_CONFLICTS: bool = false;
+
 #[derive(Default)]
 pub(super) struct Clients {
+    /// Predicts the result of each patch, and checks answers and reads against it.
     pub(super) edits: Edits,
     pub(super) accounting: Accounting,
     application: Option<Box<dyn Application>>,
@@ -61,7 +75,7 @@ impl Clients {
             Err(_) => return,
         };
         self.edits.watch_edits(&operation.target);
-        self.check_shown(cluster, &mut referee.at(cluster.now), process, &operation.target, answer, true);
+        self.check_shown(cluster, &mut referee.at(cluster.now), process, &operation.target, answer, WITH_CONFLICTS);
 
         let document = cluster.scenario.document;
         let drawn = edits::draw_edit(&cluster.scenario, &operation, &base, document);
@@ -174,7 +188,7 @@ impl Clients {
         operation: usize,
         answer: &Result<DocumentView, ReadError>,
     ) {
-        let Some(value) = shown(answer) else { return };
+        let Some(value) = value_of(answer) else { return };
         let operation = cluster.scenario.operations[operation].clone();
         let edit = self.application.as_ref().and_then(|application| application.edit(operation.id, value));
         referee.facts.ledger.ask(&operation, cluster.now);
@@ -185,10 +199,10 @@ impl Clients {
 
         let request = EditRequest::new(operation.target.id(), edit);
         let clock = &cluster.nodes[process.node].clock;
-        let local = clock.read(cluster.now);
+        let local_now = clock.read(cluster.now);
         let wall = clock.wall_of(operation.id);
         if let Some(running) = &mut cluster.nodes[process.node].running {
-            running.ask(request, operation.id, wall, local);
+            running.ask(request, operation.id, wall, local_now);
         }
     }
 
@@ -202,7 +216,7 @@ impl Clients {
         answer: &Result<DocumentView, ReadError>,
         asked: Instant,
     ) {
-        let Some(value) = shown(answer) else { return };
+        let Some(value) = value_of(answer) else { return };
         let since = cluster.nodes[node].restored;
         checker::reads::check_read(cx, &mut self.accounting, node, since, target, value, asked);
     }
@@ -211,9 +225,9 @@ impl Clients {
 /// Reads a document after an edit, so that the predicted state is verified.
 fn read_edited<D: Document>(cluster: &mut Cluster<D>, process: Process, target: Target) {
     let node = &mut cluster.nodes[process.node];
-    let local = node.clock.read(cluster.now);
+    let local_now = node.clock.read(cluster.now);
     if let Some(running) = &mut node.running {
-        let read = running.engine.read(&target.id(), true, local);
+        let read = running.engine.read(&target.id(), WITH_CONFLICTS, local_now);
         running.expect(read, ReadFor::Edited(target));
     }
 }
@@ -237,7 +251,7 @@ pub(super) fn on_operation<D: Document>(
     let operation = cluster.scenario.operations[index].clone();
     let node = operation.node;
     let now = cluster.now;
-    let local = cluster.nodes[node].clock.read(now);
+    let local_now = cluster.nodes[node].clock.read(now);
     let running = cluster.nodes[node].running.as_mut()?;
     let process = Process { node, start: running.start };
     cluster.trace.observe(now, || Observed::Asked(operation.clone()));
@@ -245,18 +259,18 @@ pub(super) fn on_operation<D: Document>(
     match workload::request(&operation) {
         Some(request) => submit_edit(cluster, referee, &operation, request),
         None if operation.action.is_own() => {
-            let read = running.engine.read(&operation.target.id(), false, local);
+            let read = running.engine.read(&operation.target.id(), WITHOUT_CONFLICTS, local_now);
             running.expect(read, ReadFor::Application(index));
         }
         None if operation.action == Action::Patch => {
-            let read = running.engine.read(&operation.target.id(), true, local);
+            let read = running.engine.read(&operation.target.id(), WITH_CONFLICTS, local_now);
             running.expect(read, ReadFor::Patch(index));
         }
         None => {
-            let read = running.engine.read(&operation.target.id(), false, local);
+            let read = running.engine.read(&operation.target.id(), WITHOUT_CONFLICTS, local_now);
             running.expect(read, ReadFor::Client(operation.target.clone(), now));
             if operation.id.is_multiple_of(READS_OF_HISTORY) {
-                let history = running.engine.history(&operation.target.id(), local);
+                let history = running.engine.history(&operation.target.id(), local_now);
                 running.expect(history, ReadFor::History(operation.target.clone(), now));
             }
         }
@@ -278,21 +292,21 @@ pub(super) fn submit_edit<D: Document>(
     request: EditRequest,
 ) {
     let clock = &cluster.nodes[operation.node].clock;
-    let local = clock.read(cluster.now);
+    let local_now = clock.read(cluster.now);
     let wall = clock.wall_of(operation.id);
     let Some(running) = &mut cluster.nodes[operation.node].running else { return };
     referee.facts.ledger.ask(operation, cluster.now);
 
     // The engine must not accept a change while its storage queue is full. `on_answer` checks that.
     let is_over_limit = is_persist_full(&running.engine.queues());
-    let edit = running.ask(request, operation.id, wall, local);
+    let edit = running.ask(request, operation.id, wall, local_now);
     if is_over_limit {
         running.edits_over_limit.insert(edit);
     }
 }
 
 /// The value that a read shows: `Some(None)` if the document is absent, and `None` for other errors.
-fn shown(answer: &Result<DocumentView, ReadError>) -> Option<Option<&Value>> {
+fn value_of(answer: &Result<DocumentView, ReadError>) -> Option<Option<&Value>> {
     match answer {
         Ok(view) => Some(Some(&view.value)),
         Err(ReadError::NotFound | ReadError::Gone { .. }) => Some(None),

@@ -2,6 +2,9 @@
 //!
 //! A period is *quiet* if it has no fault, start or stop. A *stream* is a peer session, and a server is *active* if it
 //! runs and has neither left nor been fenced. In one *round*, a server probes each member that it monitors.
+//!
+//! Once a period has been quiet long enough, each server must have the streams that its mesh calls for, and must have
+//! heard from every peer in its zone within a round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +20,10 @@ use crate::checker::connectivity::STREAMS_MIN;
 /// The smallest zone that monitors itself.
 const ZONE_MIN: usize = 3;
 /// The rounds until a server that faults have slowed probes at full speed again, and has probed every member.
-const ROUNDS: u32 = 3;
+const RECOVERY_ROUNDS: u32 = 3;
+
+/// In a full mesh of at least this many servers, each engine's own count of its streams is checked too.
+const COUNTED_MESH_MIN: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Connectivity {
@@ -41,21 +47,24 @@ impl Connectivity {
             return;
         };
 
-        if quiet >= timing.stream() && cluster.active_seeds() > 1 {
-            self.check_stream_graph(cluster, cx, timing.stream());
+        let time_to_connect = timing.stream();
+        let has_several_seed_servers = cluster.active_seeds() > 1;
+        if quiet >= time_to_connect && has_several_seed_servers {
+            self.check_stream_graph(cluster, cx, time_to_connect);
         } else {
             self.short_of_streams.clear();
         }
 
         let round = timing.round() + timing.config.cross_zone_timeout_max;
-        if quiet >= round * ROUNDS {
+        if quiet >= round * RECOVERY_ROUNDS {
             for node in 0..cluster.nodes.len() {
                 check_probes(cluster, cx, node, round);
             }
         }
     }
 
-    /// Expects a full mesh in small clusters and a connected graph in large ones.
+    /// Expects a full mesh in small clusters and a connected graph in large ones. A cluster of a size in between may
+    /// have either kind of mesh, and is not judged.
     fn check_stream_graph<D: Document>(&mut self, cluster: &Cluster<D>, cx: &mut Context<'_>, reopen_within: Duration) {
         let now = cluster.now;
         let graph = stream_graph(cluster);
@@ -110,11 +119,11 @@ fn check_probes<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, node: u
         }
 
         if cluster.timeline.had_only_crashes_and_leaves() {
-            let base = cluster.links.base_latency(node, other) + cluster.links.base_latency(other, node);
+            let rtt_min = cluster.links.base_latency(node, other) + cluster.links.base_latency(other, node);
             let jitter = u32::try_from(cluster.scenario.network.jitter_percent).unwrap_or(100);
-            let most = base * (100 + jitter) / 100 + Duration::from_millis(1);
+            let rtt_max = rtt_min * (100 + jitter) / 100 + Duration::from_millis(1);
             let rtt = member.and_then(|member| member.rtt);
-            checker::connectivity::check_round_trip(cx, node, other, rtt, base..=most);
+            checker::connectivity::check_round_trip(cx, node, other, rtt, rtt_min..=rtt_max);
         }
     }
 }
@@ -125,8 +134,10 @@ fn check_full_mesh(cx: &mut Context<'_>, graph: &[ServerStreams], quiet: Duratio
         if let Some(other) = graph.iter().find(|other| other.node != *node && !peers.contains(&other.node)) {
             checker::connectivity::report_missing_stream(cx, *node, other.node, quiet);
         }
-        if graph.len() > ZONE_MIN {
-            checker::connectivity::check_streams(cx, *node, peers, *reported, false);
+        if graph.len() >= COUNTED_MESH_MIN {
+            // A missing stream was reported above, so only the count remains to be checked.
+            let is_overdue = false;
+            checker::connectivity::check_streams(cx, *node, peers, *reported, is_overdue);
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *shelves* have a
 //! schema and a quota. The step `stock` writes to a shelf.
+//!
+//! A *secret* is a numbered text that only its *audience* may see. The setup puts secrets into names and documents, and
+//! a checker later looks for them in what users and leaves have received.
 
 use std::collections::BTreeSet;
 
@@ -103,6 +106,8 @@ pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> 
 
     let mut collections: Vec<String> = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned).collect();
     collections.extend_from_slice(&swarm.settings.collections);
+
+    // These planted bugs leave out a collection that the checkers expect the leaf to sync.
     if !is_first && swarm.has_planted_bug(PlantedBug::CollectionIgnored) {
         collections.retain(|name| name != JOBS);
     }
@@ -119,7 +124,7 @@ pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> 
 /// Creates a user with its role, group and template. Their names and the user's address are secrets, so that the
 /// checker notices if another user's leaf receives them.
 async fn create_user(client: &Client, number: usize) -> Result<User, String> {
-    let own_secret = || secret(client, Audience::User(number));
+    let own_secret = || new_secret(client, Audience::User(number));
     let mut user = User { email: format!("{}@example.org", own_secret()), ..User::default() };
 
     let mut role = json!({ "name": own_secret(), "permissions": rights::initial_permissions(client) });
@@ -133,7 +138,7 @@ async fn create_user(client: &Client, number: usize) -> Result<User, String> {
         let name = own_secret();
         let job = "image: a\nenvironment:\n  - KEY=${{ .var.key }}";
         user.group = create(client, "group", json!({ "name": name })).await?;
-        let template = json!({ "name": secret(client, Audience::Team(number)), "job": job, "groups": [name] });
+        let template = json!({ "name": new_secret(client, Audience::Team(number)), "job": job, "groups": [name] });
         user.template = create(client, "template", template).await?;
         groups.push(&user.group);
     }
@@ -166,7 +171,7 @@ async fn create_token(client: &Client, user: usize, scopes: &[&str]) -> Result<S
 
 /// Writes the secrets that no leaf may ever receive.
 async fn create_secrets(client: &Client) -> Result<(), String> {
-    let hidden = || secret(client, Audience::Nobody);
+    let hidden = || new_secret(client, Audience::Nobody);
     create(client, "templatevar", json!({ "name": "key", "value": hidden(), "protected": true })).await?;
     create(client, "template", json!({ "name": hidden(), "job": "image: a", "zones": ["!leaf"] })).await?;
 
@@ -180,8 +185,9 @@ async fn create_secrets(client: &Client) -> Result<(), String> {
 }
 
 /// Records a new secret of the setup, and returns its text.
-fn secret(client: &Client, audience: Audience) -> String {
+fn new_secret(client: &Client, audience: Audience) -> String {
     let secrets = &mut client.history.lock().secrets;
+    // The number `PASSWORD_HASH` stands for any password hash. Steps use lower numbers, and the setup higher ones.
     let number = secrets.keys().next_back().copied().unwrap_or(PASSWORD_HASH) + 1;
     secrets.insert(number, initial_secret(audience));
     secrets::text(number)

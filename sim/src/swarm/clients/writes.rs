@@ -6,6 +6,9 @@
 //! shows which of them have arrived. [`marks`] has the encoding.
 //!
 //! The documents called *boards* get concurrent edits of an array and a title.
+//!
+//! If a reply says that other servers hold the write, the client reads the document on all others at once. These
+//! reads are the write's *witnesses*, against which a checker tests that claim.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +23,8 @@ use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write};
 use crate::swarm::scenario::{BOARDS, Step, Verb};
 
-/// How long a write with `w` waits. It outlasts a short partition, and is shorter than the client's own timeout.
+/// How long a write waits for `w` other servers. It outlasts a short partition, and is shorter than the client's own
+/// timeout.
 const REPLICAS_TIMEOUT_MS: u64 = 4_500;
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -71,7 +75,7 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
     let has_witnesses = step.action.leaves_mark() && reply.as_ref().is_some_and(|reply| reply.held_by > 0);
     client.history.lock().writes[index].reply = reply;
     if has_witnesses {
-        let witnesses = witnesses(client, &step).await;
+        let witnesses = read_witnesses(client, &step).await;
         client.history.lock().writes[index].witnesses = witnesses;
     }
 }
@@ -81,6 +85,7 @@ async fn prepare(client: &Client, step: &Step) -> Option<Prepared> {
     if let Some(request) = blind_request(step) {
         return Some(Prepared::new(request));
     }
+    // Of the writes that need a read, only a `put` is ever repeated.
     if let Some(first) = first_attempt(&client.history.lock(), step) {
         return retry_put(step, first);
     }
@@ -111,6 +116,7 @@ fn blind_request(step: &Step) -> Option<Request> {
     let field = json!({ marks::field(step.mark): true });
     Some(match step.action {
         Verb::Set => patch(step, MERGE_PATCH, &field),
+        // The patch is empty, because only the time to live in its query string matters.
         Verb::Extend => patch(step, MERGE_PATCH, &json!({})),
         Verb::Bulk => {
             let path =
@@ -201,6 +207,9 @@ fn url(step: &Step) -> String {
 }
 
 /// The query string with the step's options.
+///
+/// `Extend` and `Count` write documents that expire, and create them again if they have. `Count` acts as a rate limit,
+/// so its time to live applies only to a new document.
 fn query(step: &Step) -> String {
     let ttl = if step.action == Verb::Count { "initial_ttl" } else { "ttl" };
     let parameters = [
@@ -252,7 +261,7 @@ fn parse_bulk_reply(step: &Step, body: &str, at: Instant) -> Option<Reply> {
 }
 
 /// Reads the step's document on all other servers that hold it, concurrently.
-async fn witnesses(client: &Client, step: &Step) -> Vec<Lookup> {
+async fn read_witnesses(client: &Client, step: &Step) -> Vec<Lookup> {
     let mut servers = JoinSet::new();
     for node in client.swarm.holders(&step.target()).into_iter().filter(|node| *node != step.node) {
         servers.spawn(look_for_mark(client.clone(), node, step.target(), step.mark));

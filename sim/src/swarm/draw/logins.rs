@@ -3,40 +3,49 @@
 //! A server takes 120 login attempts a minute from one host. The two workloads together leave room for the operator's
 //! logins.
 //!
-//! Here a step's *mark* is any number, which selects among the choices of its action.
+//! These steps name no document. Their `collection` selects the workload, and their `key` is a user with a password or
+//! a *subject*, a user of the identity provider. Their `mark` is a random number, from which the client derives details
+//! such as the recovery code or the session to use.
 
 use crate::draw::Draw;
 use crate::swarm::scenario::{FACTORS, SET_UP_MS, SIGN_ONS, STRICT, Step, Swarm, Verb};
 
 /// A new user of the provider appears this often, so that first logins meet the faults.
 const SUBJECT_MS: u64 = 7_000;
+/// The share of seeds that have these workloads.
+const SEEDS_PER_MILLE: u64 = 400;
+/// The share is lower if the cluster trims, because the checker must then excuse more outcomes.
+const TRIMMING_SEEDS_PER_MILLE: u64 = 200;
+/// The share of steps that concern the second factor. The others concern single sign-on.
+const FACTOR_STEPS_PER_MILLE: u64 = 600;
+const MARKS: usize = 240;
+const PAUSE_MS_MAX: u64 = 700;
 
 /// Adds both workloads to some seeds.
 pub(super) fn add(swarm: &mut Swarm) {
     let draw = &mut Draw::new(swarm.scenario.seed, "swarm logins");
-    // The checker excuses more if the cluster trims.
-    if !draw.chance(if swarm.trims() { 200 } else { 400 }) {
+    if !draw.chance(if swarm.trims() { TRIMMING_SEEDS_PER_MILLE } else { SEEDS_PER_MILLE }) {
         return;
     }
 
     let servers = swarm.servers().collect::<Vec<_>>();
     let mut at_ms = SET_UP_MS;
     while at_ms < swarm.scenario.quiet_at_ms {
-        let collection = if draw.chance(600) { FACTORS } else { SIGN_ONS };
+        let collection = if draw.chance(FACTOR_STEPS_PER_MILLE) { FACTORS } else { SIGN_ONS };
         let (key, verb) = if collection == FACTORS { factor_action(draw) } else { sign_on_action(draw, at_ms) };
         let node = *draw.pick(&servers[..]);
-        let mark = u32::try_from(draw.index(240)).expect("it is small");
+        let mark = u32::try_from(draw.index(MARKS)).expect("it is small");
         swarm.steps.push(Step { collection: collection.to_owned(), key, mark, ..Step::new(at_ms, node, verb) });
-        at_ms += draw.between(1, 700);
+        at_ms += draw.between(1, PAUSE_MS_MAX);
     }
 }
 
-/// Draws the name of a user with a password, and an action.
+/// Draws the name of a user with a password, and an action. The role of the user `STRICT` requires a factor.
 fn factor_action(draw: &mut Draw) -> (String, Verb) {
     let user = *draw.pick(&["ann", "ann", "bob", "bob", STRICT]);
     let verb = match draw.index(14) {
         0 | 1 => Verb::Enrol,
-        // A reset excuses most logins after it, so one user never has one.
+        // The checker cannot judge most logins after a reset, so one user never has one.
         2 if user != "ann" => Verb::ResetFactor,
         3 => Verb::SetPassword,
         4 | 5 => Verb::LogIn,

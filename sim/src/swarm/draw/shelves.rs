@@ -1,18 +1,21 @@
 //! The workload of a collection with a schema and a quota.
 //!
-//! Here a step's *mark* is any number, which selects among the choices of its action.
-//!
-//! The documents called *shelves* have a schema and a quota. The step `stock` writes to a shelf.
+//! Its documents are called *shelves*. From the end of the setup until the faults end, random machines write to random
+//! shelves with the step `stock`. The schema or the quota may forbid such a write.
 
 use crate::draw::Draw;
 use crate::swarm::scenario::{SET_UP_MS, SHELVES, Step, Swarm, Verb};
 
 const KEYS: usize = 5;
+const SEEDS_PER_MILLE: u64 = 250;
+/// A step's *mark* is below this. Its last digit chooses the kind of edit, and its first the number in that edit.
+const MARKS: usize = 80;
+const PAUSE_MS_MAX: u64 = 700;
 
 /// Adds the workload to a quarter of the seeds.
 pub(super) fn add(swarm: &mut Swarm) {
     let draw = &mut Draw::new(swarm.scenario.seed, "swarm shelves");
-    if !draw.chance(250) {
+    if !draw.chance(SEEDS_PER_MILLE) {
         return;
     }
     swarm.settings.collections.push(SHELVES.to_owned());
@@ -21,8 +24,8 @@ pub(super) fn add(swarm: &mut Swarm) {
     while at_ms < swarm.scenario.quiet_at_ms {
         let node = draw.index(swarm.machines().end);
         let key = format!("k{}", draw.index(KEYS));
-        let mark = u32::try_from(draw.index(80)).expect("it is small");
+        let mark = u32::try_from(draw.index(MARKS)).expect("it is small");
         swarm.steps.push(Step { collection: SHELVES.to_owned(), key, mark, ..Step::new(at_ms, node, Verb::Stock) });
-        at_ms += draw.between(1, 700);
+        at_ms += draw.between(1, PAUSE_MS_MAX);
     }
 }

@@ -1,18 +1,21 @@
 //! Chooses the winners and conflicts of a document: reads the merged [tree](super::tree) as a [view](super::view).
 //!
 //! The tree holds every written value. A value is *live* until it is overwritten. A write inside an overwritten
-//! container is *uncovered*, or *stranded*, if the overwriting author had not seen it. The rules look only at those two
-//! kinds, which every snapshot keeps:
+//! container is *uncovered* if the overwriting author had not seen it, and that container is then *stranded*. The rules
+//! look only at live values and uncovered writes, which every snapshot keeps:
 //!
 //! - The live values of a field or element form groups that [*unite*](Kinship): each reads as one value. The group with
 //!   the greatest id wins, and the others are *rivals*, which reads list as conflicts.
-//! - An overwritten value with an uncovered write inside is a rival too.
+//! - A stranded value is a rival too.
 //! - Insertions with one *identity* hash are one element. A move gives it a further position, a *marker*. It is shown
 //!   at the first of its markers in list order, or else at the first of its insertions. Taking the first keeps the
-//!   order of one body that several servers wrote.
+//!   order of an array that several servers have written alike.
 //!
 //! For example, three servers concurrently set a field to `7`, `{"a": 1}` and `{"b": 2}`, with ascending ids. The
 //! objects unite and win as `{"a": 1, "b": 2}`, and `7` is a rival.
+//!
+//! A *counter* is a number that was incremented, and its *start* is the integer that was set before. An increment of a
+//! missing field creates a counter without a start. A *legacy* value was written by an earlier release.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,10 +29,14 @@ use super::view::{Array, Content, Element, ElementOrigin, Item, Object, Rival, S
 
 /// Reads the whole document. Each creation of it is a *life* with its own top-level map, and concurrent lives unite.
 pub(super) fn document(state: &FullState) -> Object {
-    let (history, tree, lives) = (&state.history, &state.merged, state.lives());
+    let history = &state.history;
+    let tree = &state.merged;
+    let lives = state.lives();
     let replacing = |life| lives.iter().filter(move |other| history.replaces(other, life));
+
     let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
-    let mut object = ViewReader { tree, hidden: &|_| false }.object(&shown.map(|life| life.root).collect::<Vec<_>>());
+    let roots: Vec<Id> = shown.map(|life| life.root).collect();
+    let mut object = ViewReader { tree, hidden: &|_| false }.object(&roots);
 
     // If a life was deleted and replaced, the writes that the new creation had not seen become rivals.
     for life in lives.iter().rev() {
@@ -38,7 +45,8 @@ pub(super) fn document(state: &FullState) -> Object {
         let reader = ViewReader { tree, hidden: &hidden };
         for (key, values) in tree.fields(life.root) {
             let rivals = descending(values).into_iter().filter_map(|id| {
-                let written_by = tree.uncovered_at(id, true, &hidden)?;
+                let counts_legacy = true;
+                let written_by = tree.uncovered_at(id, counts_legacy, &hidden)?;
                 Some(reader.rival(&[id], written_by, Some(removed_by)))
             });
             object.add_rivals(key, rivals.collect());
@@ -67,7 +75,8 @@ enum Kinship {
     /// Numbers with this start, if one of them is a counter.
     Start(i64),
     /// Counters that began in a missing field.
-    Missing,
+    NoStart,
+    /// A value that unites with no other.
     Alone(Id),
 }
 
@@ -77,10 +86,14 @@ struct ViewReader<'a> {
     hidden: &'a dyn Fn(Id) -> bool,
 }
 
+/// The result of [`Position::key`], which all insertions of one element share. It begins with their identity.
+type ElementKey = (Digest, bool);
+
 /// An element while its list is read.
 #[derive(Default)]
 struct Gathered {
     values: Vec<Id>,
+    /// The insertions that have a live value. The one that is shown comes first.
     insertions: Vec<Id>,
     markers: Vec<Id>,
     /// The index in the sequence of the position that shows it.
@@ -111,33 +124,12 @@ impl ViewReader<'_> {
     fn array(&self, lists: &[Id]) -> Array {
         let mut sequence: Vec<(Id, &Position)> = lists.iter().flat_map(|list| self.tree.sequence(*list)).collect();
         if lists.len() > 1 {
+            // The lists were created with the same elements. `segment` counts those, and so aligns the lists.
             sequence.sort_by_key(|(_, position)| position.segment);
         }
 
-        // Gather the insertions of each element.
-        let mut gathered: BTreeMap<(Digest, bool), Gathered> = BTreeMap::new();
-        for (index, (id, position)) in sequence.iter().enumerate().filter(|(_, (_, at))| !at.values.is_empty()) {
-            let element = gathered.entry(position.key()).or_default();
-            element.values.extend(&position.values);
-            if position.values.iter().any(|value| self.tree.node(*value).is_some_and(Node::is_live)) {
-                element.insertions.push(*id);
-                element.shown_at.get_or_insert(index);
-            }
-        }
-
-        // Show a moved element at its first marker that no later move has superseded.
-        for (index, (id, marker)) in sequence.iter().enumerate().filter(|(_, (_, at))| at.superseded_by.is_empty()) {
-            for (insertion, position) in marker.moves.iter().filter_map(|id| Some((id, self.tree.position(*id)?))) {
-                let Some(element) = gathered.get_mut(&position.key()) else { continue };
-                let Some(moved) = element.insertions.iter().position(|live| live == insertion) else { continue };
-                if element.markers.is_empty() {
-                    element.insertions.swap(0, moved);
-                    element.shown_at = Some(index);
-                }
-                element.markers.push(*id);
-                break;
-            }
-        }
+        let mut gathered = self.gather_insertions(&sequence);
+        self.apply_moves(&sequence, &mut gathered);
 
         // Read the elements in list order.
         let mut gathered: Vec<_> = gathered.into_iter().collect();
@@ -146,7 +138,8 @@ impl ViewReader<'_> {
         for ((identity, _), Gathered { values, insertions, markers, shown_at }) in gathered {
             match (self.field_or_element(&values, true), shown_at.and_then(|index| sequence.get(index))) {
                 (Ok(item), Some((id, position))) => {
-                    let (position, values) = ((*id, position.list), item.stored.clone());
+                    let position = (*id, position.list);
+                    let values = item.stored.clone();
                     let stored = StoredElement { identity, position, insertions, markers, values, is_moved: false };
                     array.elements.push(Element { item, origin: ElementOrigin::Stored(Box::new(stored)) });
                 }
@@ -158,12 +151,54 @@ impl ViewReader<'_> {
         array
     }
 
+    /// Groups the insertions by element, and shows each element at its first live insertion.
+    fn gather_insertions(&self, sequence: &[(Id, &Position)]) -> BTreeMap<ElementKey, Gathered> {
+        let mut gathered: BTreeMap<ElementKey, Gathered> = BTreeMap::new();
+        for (index, (id, position)) in sequence.iter().enumerate() {
+            if position.values.is_empty() {
+                continue;
+            }
+
+            let element = gathered.entry(position.key()).or_default();
+            element.values.extend(&position.values);
+            if position.values.iter().any(|value| self.tree.node(*value).is_some_and(Node::is_live)) {
+                element.insertions.push(*id);
+                element.shown_at.get_or_insert(index);
+            }
+        }
+        gathered
+    }
+
+    /// Shows each moved element at its first marker that no later move has superseded.
+    fn apply_moves(&self, sequence: &[(Id, &Position)], gathered: &mut BTreeMap<ElementKey, Gathered>) {
+        for (index, (id, marker)) in sequence.iter().enumerate() {
+            if !marker.superseded_by.is_empty() {
+                continue;
+            }
+
+            // A marker names the insertions of its element, and moves the first that is still live.
+            for insertion in &marker.moves {
+                let Some(position) = self.tree.position(*insertion) else { continue };
+                let Some(element) = gathered.get_mut(&position.key()) else { continue };
+                let Some(moved) = element.insertions.iter().position(|live| live == insertion) else { continue };
+                if element.markers.is_empty() {
+                    element.insertions.swap(0, moved);
+                    element.shown_at = Some(index);
+                }
+                element.markers.push(*id);
+                break;
+            }
+        }
+    }
+
     /// Reads all values of a field or element. Returns only rivals if none is live.
     fn field_or_element(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
         if matches!(values, [only] if self.tree.node(*only).is_some_and(Node::is_live)) {
             return Ok(self.item(values));
         }
-        let (mut live, mut stranded) = (Vec::new(), Vec::new());
+
+        let mut live = Vec::new();
+        let mut stranded = Vec::new();
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.tree.node(*id)?))) {
             if node.is_live() {
                 live.push((id, node));
@@ -172,6 +207,7 @@ impl ViewReader<'_> {
             }
         }
         stranded.sort_by_key(|rival| Reverse(rival.item.stored.first().copied()));
+
         let mut item = match &live[..] {
             [] => return Err(stranded),
             [(only, _)] => self.item(&[*only]),
@@ -183,6 +219,7 @@ impl ViewReader<'_> {
             }
         };
         item.rivals.extend(stranded);
+
         if !item.rivals.is_empty() {
             let value = item.value();
             item.rivals.iter_mut().for_each(|rival| rival.was_equal = rival.item.equals(&value));
@@ -191,7 +228,8 @@ impl ViewReader<'_> {
     }
 
     fn rival(&self, group: &[Id], written_by: Id, removed_by: Option<Id>) -> Rival {
-        let is_current = group.iter().any(|id| self.tree.uncovered_at(*id, false, self.hidden).is_some());
+        let counts_legacy = false;
+        let is_current = group.iter().any(|id| self.tree.uncovered_at(*id, counts_legacy, self.hidden).is_some());
         Rival { item: self.item(group), written_by, removed_by, is_current, was_equal: false }
     }
 
@@ -202,13 +240,7 @@ impl ViewReader<'_> {
             Atom::Map => Content::Object(self.object(group)),
             Atom::List => Content::Array(self.array(group)),
             Atom::Integer(_) | Atom::Counter(_) if nodes().any(is_counter) => {
-                // The numbers of a group share their start, which counts once.
-                let start = nodes().find_map(start).unwrap_or(0);
-                let added = nodes().map(|node| node.total().unwrap_or(0).wrapping_sub(self::start(node).unwrap_or(0)));
-                let repeats = nodes().flat_map(|node| &node.tally).flat_map(|tally| tally.repeats.values());
-                let repeats = repeats.filter(|(_, originals)| originals.iter().any(|id| group.contains(id)));
-                let total = added.chain(repeats.map(|(by, _)| by.wrapping_neg())).fold(start, i64::wrapping_add);
-                Content::Scalar(Atom::Counter(total))
+                Content::Scalar(Atom::Counter(self.counter_total(group)))
             }
             scalar @ (Atom::Null
             | Atom::Bool(_)
@@ -220,53 +252,88 @@ impl ViewReader<'_> {
         };
         Item { content, stored: group.to_vec(), rivals: Vec::new() }
     }
+
+    /// The value of united numbers: their shared start, which counts once, plus the increments of each.
+    fn counter_total(&self, group: &[Id]) -> i64 {
+        let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
+        let mut total = nodes().find_map(start).unwrap_or(0);
+        for node in nodes() {
+            let added = node.total().unwrap_or(0).wrapping_sub(start(node).unwrap_or(0));
+            total = total.wrapping_add(added);
+
+            // A retried increment does not count if another attempt of its request went to a counter of this group.
+            let Some(tally) = &node.tally else { continue };
+            for (amount, other_counters) in tally.repeats.values() {
+                if other_counters.iter().any(|id| group.contains(id)) {
+                    total = total.wrapping_sub(*amount);
+                }
+            }
+        }
+        total
+    }
 }
 
 /// Sorts concurrent values into groups that unite. The winner is first.
 fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
     live.sort_by_key(|(id, _)| Reverse(*id));
-    let counted: BTreeSet<i64> =
-        live.iter().filter(|(_, node)| is_counter(node)).filter_map(|(_, n)| start(n)).collect();
-    let kinship = |id: Id, node: &Node| match (&node.atom, node.shape) {
-        (Atom::Map, _) if !is_element || node.is_legacy => Kinship::Map,
-        (Atom::Map | Atom::List, Some(shape)) => Kinship::Shape(shape),
-        (Atom::Integer(start), _) if counted.contains(start) => Kinship::Start(*start),
-        // An earlier release did not record a counter's start.
-        (Atom::Counter(_), _) if !node.is_legacy => Kinship::Missing,
-        (_, _) => Kinship::Alone(id),
-    };
-    let mut kinships: Vec<Kinship> = live.iter().map(|(id, node)| kinship(*id, node)).collect();
+    let mut kinships = kinships_of(&live, is_element);
+    let joined = join_counters_without_start(&mut kinships, &live);
 
-    // Counters that began in a missing field join the greatest other counter, or else the numbers that start at zero.
-    let has_missing = kinships.contains(&Kinship::Missing);
-    let is_host = |(kinship, (_, node)): &(&Kinship, &(Id, &Node))| {
-        **kinship != Kinship::Missing && (matches!(kinship, Kinship::Start(_)) || is_counter(node))
-    };
-    let host = kinships.iter().zip(&live).find(is_host).map_or(Kinship::Start(0), |(kinship, _)| *kinship);
-    for (kinship, (_, node)) in kinships.iter_mut().zip(&live).filter(|_| has_missing) {
-        if *kinship == Kinship::Missing || host == Kinship::Start(0) && node.atom == Atom::Integer(0) {
-            *kinship = host;
-        }
-    }
     let mut indexes: BTreeMap<Kinship, usize> = BTreeMap::new();
     let mut groups: Vec<Vec<Id>> = Vec::new();
     for (kinship, (id, _)) in kinships.iter().zip(&live) {
-        match groups.get_mut(*indexes.entry(*kinship).or_insert(usize::MAX)) {
+        let index = *indexes.entry(*kinship).or_insert(groups.len());
+        match groups.get_mut(index) {
             Some(group) => group.push(*id),
-            None => {
-                indexes.insert(*kinship, groups.len());
-                groups.push(vec![*id]);
-            }
+            None => groups.push(vec![*id]),
         }
     }
-    // If a plain number won, its first increment would also bring in the counters without a start.
-    if has_missing
-        && live.first().is_some_and(|(_, winner)| start(winner).is_some())
-        && let Some(before) = indexes.get(&host).and_then(|index| groups.get_mut(..=*index))
+
+    // The group of the counters without a start beats a plain number. If that number won, its first increment would
+    // make them join it, and so add their amounts too.
+    if let Some(joined) = joined
+        && live.first().is_some_and(|(_, greatest)| start(greatest).is_some())
+        && let Some(up_to_joined) = indexes.get(&joined).and_then(|index| groups.get_mut(..=*index))
     {
-        before.rotate_right(1);
+        up_to_joined.rotate_right(1);
     }
     groups
+}
+
+/// The kinship of each of these concurrent values.
+fn kinships_of(live: &[(Id, &Node)], is_element: bool) -> Vec<Kinship> {
+    let counter_starts: BTreeSet<i64> =
+        live.iter().filter(|(_, node)| is_counter(node)).filter_map(|(_, node)| start(node)).collect();
+    let kinship = |id: Id, node: &Node| match (&node.atom, node.shape) {
+        (Atom::Map, _) if !is_element || node.is_legacy => Kinship::Map,
+        (Atom::Map | Atom::List, Some(shape)) => Kinship::Shape(shape),
+        (Atom::Integer(start), _) if counter_starts.contains(start) => Kinship::Start(*start),
+        // A legacy counter stays alone, because earlier releases did not record a counter's start.
+        (Atom::Counter(_), _) if !node.is_legacy => Kinship::NoStart,
+        (_, _) => Kinship::Alone(id),
+    };
+    live.iter().map(|(id, node)| kinship(*id, node)).collect()
+}
+
+/// Lets the counters without a start join the greatest other counter, or else the numbers that start at zero. Returns
+/// their new kinship, or `None` if there are no such counters.
+fn join_counters_without_start(kinships: &mut [Kinship], live: &[(Id, &Node)]) -> Option<Kinship> {
+    if !kinships.contains(&Kinship::NoStart) {
+        return None;
+    }
+
+    let other_counter = kinships.iter().zip(live).find(|(kinship, (_, node))| {
+        **kinship != Kinship::NoStart && (matches!(kinship, Kinship::Start(_)) || is_counter(node))
+    });
+    let joined = other_counter.map_or(Kinship::Start(0), |(kinship, _)| *kinship);
+
+    for (kinship, (_, node)) in kinships.iter_mut().zip(live) {
+        let shares_start_of_zero = joined == Kinship::Start(0) && node.atom == Atom::Integer(0);
+        if *kinship == Kinship::NoStart || shares_start_of_zero {
+            *kinship = joined;
+        }
+    }
+    Some(joined)
 }
 
 const fn is_counter(node: &Node) -> bool {

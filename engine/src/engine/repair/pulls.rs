@@ -1,12 +1,20 @@
 //! The running pulls, and the limits that they share.
 //!
-//! A *pull* fetches changes of one scope from one peer, in responses of limited size, the *windows*. A *check* is a
-//! pull of the documents that are about to expire. Two pulls are *rivals* if they may fetch the same changes.
+//! A *pull* fetches changes of one scope from one peer, in responses of limited size, the *windows*.
 //!
-//! A pull is *paced* if the node has a [`Budget`] for catch-up traffic and the pull must keep to it.
+//! | Kind of pull | Looks for | Started by |
+//! |---|---|---|
+//! | *repair* or full sync | all differences | [`Pulls::begin`] |
+//! | *fetch* | named documents, such as the dependencies of a push | [`Pulls::fetch`] |
+//! | *check* | renewals of documents that are about to expire | [`Pulls::start_check`] |
 //!
-//! A *repair* or full sync looks for all differences, and a *fetch* asks for named documents. A *far* peer is in
-//! another zone. *Hints* are a peer's cheap guess at what differs, which a repair tries before it compares digests.
+//! A pull holds a queue of tasks. [`Pulls::drive`] sends them as requests, [`Pulls::on_window`] passes an answer to the
+//! replica, and [`Pulls::on_delivered`] lets the task continue once that is stored. The pull ends when it has no task
+//! left, when it expires, or with its session. A repair first asks for *hints*, the peer's cheap guess at what differs,
+//! and compares digests only if those do not suffice.
+//!
+//! Two pulls are *rivals* if they may fetch the same changes. A repair or full sync from a *far* peer, which is in
+//! another zone, is *catch-up traffic*. It is *paced* if the operator has capped that traffic with a [`Budget`].
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -45,6 +53,7 @@ pub(super) struct Pulls {
 }
 
 impl Pulls {
+    /// Sets the cap on catch-up traffic. `None` removes it.
     pub(super) fn cap(&mut self, bytes_per_second: Option<NonZeroU64>, window_bytes: usize) {
         self.budget = bytes_per_second.map(|rate| Budget::new(rate, window_bytes));
     }
@@ -106,7 +115,7 @@ impl Pulls {
         assert!(pull.seeks_all_differences(), "fetches and checks start by their own limits");
 
         if let Some(budget) = &self.budget
-            && is_capped(cx, &pull)
+            && is_catch_up_traffic(cx, &pull)
             && cx.sessions.takes_hints(pull.session)
         {
             cx.send_hint(pull.session, &pull.scope, &Hint::LimitWindows { bytes: budget.window_bytes() });
@@ -114,6 +123,7 @@ impl Pulls {
         self.pulls.push(pull);
     }
 
+    /// Starts the expiry check with the number `check`, unless too many run, or one of this scope from this peer.
     pub(super) fn start_check<'a>(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -177,6 +187,7 @@ impl Pulls {
         }
     }
 
+    /// Passes an answer to the replica. `next` is the peer's cursor, if it has more.
     pub(super) fn on_window(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -196,7 +207,7 @@ impl Pulls {
 
         planted!(cx.faults, WindowTruncated, let next = None);
         if let Some(budget) = &mut self.budget
-            && is_capped(cx, pull)
+            && is_catch_up_traffic(cx, pull)
         {
             budget.on_window(changes.iter().map(changes_bytes).sum());
         }
@@ -206,6 +217,7 @@ impl Pulls {
         cx.replica.receive(peer, Origin::Repair, changes, Some(ticket), now, cx.stats);
     }
 
+    /// The replica has finished with the window that has this ticket.
     pub(super) fn on_delivered(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -218,6 +230,8 @@ impl Pulls {
         }
     }
 
+    /// The replica has searched a local log for the peer's heads. `landmarks` are earlier changes that the peer may
+    /// know, or `None` if this node holds all that the peer has of the document.
     pub(super) fn on_searched(
         &mut self,
         ticket: Ticket,
@@ -230,6 +244,7 @@ impl Pulls {
         }
     }
 
+    /// A part of a frame has arrived, so the session's pulls wait longer for their answers.
     pub(super) fn on_arriving(&mut self, session: SessionId, now: Instant) {
         for pull in &mut self.pulls {
             if pull.session == session {
@@ -280,11 +295,12 @@ impl Pulls {
     fn send_requests(&mut self, cx: &mut Context<'_, impl Document>, index: usize, now: Instant) {
         let is_paced = self.is_paced(cx, &self.pulls[index]);
         while let Some(task) = self.next_task(cx, index, is_paced, now) {
+            // A task that needs a search of local logs waits for `on_searched`.
             let Some(mut task) = requests::search_first(cx, &mut self.pulls[index], task) else { continue };
 
             // A paced pull can take hours, so only another paced pull leaves documents to it.
             let is_rival = |pull: &Pull| !pull.is_stalled(now) && (is_paced || !self.is_paced(cx, pull));
-            if self.skip_long_transfers(&mut task, is_rival) {
+            if self.leave_documents_to_rivals(&mut task, is_rival) {
                 self.pulls[index].is_complete = false;
             }
 
@@ -305,7 +321,7 @@ impl Pulls {
         }
     }
 
-    /// Takes a pull's next task. While the budget is spent, a paced pull only compares, and its fetches wait.
+    /// Takes a pull's next task. While the budget is spent, a paced pull only compares, and asks for no window.
     fn next_task(
         &mut self,
         cx: &Context<'_, impl Document>,
@@ -315,10 +331,10 @@ impl Pulls {
     ) -> Option<PullTask> {
         let free_at = self.budget.as_ref().map_or(now, Budget::free_at);
         let must_wait = is_paced && free_at > now;
-        let fetches_max = if must_wait { 0 } else { self.fetches_max(cx, index) };
+        let windows_max = if must_wait { 0 } else { self.windows_max(cx, index) };
 
         let pull = &mut self.pulls[index];
-        let task = pull.next_task(fetches_max);
+        let task = pull.next_task(windows_max);
         if must_wait && task.is_none() && pull.has_queued_fetches() {
             pull.rest_until(free_at);
             self.resume_at = Some(free_at);
@@ -326,8 +342,9 @@ impl Pulls {
         task
     }
 
-    /// The fetches that the peer can serve and this node can take at once. It assumes equal limits on both.
-    fn fetches_max(&self, cx: &Context<'_, impl Document>, index: usize) -> usize {
+    /// How many windows the pull may await at once: what the peer can serve and this node can queue, minus those of the
+    /// session's other pulls. It assumes equal limits on both nodes.
+    fn windows_max(&self, cx: &Context<'_, impl Document>, index: usize) -> usize {
         let limits = &cx.config.limits;
         let fitting = limits.incoming_bytes.min(limits.persist_bytes) / limits.window_bytes.max(1) / QUEUE_SHARE;
         let per_session = limits.serves_per_peer.min(fitting);
@@ -338,8 +355,8 @@ impl Pulls {
         per_session.saturating_sub(taken_by_others).max(FETCHES_FIRST)
     }
 
-    /// Removes the documents that a rival pull is transferring, and returns whether there were any.
-    fn skip_long_transfers(&self, task: &mut PullTask, is_rival: impl Fn(&Pull) -> bool) -> bool {
+    /// Removes the documents that a rival pull is fetching in several windows, and returns whether there were any.
+    fn leave_documents_to_rivals(&self, task: &mut PullTask, is_rival: impl Fn(&Pull) -> bool) -> bool {
         let PullTask::Documents { documents, .. } = task else { return false };
         let active = self.pulls.iter().filter(|pull| is_rival(pull));
         let transferred: BTreeSet<&DocumentId> = active.flat_map(Pull::long_transfers).collect();
@@ -350,7 +367,7 @@ impl Pulls {
     }
 
     fn is_paced(&self, cx: &Context<'_, impl Document>, pull: &Pull) -> bool {
-        self.budget.is_some() && is_capped(cx, pull)
+        self.budget.is_some() && is_catch_up_traffic(cx, pull)
     }
 
     fn next_request(&mut self) -> u32 {
@@ -372,7 +389,7 @@ fn count_repair_once(cx: &mut Context<'_, impl Document>, pull: &mut Pull, sent:
     cx.emit(Event::RepairStarted { peer: pull.peer, scope: pull.scope.clone() });
 }
 
-/// Whether the cap, if there is one, applies to the pull. The dependencies of a push are not catch-up traffic.
-fn is_capped(cx: &Context<'_, impl Document>, pull: &Pull) -> bool {
+/// Whether the cap, if there is one, applies to the pull. It never delays a fetch or a check.
+fn is_catch_up_traffic(cx: &Context<'_, impl Document>, pull: &Pull) -> bool {
     pull.seeks_all_differences() && sources::is_far(cx, pull.peer)
 }

@@ -1,5 +1,14 @@
 //! Writes and removes stored values. `docs/decisions/stored-values.md` states the laws.
 //!
+//! A *stored value* is a document's JSON on disk, which spares a read from building the document. It is *rendered* from
+//! the content, and stored on one of three occasions:
+//!
+//! | Occasion | Method |
+//! |---|---|
+//! | with a local edit, if the value is small | `value_after_edit`, then `replace_value` |
+//! | with a peer's change that creates the document | `value_after_admission`, then `replace_value` |
+//! | later, at the driver's request, once the document is quiet | `store_value` |
+//!
 //! A *record* is the stored summary of a document. Every write of a record comes with a new value or with the removal
 //! of the old one. Batches become durable in order, and a refused batch takes all later ones with it. So a durable
 //! value always belongs to the durable record.
@@ -21,8 +30,8 @@ use crate::stats::Stats;
 const WITH_EDIT_BYTES_MAX: usize = 4 << 10;
 /// The same for a document that is being edited: its value will soon be outdated, and reads find it in the cache.
 const WITH_RECENT_EDIT_BYTES_MAX: usize = 512;
-/// A value is also stored with a change of at least this fraction of it, such as a creation.
-const CHANGE_SHARE: usize = 2;
+/// A larger value is stored too if it has at most this many times the size of its change, as after a creation.
+const VALUE_TO_CHANGE_RATIO_MAX: usize = 2;
 /// No value is stored with a change larger than this. Rendering would delay other documents, and the first edit would
 /// turn half of the document's bytes into garbage.
 const WITH_CHANGE_BYTES_MAX: usize = 16 << 10;
@@ -47,6 +56,7 @@ impl<D: Document> Documents<D> {
     }
 
     /// The value after a local edit whose last change is `chunk`, if it is small enough to be stored with it.
+    /// `is_recent` says that the document was pushed a moment ago, and so is probably being edited.
     pub(crate) fn value_after_edit(
         &mut self,
         key: &DocKey,
@@ -58,7 +68,7 @@ impl<D: Document> Documents<D> {
             return None;
         }
         let small_bytes_max = if is_recent { WITH_RECENT_EDIT_BYTES_MAX } else { WITH_EDIT_BYTES_MAX };
-        let bytes_max = small_bytes_max.max(chunk.len() * CHANGE_SHARE);
+        let bytes_max = small_bytes_max.max(chunk.len() * VALUE_TO_CHANGE_RATIO_MAX);
 
         // A value that was too large last time probably still is.
         let open = self.cache.get(key)?;
@@ -78,15 +88,14 @@ impl<D: Document> Documents<D> {
 
     fn render_if_quick(&mut self, key: &DocKey, bytes_max: usize, stats: &mut Stats) -> Option<Rendered> {
         let content = self.content(key)?;
-        let is_slow = catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
-        if is_slow { None } else { self.render(key, bytes_max, stats) }
+        if is_slow_to_render(content)? { None } else { self.render(key, bytes_max, stats) }
     }
 
     /// The value after a peer's change, if that is the document's first one and can be verified without building the
     /// document.
     pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
         let open = self.cache.get(key)?;
-        // A waiter may be a replay, which reads must not overtake.
+        // A queued request may be the replay of a late edit, which reads of a stored value would overtake.
         if !open.waiters.is_empty() {
             return None;
         }
@@ -96,8 +105,10 @@ impl<D: Document> Documents<D> {
         if is_due { first_value::<D>(chunk) } else { None }
     }
 
-    /// Adds only a value to the open batch, for which nothing waits. Returns the size of the value, zero if it is too
-    /// large, or `None` if it cannot be stored now or is stored already.
+    /// Adds the document's value to the open batch, without a record. No request waits for that write.
+    ///
+    /// Returns the size of the value, or `None` if it cannot be stored now or is stored already. Returns zero if it
+    /// exceeds `bytes_max` or is slow to render; `usize::MAX` lifts both limits.
     pub(crate) fn store_value(
         &mut self,
         store: &mut Store,
@@ -110,9 +121,10 @@ impl<D: Document> Documents<D> {
             return None;
         }
 
+        // A job may already have rendered the value for a read.
         let rendered = open.rendered.take();
         let content = open.content_mut()?;
-        let is_too_slow = bytes_max < usize::MAX && catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()?;
+        let is_too_slow = bytes_max < usize::MAX && is_slow_to_render(content)?;
         let value = match rendered {
             Some(rendered) => Some(*rendered),
             None if is_too_slow => None,
@@ -188,6 +200,11 @@ impl<D: Document> Documents<D> {
         };
         rendered
     }
+}
+
+/// Whether rendering would take too long for the engine's task. Returns `None` after a panic.
+fn is_slow_to_render<D: Document>(content: &mut D) -> Option<bool> {
+    catch_unwind(AssertUnwindSafe(|| content.is_slow(None))).ok()
 }
 
 /// The value of a document that consists of this one change, if that can be had without building it.

@@ -10,6 +10,15 @@
 //! counter late in the log therefore reveals a change that is concurrent with early ones. A *page* is a run of stored
 //! changes, and the *cut* is the point up to which the base replaces them. The sweep that starts trims keeps its
 //! backoff in the document's `marks`.
+//!
+//! For example, the first page has the counters 1 to 100, and a change of the second builds on 60. The base after the
+//! first page then replaces only changes whose counters are below 60.
+//!
+//! One trim runs at a time. After `start_trim`, each page takes these steps:
+//!
+//! 1. `load_next_page` asks storage for its rows.
+//! 2. `on_trim_loaded` lends the [`Trimmer`] to a job, and `on_trim_page` takes it back.
+//! 3. If the job has made a base, `commit_trim` writes it, and `on_trimmed` continues once it is durable.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,10 +44,10 @@ const PAGE_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(super) struct Trim<D> {
     pub(super) key: DocKey,
-    /// Tells this trim's loads and verdicts from those of an abandoned one.
+    /// Tells this trim's loads and jobs from those of an abandoned one.
     number: u64,
     /// The lowest counter that changes appended during the trim build on.
-    appended_op: u64,
+    lowest_appended_op: u64,
     /// None while a job has it.
     trimmer: Option<Box<Trimmer<D>>>,
 }
@@ -46,24 +55,35 @@ pub(super) struct Trim<D> {
 /// The part of a trim that goes from job to job.
 #[derive(Debug)]
 pub(crate) struct Trimmer<D> {
+    /// The name from which the document's genesis derives.
     genesis: DocumentId,
     /// The document's base when the trim began.
-    from: Rank,
+    old_base: Rank,
     /// The most leading changes that the new base may replace.
     target: u32,
-    /// Changes that must stay, and so lower the target.
+    /// The changes whose time to live is being counted down. They must stay, and so lower the target.
     pinned: Vec<ChangeHash>,
     /// The length of the log when the trim began.
     changes: u32,
+    /// The changes from this log index on have yet to pass their trial.
     verified: u32,
     /// How many changes the first pass has read.
     surveyed: u32,
-    /// End and lowest counter of each unapplied page.
-    pages: VecDeque<(u32, u64)>,
+    /// The pages that the first pass has read, and the second has yet to apply.
+    pages: VecDeque<SurveyedPage>,
     /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
-    found: Option<NextBase>,
+    next_base: Option<NextBase>,
     faults: Faults,
+}
+
+/// What the first pass has learned about a page.
+#[derive(Debug)]
+struct SurveyedPage {
+    /// The log index after its last change.
+    end: u32,
+    /// The lowest counter that its changes build on.
+    lowest_op: u64,
 }
 
 /// A base that a job has made, and that waits to be stored.
@@ -71,7 +91,7 @@ pub(crate) struct Trimmer<D> {
 struct NextBase {
     base: Base,
     /// The base is valid for changes that build on a higher counter than this.
-    limit_op: u64,
+    last_replaced_op: u64,
     /// The image for loads that begin at the base.
     image: Option<Image>,
 }
@@ -96,22 +116,22 @@ impl<D: Document> Trimmer<D> {
 
         self.surveyed = changes.last()?.order + 1;
         let lowest_op = headers.iter().map(|header| header.start_op.saturating_sub(1)).min()?;
-        self.pages.push_back((self.surveyed, lowest_op));
+        self.pages.push_back(SurveyedPage { end: self.surveyed, lowest_op });
         Some(())
     }
 
     /// The second pass: applies the page, and makes a base as late in the log as the other pages allow.
     fn apply(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
-        let root = D::genesis_hash(&self.genesis);
-        let (base, rows) = Base::split(rows, &root);
+        let genesis_hash = D::genesis_hash(&self.genesis);
+        let (base, rows) = Base::split(rows, &genesis_hash);
         let snapshot = base.as_ref().map(|base| &base.snapshot);
         let (log, document) = match self.applied.take() {
             Some(applied) => applied,
-            None => (log_at(&root, snapshot), content_at::<D>(&self.genesis, snapshot).ok()?),
+            None => (log_at(&genesis_hash, snapshot), content_at::<D>(&self.genesis, snapshot).ok()?),
         };
 
         let (changes, headers) = read_from::<D>(rows, u32::try_from(log.len()).ok()?)?;
-        let (end, _) = self.pages.pop_front()?;
+        let end = self.pages.pop_front()?.end;
         let mut log = extend_log::<D>(log, &changes, &headers, Faults::default())?;
         if log.len() != end as usize {
             return None;
@@ -119,10 +139,11 @@ impl<D: Document> Trimmer<D> {
 
         // The cut must stay below all that the later pages build on. Once it can reach the target, they need not be
         // applied.
-        let later_op = self.pages.iter().map(|(_, op)| *op).min().unwrap_or(u64::MAX);
-        let (limit, limit_op) = log.below_op(later_op, self.target as usize);
-        let cut = log.cut(log.len() - limit);
-        if limit == self.target as usize {
+        let later_op = self.pages.iter().map(|page| page.lowest_op).min().unwrap_or(u64::MAX);
+        let (replaceable_changes, last_replaced_op) = log.below_op(later_op, self.target as usize);
+        let kept_changes = log.len() - replaceable_changes;
+        let cut = log.cut(kept_changes);
+        if replaceable_changes == self.target as usize {
             self.pages.clear();
         }
 
@@ -138,10 +159,10 @@ impl<D: Document> Trimmer<D> {
             // The changes are deleted next, so the base has to load.
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
-            self.found = Base::new(Snapshot { cut, kept }, &log).map(|base| {
+            self.next_base = Base::new(Snapshot { cut, kept }, &log).map(|base| {
                 let is_last_base = self.pages.is_empty();
                 let image = if is_last_base { Image::from_document(&mut document, self.faults) } else { None };
-                NextBase { base, limit_op, image }
+                NextBase { base, last_replaced_op, image }
             });
         }
         self.applied = Some((log, document));
@@ -162,7 +183,7 @@ impl<D: Document> Retained<D> {
 
         let trimmer = Trimmer {
             genesis: store.genesis(&record.id),
-            from: record.base,
+            old_base: record.base,
             target,
             pinned: record.countdowns.iter().flat_map(|countdowns| countdowns.changes()).collect(),
             changes: record.changes,
@@ -170,11 +191,11 @@ impl<D: Document> Retained<D> {
             surveyed: record.base.changes,
             pages: VecDeque::new(),
             applied: None,
-            found: None,
+            next_base: None,
             faults: store.faults(),
         };
         let number = store.outbox.next_number();
-        self.trim = Some(Trim { key, number, appended_op: u64::MAX, trimmer: Some(Box::new(trimmer)) });
+        self.trim = Some(Trim { key, number, lowest_appended_op: u64::MAX, trimmer: Some(Box::new(trimmer)) });
         self.load_next_page(store);
     }
 
@@ -183,9 +204,9 @@ impl<D: Document> Retained<D> {
         let Some(Trim { key, number, trimmer: Some(trimmer), .. }) = &self.trim else { return };
         let query = if trimmer.surveyed < trimmer.changes {
             changes_between(key, trimmer.surveyed, trimmer.changes, PAGE_BYTES.min(store.limits().window_bytes))
-        } else if let Some((end, _)) = trimmer.pages.front() {
+        } else if let Some(SurveyedPage { end, .. }) = trimmer.pages.front() {
             let applied = trimmer.applied.as_ref().and_then(|(log, _)| u32::try_from(log.len()).ok());
-            changes_between(key, applied.unwrap_or(trimmer.from.rows().start), *end, usize::MAX)
+            changes_between(key, applied.unwrap_or(trimmer.old_base.rows().start), *end, usize::MAX)
         } else {
             self.trim = None;
             return;
@@ -201,7 +222,7 @@ impl<D: Document> Retained<D> {
     /// Notes a change that arrives during the trim. A base must keep the values that it refers to.
     pub(crate) fn on_appended(&mut self, key: DocKey, header: &ChangeHeader) {
         if let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) {
-            trim.appended_op = trim.appended_op.min(header.start_op.saturating_sub(1));
+            trim.lowest_appended_op = trim.lowest_appended_op.min(header.start_op.saturating_sub(1));
         }
     }
 
@@ -227,7 +248,7 @@ impl<D: Document> Retained<D> {
         };
 
         let key = trim.key;
-        let has_base = trimmer.found.is_some();
+        let has_base = trimmer.next_base.is_some();
         self.trim = Some(Trim { trimmer: Some(trimmer), ..trim });
         if has_base {
             open.push_task(key, &id, Task::CommitTrim);
@@ -239,11 +260,11 @@ impl<D: Document> Retained<D> {
     /// Replaces the trimmed changes with the base that was found, unless the log has come to need them.
     pub(crate) fn commit_trim(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) else { return };
-        let found = trim.trimmer.as_mut().and_then(|trimmer| trimmer.found.take());
-        let Some(NextBase { base, limit_op, image }) = found else { return };
+        let found = trim.trimmer.as_mut().and_then(|trimmer| trimmer.next_base.take());
+        let Some(NextBase { base, last_replaced_op, image }) = found else { return };
 
         // A change that has arrived meanwhile may build on what the base drops, and a quarantine needs the whole log.
-        let is_valid = trim.appended_op > limit_op;
+        let is_valid = trim.lowest_appended_op > last_replaced_op;
         match store.index().record(&key) {
             Some(record) if is_valid && record.quarantined == 0 => {
                 open.replace_with_base(store, key, record, &base, image)

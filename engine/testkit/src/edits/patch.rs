@@ -1,4 +1,7 @@
-//! Random patches that usually apply.
+//! Random patches that usually apply: JSON Patches, merge patches and increments.
+//!
+//! Each is drawn from the document's present value, so that its pointers name places that exist. The *oracle* is the
+//! tests' own implementation of these edits. `chance(n)` is true `n` times in a thousand.
 
 use serde_json::{Map, Value, json};
 
@@ -8,6 +11,32 @@ use crate::draw::Draw;
 
 /// Patches insert only into containers whose pointer has fewer tokens than this.
 const LEVEL_MAX: usize = 8;
+/// How deeply a new value may nest.
+const VALUE_LEVELS: usize = 2;
+
+/// The operations of a JSON Patch.
+#[derive(Clone, Copy)]
+enum OperationName {
+    Add,
+    Remove,
+    Replace,
+    Move,
+    Copy,
+    Test,
+}
+
+impl OperationName {
+    fn draw(draw: &mut Draw) -> Self {
+        match draw.between(0, 100) {
+            0..35 => Self::Add,
+            35..55 => Self::Remove,
+            55..70 => Self::Replace,
+            70..80 => Self::Move,
+            80..90 => Self::Copy,
+            _ => Self::Test,
+        }
+    }
+}
 
 /// Draws up to `count` JSON Patch operations, and stops after the first that fails.
 pub(super) fn operations(draw: &mut Draw, base: &Value, count: usize) -> Vec<Value> {
@@ -27,28 +56,30 @@ pub(super) fn operations(draw: &mut Draw, base: &Value, count: usize) -> Vec<Val
 fn operation(draw: &mut Draw, value: &Value) -> Value {
     let pointers = pointers(value);
     // A large document always gets a removal, so that it stops growing.
-    let drawn = if oracle::nodes(value) > NODES_MANY { 40 } else { draw.between(0, 100) };
-    if pointers.is_empty() || drawn < 35 {
-        let path = insertion_pointer(draw, value);
-        return json!({ "op": "add", "path": path, "value": values::value(draw, 2) });
-    }
+    let drawn = if oracle::nodes(value) > NODES_MANY { OperationName::Remove } else { OperationName::draw(draw) };
+    let kind = if pointers.is_empty() { OperationName::Add } else { drawn };
 
-    let pointer = draw.pick(&pointers).clone();
-    match drawn {
-        35..55 => json!({ "op": "remove", "path": pointer }),
-        55..70 => json!({ "op": "replace", "path": pointer, "value": values::value(draw, 2) }),
-        70..80 => {
+    let pointer =
+        if matches!(kind, OperationName::Add) { insertion_pointer(draw, value) } else { draw.pick(&pointers).clone() };
+    match kind {
+        OperationName::Add => json!({ "op": "add", "path": pointer, "value": values::value(draw, VALUE_LEVELS) }),
+        OperationName::Remove => json!({ "op": "remove", "path": pointer }),
+        OperationName::Replace => {
+            json!({ "op": "replace", "path": pointer, "value": values::value(draw, VALUE_LEVELS) })
+        }
+        OperationName::Move => {
             // A move resolves its destination after it has removed the source.
             let mut without = value.clone();
             let removal = json!({ "op": "remove", "path": pointer });
             let _ = apply(&mut without, &removal, 0);
             json!({ "op": "move", "from": pointer, "path": insertion_pointer(draw, &without) })
         }
-        80..90 => {
+        OperationName::Copy => {
+            // The empty pointer copies the whole document.
             let from = if draw.chance(50) { String::new() } else { pointer };
             json!({ "op": "copy", "from": from, "path": insertion_pointer(draw, value) })
         }
-        _ => {
+        OperationName::Test => {
             let found = value.pointer(&pointer).map(|found| maybe_as_float(draw, found));
             json!({ "op": "test", "path": pointer, "value": found })
         }
@@ -57,10 +88,10 @@ fn operation(draw: &mut Draw, value: &Value) -> Value {
 
 /// Sometimes turns an integer into the equal float.
 fn maybe_as_float(draw: &mut Draw, value: &Value) -> Value {
-    const EXACT: i32 = 1 << 20;
+    const MAGNITUDE_MAX: i32 = 1 << 20;
     if let Some(number) = value.as_i64()
         && let Ok(number) = i32::try_from(number)
-        && (-EXACT..EXACT).contains(&number)
+        && (-MAGNITUDE_MAX..MAGNITUDE_MAX).contains(&number)
         && draw.chance(500)
     {
         return f64::from(number).into();
@@ -68,13 +99,13 @@ fn maybe_as_float(draw: &mut Draw, value: &Value) -> Value {
     value.clone()
 }
 
-/// A merge patch that names at least one field.
+/// A merge patch that names at least one field. It removes, replaces, patches or skips each field of `base`.
 pub(super) fn merge(draw: &mut Draw, base: &Value) -> Value {
     let mut patch = Map::new();
     for (key, field) in base.as_object().into_iter().flatten() {
         let field_patch = match draw.between(0, 10) {
             0 | 1 => Value::Null,
-            2 => values::value(draw, 2),
+            2 => values::value(draw, VALUE_LEVELS),
             3..7 if field.is_object() => merge(draw, field),
             _ => continue,
         };
@@ -82,7 +113,7 @@ pub(super) fn merge(draw: &mut Draw, base: &Value) -> Value {
     }
 
     if patch.is_empty() || draw.chance(400) {
-        patch.insert(values::key(draw), values::value(draw, 3));
+        patch.insert(values::key(draw), values::value(draw, VALUE_LEVELS + 1));
     }
     Value::Object(patch)
 }
@@ -104,6 +135,7 @@ fn insertion_pointer(draw: &mut Draw, value: &Value) -> String {
     let containers = containers(value);
     let (pointer, container) = draw.pick(&containers);
     let token = match container {
+        // An index may equal the length. That appends, and so does `-`.
         Value::Array(elements) => match draw.index(elements.len() + 2) {
             index if index <= elements.len() => index.to_string(),
             _ => "-".to_owned(),

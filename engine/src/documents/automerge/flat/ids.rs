@@ -26,11 +26,17 @@ pub(super) struct Ids {
 }
 
 impl Ids {
-    /// Adds `count` ids from `first` on, and returns the serial of `first`. They must be greater than all others.
+    /// Adds `count` ids from `first` on, and returns the serial of `first`. Returns `None` unless they are
+    /// greater than all others, and their serials fit into four bytes.
     pub(super) fn extend(&mut self, first: Id, count: u32) -> Option<Serial> {
-        let (last, serial) = (self.id(Serial(self.len)), Serial(self.len.checked_add(1)?));
-        (first.counter > 0 && last < first).then_some(())?;
-        if count > 0 && (self.runs.is_empty() || last.plus(1) != Some(first)) {
+        let last = self.id(Serial(self.len));
+        let serial = Serial(self.len.checked_add(1)?);
+        if first.counter == 0 || first <= last {
+            return None;
+        }
+
+        let continues_last_run = !self.runs.is_empty() && last.plus(1) == Some(first);
+        if count > 0 && !continues_last_run {
             self.runs.push((serial, first));
         }
         self.len = self.len.checked_add(count)?;
@@ -42,17 +48,25 @@ impl Ids {
     }
 
     pub(super) fn id(&self, serial: Serial) -> Id {
-        let run = self.runs[..self.runs.partition_point(|(start, _)| *start <= serial)].last();
-        run.map_or(Id::ROOT, |(start, id)| Id { counter: id.counter + (serial.0 - start.0), ..*id })
+        let next_run = self.runs.partition_point(|(start, _)| *start <= serial);
+        let Some((start, first)) = self.runs[..next_run].last() else { return Id::ROOT };
+        Id { counter: first.counter + (serial.0 - start.0), ..*first }
     }
 
+    /// Returns `None` if no run contains the id.
     pub(super) fn serial(&self, id: Id) -> Option<Serial> {
-        let next = self.runs.partition_point(|(_, first)| *first <= id);
-        let (start, first) = self.runs[..next].last().filter(|(_, first)| first.author == id.author)?;
+        let next_run = self.runs.partition_point(|(_, first)| *first <= id);
+        let (start, first) = self.runs[..next_run].last().filter(|(_, first)| first.author == id.author)?;
         let serial = start.0.checked_add(id.counter - first.counter)?;
-        self.runs.get(next).map_or(serial <= self.len, |(end, _)| serial < end.0).then_some(Serial(serial))
+
+        let is_within_run = match self.runs.get(next_run) {
+            Some((next_start, _)) => serial < next_start.0,
+            None => serial <= self.len,
+        };
+        is_within_run.then_some(Serial(serial))
     }
 
+    /// The table's heap bytes.
     pub(super) fn weight(&self) -> usize {
         self.runs.capacity() * size_of::<(Serial, Id)>()
     }

@@ -3,6 +3,16 @@
 //! A *peer* here is an entry of the setting `peers`, which may name several servers. A *seed* is the address of one
 //! server. A seed is *met* once a server has answered there. A *joining* server has not met enough of them to trim.
 //!
+//! [`Seeds::discover`] makes each peer its own seed, and begins this cycle:
+//!
+//! 1. [`Seeds::refresh`] starts a task that looks up all peers.
+//! 2. [`Seeds::handle_resolved`] takes the answer for one peer, and gives the engine the seeds if they have changed.
+//! 3. [`Seeds::handle_looked_up`] follows the last answer, and schedules the next lookup.
+//!
+//! A seed can be an *alias* of a member's address. For example, this server cannot reach the seed `10.0.0.2:7000`, but
+//! a member connects that advertises `b:7000`, which resolves to it. The engine then gets `b:7000` as the seed instead,
+//! and so counts it as met.
+//!
 //! This module also warns the operator of seeds that stay unmet, and of peers that lead only to this server. A
 //! *problem* is a connection error that the API shows.
 
@@ -42,11 +52,11 @@ pub(super) struct Seeds {
     pub(super) own_addresses: LocalAddresses,
     /// The configured peers with their seeds. Empty without [`Seeds::discover`].
     peers: BTreeMap<Address, Peer>,
-    /// Seeds that the engine knows by a member's advertised address instead.
+    /// Maps each seed that is an alias to the member's advertised address.
     aliases: BTreeMap<Address, Address>,
-    /// Seeds at which this server answered last.
+    /// Seeds whose latest answer came from this server itself.
     reached_self: BTreeSet<Address>,
-    /// Advertised addresses at which nothing answered last.
+    /// This server's own advertised addresses whose latest dial has failed.
     pub(super) unanswered: BTreeSet<Address>,
     has_warned_of_unmet: bool,
     /// Peers that are reported because they lead to no other server.
@@ -86,6 +96,7 @@ impl Seeds {
     /// The seeds for the engine, at most [`SEEDS_MAX`]. The peers take turns, so that a large one leaves room for the
     /// others.
     pub(super) fn all(&self) -> Vec<Address> {
+        // The first seeds of all peers come first, then the second ones, and so on.
         let mut ranked: Vec<_> = self.peers.values().flat_map(|peer| peer.seeds.iter().enumerate()).collect();
         ranked.sort_unstable();
 
@@ -116,7 +127,7 @@ impl Seeds {
     pub(super) fn refresh(&mut self, engine: &mut ServerEngine, resolver: &mut Resolver<BoxedNetwork>, now: Instant) {
         self.report_peers_that_are_self(engine);
         self.report_unmet(engine, now);
-        self.resolve_problems(engine);
+        self.clear_problems_of_connected(engine);
 
         if self.look_up_at.take_if(|at| *at <= now).is_some() {
             self.update_aliases(engine, resolver, now);
@@ -126,6 +137,7 @@ impl Seeds {
 
     /// Looks up all peers on a task, which ends with [`Input::LookedUp`].
     fn start_lookup(&mut self, engine: &ServerEngine) {
+        // Find the peers that a member advertises as its WebSocket URL. Only such an address takes no datagrams.
         let advertised = engine.members().flat_map(|member| member.record.addresses.clone());
         self.own_addresses.member_urls =
             advertised.filter(|address| !address.takes_datagrams() && self.peers.contains_key(address)).collect();
@@ -169,7 +181,8 @@ impl Seeds {
         let is_joining = engine.is_joining();
         let Some(known) = self.peers.get_mut(peer) else { return };
         // A member's own URL names one server, so no other can hide behind an address that the answer omits.
-        known.handle_answer(seeds, is_joining && !self.own_addresses.member_urls.contains(peer));
+        let keeps_omitted = is_joining && !self.own_addresses.member_urls.contains(peer);
+        known.handle_answer(seeds, keeps_omitted);
 
         let after = self.all();
         if after == before {
@@ -254,7 +267,8 @@ impl Seeds {
         let mut seeds = self.peers.values().flat_map(|peer| &peer.seeds);
         let all_lead_to_self =
             seeds.all(|seed| self.own_addresses.advertised.contains(seed) || self.reached_self.contains(seed));
-        if !all_lead_to_self || engine.members().nth(1).is_some() {
+        let knows_other_member = engine.members().nth(1).is_some();
+        if !all_lead_to_self || knows_other_member {
             return Vec::new();
         }
 
@@ -282,9 +296,9 @@ impl Seeds {
         }
     }
 
-    /// Resolves the problems of addresses whose member has connected from its side. Otherwise the earlier error would
+    /// Clears the problems of addresses whose member has connected from its side. Otherwise the earlier error would
     /// come back when that stream ends.
-    fn resolve_problems(&self, engine: &ServerEngine) {
+    fn clear_problems_of_connected(&self, engine: &ServerEngine) {
         let wall = (self.wall)();
         for problem in self.links.problems(wall) {
             let address = Address::from(problem.address.as_str());
@@ -346,10 +360,11 @@ fn alias_targets(engine: &ServerEngine, aliases: &BTreeMap<Address, Address>) ->
 }
 
 impl Peer {
-    /// DNS often omits servers that are down. A joining server keeps waiting for them, since they may hold the data.
-    fn handle_answer(&mut self, mut seeds: BTreeSet<Address>, is_joining: bool) {
+    /// Replaces the seeds with the answer of a lookup. DNS often omits servers that are down. A joining server
+    /// `keeps_omitted` seeds and waits for them, since they may hold the data.
+    fn handle_answer(&mut self, mut seeds: BTreeSet<Address>, keeps_omitted: bool) {
         self.largest_answer = self.largest_answer.max(seeds.len());
-        if is_joining && seeds.len() < self.largest_answer {
+        if keeps_omitted && seeds.len() < self.largest_answer {
             let room = SEEDS_MAX.saturating_sub(seeds.len());
             let omitted: Vec<Address> = self.seeds.difference(&seeds).take(room).cloned().collect();
             seeds.extend(omitted);

@@ -1,4 +1,10 @@
-//! The one path of a single edit to the driver.
+//! Sends a single edit to the driver, and waits for its outcome.
+//!
+//! The driver has two inputs for this. Its *commands* keep their order with reads and queries, but carry no option
+//! except the editor. Its *queue of edits* carries all options. A [`Submission`] chooses between them.
+//!
+//! A response needs a signed causal token that *covers* the request's edits, which means that it names them. The
+//! request's [`CausalContext`] collects the edits for that. For the first one, the driver can sign the token at once.
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::Editor;
@@ -59,7 +65,8 @@ pub(super) async fn submit(
     request: EditRequest,
     submission: Submission,
 ) -> Result<Submitted, Stopped> {
-    let (options, received) = match submission {
+    // `base_token` is what the client has sent, to which the driver adds this edit.
+    let (options, base_token) = match submission {
         Submission::InOrder(editor) => return submit_command(channels, request, editor).await,
         Submission::Queued(options) => (options, None),
         Submission::Covered(options) => (options, CausalContext::before_first_edit()),
@@ -73,11 +80,11 @@ pub(super) async fn submit(
 
     let document = request.document.clone();
     let (answer, answered) = oneshot::channel();
-    let edit = SingleEdit { request, options, token: received.clone(), answer };
+    let edit = SingleEdit { request, options, token: base_token.clone(), answer };
     channels.send_edit(edit).await?;
 
     let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
-    let sealed = received.zip(token).map(|(base, token)| SealedEdit { base, token });
+    let sealed = base_token.zip(token).map(|(base, token)| SealedEdit { base, token });
     CausalContext::record_covered_edit(&document, &outcome, sealed);
     Ok(Submitted { outcome, total })
 }

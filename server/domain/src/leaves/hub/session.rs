@@ -16,6 +16,14 @@
 //! A denial can make the leaf *sign out*, which removes the cluster's data from it. The *roster* is the
 //! replicated list of leaves, and a *run* is one start of a process.
 //!
+//! A cluster that was restored from a backup may have lost the leaf's token or edits, and the leaf must learn that
+//! before it signs out. Its greeting therefore has two clues:
+//!
+//! | Clue | Conclusion |
+//! |---|---|
+//! | `token_actor`, an author of the token's record | If it is purged, an unknown token was deleted, and else lost. |
+//! | `last_push`, the leaf's last confirmed change | If this server lacks it, the cluster has lost edits. |
+//!
 //! This file admits or denies a leaf, and [`HubSession`] serves it in between. Rights are checked concurrently with
 //! requests, so a stalled leaf cannot delay its revocation.
 
@@ -57,6 +65,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a hello is closed after this many newer connections.
 const HANDSHAKES_MAX: u64 = 1_024;
 const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most servers that the hub names to a leaf.
 const SERVERS_MAX: usize = 16;
 /// What a hello or a login is charged to its user's budget of server time.
 const ACCOUNT_COST: Duration = Duration::from_millis(50);
@@ -136,6 +145,7 @@ impl Services {
             }
         };
 
+        // Only a leaf that greets knows progress reports, which keep a slow link from counting as silent.
         link.has_progress = greeting.is_some();
         let Err(problem) = tokio::select! {
             biased;
@@ -152,13 +162,13 @@ impl Services {
 
     async fn receive_hello(&self, link: &mut Link) -> Result<(Hello, Option<Greeting>), Problem> {
         self.connections.send_modify(|count| *count += 1);
-        let last = *self.connections.borrow() + HANDSHAKES_MAX;
+        let displaced_at = *self.connections.borrow() + HANDSHAKES_MAX;
         let mut connections = self.connections.subscribe();
 
         let bytes = tokio::select! {
             biased;
             bytes = timeout(HELLO_TIMEOUT, link.receive_bytes(HELLO_BYTES_MAX)) => bytes.map_err(|_| timed_out())??,
-            _ = connections.wait_for(|count| *count >= last) => return Err(Problem::Busy),
+            _ = connections.wait_for(|count| *count >= displaced_at) => return Err(Problem::Busy),
         };
         decode_extended(&bytes)
     }
@@ -185,7 +195,7 @@ impl Services {
         let access = self.leaf_tokens.access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
 
-        // A hello counts as work, so a user who keeps reconnecting is slowed down.
+        // A hello waits for its turn and is charged like a request, which slows down a user who keeps reconnecting.
         drop(budget.turn().await);
         budget.charge(ACCOUNT_COST);
 
@@ -194,7 +204,8 @@ impl Services {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
         };
         let (cluster, me, is_member, runs) = self.store.handle().query(query).await?;
-        let rights = self.rights(cluster, &access, greeting.is_some());
+        let knows_grants = greeting.is_some();
+        let rights = self.rights(cluster, &access, knows_grants);
         let readable = rights.readable.clone();
 
         let leaf = Leaf {
@@ -221,14 +232,15 @@ impl Services {
             });
         }
 
-        let session = format!("{}.{}", me.boot, self.store.fresh_id());
+        let session_id = format!("{}.{}", me.boot, self.store.fresh_id());
         let run = greeting.map(|greeting| greeting.run.as_str());
         let selection = Arc::new(hello.collections);
-        let roster_entry = RosterEntry::new(&self.store, &self.clock, leaf, session, run, selection.clone());
+        let roster_entry = RosterEntry::new(&self.store, &self.clock, leaf, session_id, run, selection.clone());
         let by = Requester { access: access.documents, readable, node, selection };
         let session =
             HubSession { hub: self, by, from, roster_entry, budget, rights: watch::Sender::new(rights), welcome };
 
+        // This check comes last, because the session writes the audit entry.
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
             return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
@@ -236,6 +248,7 @@ impl Services {
         Ok(session)
     }
 
+    /// What the leaf may hold. `records` is the checksum by which it notices that its copies of records are outdated.
     fn rights(&self, cluster: ClusterId, access: &LeafAccess, knows_grants: bool) -> Rights {
         let readable = syncable_documents(&access.documents, knows_grants);
         let grant = Grant {
@@ -295,23 +308,23 @@ impl Services {
         tracing::debug!(%problem, "a leaf session ended");
 
         let query = |engine: &ServerEngine, _| {
-            let is_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
-            (engine.cluster(), is_complete(engine), is_purged)
+            let is_token_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
+            (engine.cluster(), is_complete(engine), is_token_purged)
         };
-        let Ok((cluster, is_complete, is_purged)) = self.store.handle().query(query).await else { return };
+        let Ok((cluster, has_all_data, is_token_purged)) = self.store.handle().query(query).await else { return };
         // If the cluster has purged an author of the token's document, it has deleted the token and not lost it.
-        let problem = if problem == TokenUnknown && is_purged == Some(true) { TokenDeleted } else { problem };
+        let problem = if problem == TokenUnknown && is_token_purged == Some(true) { TokenDeleted } else { problem };
 
         // A sign-out removes the leaf's data, so an unknown token causes one only if no other server can know it. A new
-        // server knows no members yet and would count as complete, but it has no users.
+        // server knows no members yet and would seem to have all data, but it has no users.
         let has_users = self.store.directory().users().len() > 0;
         let signs_out =
             matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
-                || (problem == TokenUnknown && is_complete && has_users);
+                || (problem == TokenUnknown && has_all_data && has_users);
 
         // The leaf would take a storage problem for one of its own disk.
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
-        let addendum = if problem == TokenUnknown && is_purged == Some(false) {
+        let addendum = if problem == TokenUnknown && is_token_purged == Some(false) {
             Some(Addendum::TokenLost)
         } else if is_push_lost {
             Some(Addendum::PushLost)

@@ -2,6 +2,13 @@
 //!
 //! This runs on the server that has the container. The *link* leads to the client, through the *entry server* that the
 //! client talks to. A stream is *cut* if it ends before its process does, as after a disconnect.
+//!
+//! [`Stream::run`] copies in both directions at once. The end of the output ends the stream, and decides its last
+//! event. The output of a command lasts until its input is shut down, so a command ends in three steps:
+//!
+//! 1. The output yields [`Chunk::Finished`], and `copy_output` notifies `copy_input`.
+//! 2. `copy_input` shuts the input down.
+//! 3. The output ends, and `last_event` asks for the exit code.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,12 +32,12 @@ use crate::spaces::condition::AutoStop;
 const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit code after `SIGKILL`, with which the commands of a container end when it stops.
 const KILLED: i64 = 137;
-const OUTPUT_CUT: &str = "the command did not read all its input, so Podman may have cut its output";
+const OUTPUT_INCOMPLETE: &str = "the command did not read all its input, so Podman may have cut its output";
 
 /// What precedes the output.
 pub(super) struct Greeting {
     pub(super) events: Vec<Event>,
-    /// The replay of a terminal that is resumed; otherwise empty.
+    /// What a resumed terminal has last printed; otherwise empty.
     pub(super) recent_output: Vec<u8>,
     /// The client resumes a terminal, whose program should draw its screen again.
     pub(super) is_resumed: bool,
@@ -61,7 +68,8 @@ pub(super) struct Stream<'a> {
     generation: u64,
     /// The client has sent any input.
     has_input: AtomicBool,
-    /// A socket reports a reset once. If a write has seen it, the output ends as if nothing had happened.
+    /// A write of input has met a connection reset. A socket reports that only once, so the output will seem to end
+    /// normally.
     was_reset: AtomicBool,
     /// The command has ended, and its output lasts until the input is shut down.
     finished: Notify,
@@ -104,7 +112,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// A log that is followed does not keep a space from being idle.
+    /// Notes that the space is in use, which delays its stop for idleness. Reading its log does not count.
     fn record_traffic(&self) {
         if !matches!(self.request.open, Open::Logs { .. }) {
             self.server.local.record_traffic(&self.request.space_id);
@@ -131,17 +139,18 @@ impl<'a> Stream<'a> {
         let mut warnings = Warnings::default();
         let mut ticks = interval(WARNING_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // ssh shows what its proxy command prints.
+        // Warnings are for people. An SSH stream has no terminal here, but ssh shows what its proxy command prints.
         let shows_warnings = self.has_terminal() || matches!(self.request.open, Open::Ssh { .. });
 
-        let mut may_be_cut = false;
+        let mut may_lack_output = false;
         loop {
             let sent = tokio::select! {
                 chunk = output.try_next() => {
                     let Some(chunk) = chunk? else { break };
                     self.record_traffic();
+                    // Podman stops copying the output at once if a process exits with unread input.
                     if chunk == Chunk::InputUnread {
-                        may_be_cut = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
+                        may_lack_output = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
                     }
                     self.forward(chunk, writer).await
                 }
@@ -153,7 +162,7 @@ impl<'a> Stream<'a> {
             sent.map_err(|_| disconnected())?;
         }
 
-        self.last_event(may_be_cut).await
+        self.last_event(may_lack_output).await
     }
 
     async fn forward(&self, chunk: Chunk, writer: &mut FrameWriter) -> io::Result<()> {
@@ -169,11 +178,13 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The event that follows the end of the output. With `may_be_cut`, Podman may have dropped some of that output.
-    async fn last_event(&self, may_be_cut: bool) -> Result<Event, StreamError> {
-        // A relay's process reports a reset through its exit code, and SSH notices one by itself.
-        let is_socket = self.process.is_none() && matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
-        if is_socket && self.was_reset.load(Ordering::Relaxed) {
+    /// The event that follows the end of the output. It is an error if Podman may have dropped some output.
+    async fn last_event(&self, may_lack_output: bool) -> Result<Event, StreamError> {
+        // Only a direct socket to a port needs this report. A process that relays the port reports a reset through its
+        // exit code, and SSH notices one by itself.
+        let is_direct_socket =
+            self.process.is_none() && matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
+        if is_direct_socket && self.was_reset.load(Ordering::Relaxed) {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
 
@@ -183,8 +194,8 @@ impl<'a> Stream<'a> {
         };
         Ok(if code == KILLED && self.was_stopped().await {
             StreamError::new(Reason::NotRunning, "the space was stopped or restarted").into()
-        } else if may_be_cut {
-            StreamError::new(Reason::Failed, format!("{OUTPUT_CUT}; its exit code is {code}")).into()
+        } else if may_lack_output {
+            StreamError::new(Reason::Failed, format!("{OUTPUT_INCOMPLETE}; its exit code is {code}")).into()
         } else {
             Event::Exit { code }
         })
@@ -216,6 +227,7 @@ impl<'a> Stream<'a> {
         }
 
         loop {
+            // While it waits for a frame, the resizer repeats the terminal's size to the runtime.
             let next = match &mut resizer {
                 Some(resizer) => resizer.repeat_until(reader.next()).await,
                 None => reader.next().await,

@@ -5,8 +5,14 @@
 //! | [`STALLED_AFTER`] | new streams use small TCP segments, which pass a path that drops large packets |
 //! | twice as long | a *detour*: the two servers use a circuit instead of their direct route |
 //!
-//! A *stream* is the connection under a peer session. To *redial* is to replace a stream that the member has opened
-//! with one that this server opens. A *pulse* is a question to the member that queues behind the data.
+//! The usual cause is a *black hole*: a path that drops large packets. Handshakes and pings pass it, so the member
+//! stays alive, and each new *stream*, the connection under a peer session, seems to work for a moment. A stall
+//! therefore ends only when the roots are equal, or data moves on a stream that has lasted.
+//!
+//! A stream that times out brings the first remedy at once. If the next one times out early too, the detour follows.
+//!
+//! To *redial* is to replace a stream that the member has opened with one that this server opens. A *pulse* is a
+//! question to the member that queues behind the data. The parent module takes the samples and applies the remedies.
 
 use std::time::Duration;
 
@@ -17,20 +23,22 @@ use crate::driver::stream::StreamHandle;
 use crate::links::StallReason;
 
 const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
-const PROVEN_AFTER: Duration = Duration::from_secs(25);
-/// A new stream carries a few small frames even through a black hole.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
+/// During a stall, moving data counts only on a stream of this age. It has outlived the TCP timeout, so its data
+/// arrives.
+const PROVEN_IN_STALL_AFTER: Duration = Duration::from_secs(25);
+/// The same age before a stall. A new stream carries a few small frames even through a black hole.
+const PROVEN_AFTER: Duration = Duration::from_secs(3);
 const SMALL_SEGMENTS_FOR: Duration = Duration::from_secs(3_600);
 /// Only real traffic shows whether the direct route has recovered, so each return to it risks another stall.
 const DETOUR_FOR: Duration = Duration::from_secs(600);
-/// A handshake shows for this long that the member is reachable. A partition adds no more to a stall.
+/// For this long after a reconnect, a suspected member counts as reachable, and not as partitioned.
 const REACHABLE_FOR: Duration = Duration::from_secs(12);
 /// A stream that times out within this age has never carried its data.
-const YOUNG_FOR: Duration = Duration::from_secs(60);
-/// An older stream no longer counts as simultaneous with a new one, so the new one replaces it.
+const EARLY_TIMEOUT_WITHIN: Duration = Duration::from_secs(60);
+/// A redial waits until the stream has this age. Before that, the engine would take both streams for simultaneous
+/// dials, and might keep the old one.
 const REDIAL_AGE: Duration = Duration::from_secs(8);
-/// A server behind a NAT may be unable to dial, and each attempt costs it the stream.
+/// Redials are rare: a server behind a NAT may be unable to dial, and each attempt costs it the stream.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The progress of replication with one member, and the remedies in use.
@@ -48,13 +56,13 @@ pub(super) struct Progress {
     pub(super) search_at: Instant,
     /// The earliest time for the next redial.
     redial_at: Instant,
-    /// A stream that stays open until then, so that the member does not dial again before this server has.
+    /// The stream that a redial replaces, and when to close it. While it is open, the member does not dial again.
     pub(super) abandoned: Option<(StreamHandle, Instant)>,
     /// Since when the data has differed, on any stream.
     pub(super) differs_since: Option<Instant>,
     pub(super) pulse: Pulse,
-    /// Since the last sample, a pulse has shown a pause for the cap on catch-up traffic, or that a frame is reaching
-    /// the member.
+    /// Since the last sample, a pulse has explained why no data moves: the cap on catch-up traffic has paused it, or a
+    /// frame is still reaching the member.
     pub(super) has_sign_of_progress: bool,
     /// Since the last sample, a part of a frame has arrived.
     pub(super) is_receiving: bool,
@@ -75,10 +83,13 @@ struct Stream {
 /// What one second has shown about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sample {
+    /// The roots are equal, or the member of a partial mesh has reported none.
     InSync,
+    /// Data has moved, or there is another sign of progress.
     Moving,
     /// The roots differ or are unknown, and no data has moved.
     Still,
+    /// The failure detector suspects the member.
     Suspected,
 }
 
@@ -107,6 +118,7 @@ impl Progress {
         }
     }
 
+    /// Takes the sample of the last `elapsed`, and begins or ends a stall and its remedies.
     pub(super) fn handle_sample(
         &mut self,
         sample: Sample,
@@ -123,7 +135,7 @@ impl Progress {
             Some(active) => self.track_stream(active, now),
             None => Duration::ZERO,
         };
-        let proven_after = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
+        let proven_after = if self.is_stalled { PROVEN_IN_STALL_AFTER } else { PROVEN_AFTER };
         let is_proven = age >= proven_after;
         if sample == Sample::InSync || (sample == Sample::Moving && is_proven) {
             self.no_progress_for = Duration::ZERO;
@@ -174,7 +186,7 @@ impl Progress {
     fn review_route(&mut self, active: ActiveSession, age: Duration, now: Instant) {
         if active.is_direct && self.no_progress_for >= 2 * STALLED_AFTER {
             self.begin_detour(now);
-        } else if !active.is_direct && self.is_stalled && age >= PROVEN_AFTER {
+        } else if !active.is_direct && self.is_stalled && age >= PROVEN_IN_STALL_AFTER {
             // The circuit is no better.
             self.detour_until = None;
         }
@@ -182,8 +194,12 @@ impl Progress {
 
     pub(super) fn handle_stream_timeout(&mut self, now: Instant) {
         match self.stream {
+            // The circuit is no better.
             Some(Stream { is_direct: false, .. }) => self.detour_until = None,
-            Some(Stream { follows_stall: true, since, .. }) if now.since(since) < YOUNG_FOR => self.begin_detour(now),
+            // Small segments have not helped.
+            Some(Stream { follows_stall: true, since, .. }) if now.since(since) < EARLY_TIMEOUT_WITHIN => {
+                self.begin_detour(now)
+            }
             Some(_) | None => {}
         }
         self.stall(now);
@@ -210,7 +226,8 @@ impl Progress {
         // Incoming streams have odd ids.
         let is_incoming = !stream.session.0.is_multiple_of(2);
         let is_replaceable = stream.is_direct && is_incoming && now.since(stream.since) >= REDIAL_AGE;
-        let is_due = self.is_stalled && !self.pulse.has_answered() && self.redial_at <= now;
+        let may_run_earlier_release = !self.pulse.has_answered();
+        let is_due = self.is_stalled && may_run_earlier_release && self.redial_at <= now;
         if !is_replaceable || !is_due {
             return None;
         }
@@ -219,6 +236,7 @@ impl Progress {
         Some(stream.session)
     }
 
+    /// Whether a new stream has just replaced another, and has yet to show progress.
     pub(super) fn is_reconnecting(&self, now: Instant) -> bool {
         self.stream.is_some_and(|stream| stream.is_retry && now.since(stream.since) < REACHABLE_FOR)
     }

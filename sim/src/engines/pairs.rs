@@ -1,7 +1,18 @@
-//! Periodic checks on pairs of servers.
+//! Checks how pairs of servers behave towards each other.
 //!
-//! A lagging server must repair, but not without need. A restarted server must reconnect, and a refuted accusation must
-//! be dropped. In each check, `here` is the process of `node`, and `there` is that of its peer.
+//! | Rule | Checked by | When |
+//! |---|---|---|
+//! | A lagging server repairs. | `check_repair_progress` | periodically |
+//! | A restarted server reconnects. | `check_reconnect` | periodically |
+//! | A server drops a refuted accusation. | `check_accusations` | periodically |
+//! | No repair begins between equal replicas. | `on_repair` | when a repair begins |
+//! | A stream to a dead process does not keep out a newer one. | `on_close` | when a server closes a stream |
+//!
+//! The other `on_*` methods record the times from which the deadlines count. Faults suspend the deadlines:
+//! `cluster.calm` knows the active faults, and which of them are *disturbances*, which may affect membership.
+//!
+//! In each check, `here` is the process of `node`, and `there` is that of its peer. A process's `start` counts the
+//! starts of its server from 1, and `since` is the time of that start.
 //!
 //! A server *accuses* a member while it lists it as suspect or failed, and the member *refutes* that with a higher
 //! incarnation. A *stream* is a peer session, and `boot` identifies one process of a server.
@@ -26,8 +37,8 @@ use crate::models::network::Process;
 use crate::models::node::Running;
 use crate::scenario::SEEDS;
 
-/// How much earlier one end of a stream may open.
-const OPENING: Duration = Duration::from_secs(1);
+/// How much earlier one end of a stream may open than the other.
+const OPENING_SKEW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Pairs {
@@ -36,13 +47,13 @@ pub(super) struct Pairs {
     /// When each server last stored a change.
     stored_at: BTreeMap<usize, Instant>,
     last_stored_at: Instant,
-    /// Write pauses long enough to trigger root announcements.
+    /// How often the cluster has stored nothing for so long that servers announce their roots.
     write_pauses: u64,
-    /// The stream for which `Opened` is being delivered.
+    /// The new stream of which an engine is being told at this moment. If the engine closes it now, it rejects it.
     opening: Option<(Process, SessionId)>,
     /// Since when some peer has known each member's address.
     discoverable_since: BTreeMap<NodeId, Instant>,
-    /// When a dead process's stream last opened late.
+    /// When a stream last opened between each two servers although the process at its far end had died.
     stale_opened_at: BTreeMap<[usize; 2], Instant>,
     /// When a stream last opened between each two servers.
     opened_at: BTreeMap<[usize; 2], Instant>,
@@ -128,8 +139,8 @@ impl Pairs {
         }
     }
 
-    /// Tracks which servers are discoverable. A server is not if it never met a peer, if peers know only its old or its
-    /// duplicate's address, or if restored peers have forgotten it and it is not a seed.
+    /// Tracks which servers are *discoverable*: a running peer knows their current process or addresses. A restarted
+    /// server can be expected to reconnect only to those.
     fn track_discovery<D: Document>(&mut self, cluster: &Cluster<D>) {
         for node in 0..cluster.nodes.len() {
             let Some(there) = cluster.active(node) else { continue };
@@ -147,9 +158,11 @@ impl Pairs {
                 }
             }
 
+            let is_seed = node < SEEDS;
             if is_discoverable {
                 self.discoverable_since.entry(id).or_insert(cluster.now);
-            } else if is_known || node >= SEEDS {
+            } else if is_known || !is_seed {
+                // Peers know only an outdated address, or have forgotten a server that no configuration names.
                 self.discoverable_since.remove(&id);
             }
         }
@@ -165,7 +178,8 @@ impl Pairs {
         let Some(discoverable_since) = self.discoverable_since.get(&cluster.id_of(other)) else { return };
 
         // The deadline applies only if the peer has not restarted, and no fault has changed, since this restart.
-        let must_reconnect = here.start > 1 && there.since <= here.since && cluster.calm.changed_at() <= here.since;
+        let has_restarted = here.start > 1;
+        let must_reconnect = has_restarted && there.since <= here.since && cluster.calm.changed_at() <= here.since;
         if must_reconnect
             && here.engine.stream_to(cluster.id_of(other)).is_none()
             && !self.is_opening(cluster, node, other)
@@ -179,7 +193,7 @@ impl Pairs {
     /// Whether the peer has just opened a stream, perhaps replacing one.
     fn is_opening<D: Document>(&self, cluster: &Cluster<D>, node: usize, other: usize) -> bool {
         let opened_at = self.opened_at.get(&pair(node, other));
-        if opened_at.is_none_or(|at| cluster.now.since(*at) >= OPENING) {
+        if opened_at.is_none_or(|at| cluster.now.since(*at) >= OPENING_SKEW_MAX) {
             return false;
         }
 
@@ -238,7 +252,8 @@ impl Pairs {
         from: Process,
         session: SessionId,
     ) {
-        // A previous run's stream that opens late may replace a newer one until the peer reconnects.
+        // Only the rejection of a new stream counts. An established one may be displaced by a dead process's stream
+        // that opens late, until the peer reconnects.
         if self.opening != Some((from, session)) {
             return;
         }
@@ -306,7 +321,7 @@ fn is_refuted<D: Document>(cluster: &Cluster<D>, here: &Running<D>, other: usize
     is_accused(status) && known.boot == theirs.boot && known.incarnation < theirs.incarnation
 }
 
-/// The first stream missing from a full mesh.
+/// The first stream that a full mesh lacks among the core, the servers whose faults end.
 pub(super) fn stream_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts) -> Option<Gap> {
     if !cluster.is_full_mesh() {
         return None;

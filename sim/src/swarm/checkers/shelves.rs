@@ -1,7 +1,14 @@
-//! A machine refuses exactly the writes that add a violation of the schema, and names the field. A server refuses
-//! exactly those that raise a number above its quota. Each goes by what it holds, whatever merges have done.
+//! Checks that schemas and quotas refuse the right writes, and no others.
 //!
-//! The documents called *shelves* have a schema and a quota.
+//! The test documents are called *shelves*. Their schema requires a small number `n`, and limits the length of the
+//! array `tags`. Their quotas limit the number and the bytes of all shelves together.
+//!
+//! - A server or leaf must refuse a write that adds a violation of the schema, and name the field.
+//! - A server must refuse a write that raises the usage above a quota. Leaves do not check quotas.
+//!
+//! Merges can break both rules, so a write is judged by what its machine held. The client lists the shelves there
+//! `before` and `after` the write. An unexpected response is a *breach*, or is *excused* if those lists may not show
+//! what the machine held in between.
 
 use std::collections::BTreeSet;
 
@@ -14,25 +21,25 @@ use crate::swarm::scenario::Swarm;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.shelf_writes {
-        let breaks_schema = write.body["field"].is_string();
-        let breaks_quota = write.body["quota"].is_string();
-        let has_other_error = write.status >= 300 && !breaks_schema && !breaks_quota;
+        let is_refused_by_schema = refused_field(write).is_some();
+        let is_refused_by_quota = refusing_quota(write).is_some();
+        let has_other_error = write.status >= 300 && !is_refused_by_schema && !is_refused_by_quota;
         if has_other_error {
             continue;
         }
 
         check_schema(history, write, verdicts);
-        if !breaks_schema && !swarm.is_leaf(write.step.node) {
+        if !is_refused_by_schema && !swarm.is_leaf(write.step.node) {
             check_quota(history, write, verdicts);
         }
     }
 }
 
 fn check_schema(history: &History, write: &ShelfWrite, verdicts: &mut Verdicts) {
-    let added = &violations(write.wanted.as_ref()) - &violations(old_value(write));
-    let is_correct = match write.body["field"].as_str() {
-        Some(refused) => added.iter().any(|(field, _)| *field == refused),
-        None => added.is_empty(),
+    let new_violations = &violations(write.wanted.as_ref()) - &violations(old_value(write));
+    let is_correct = match refused_field(write) {
+        Some(refused) => new_violations.iter().any(|(field, _)| *field == refused),
+        None => new_violations.is_empty(),
     };
 
     if is_correct {
@@ -45,15 +52,15 @@ fn check_schema(history: &History, write: &ShelfWrite, verdicts: &mut Verdicts) 
 }
 
 fn check_quota(history: &History, write: &ShelfWrite, verdicts: &mut Verdicts) {
-    let ShelfWrite { step, before, body, after, .. } = write;
-    let refused = body["quota"].as_str();
+    let ShelfWrite { step, before, after, .. } = write;
+    let refused = refusing_quota(write);
     let exceeded = exceeded_quotas(write);
     let is_correct = match refused {
         Some(quota) => exceeded.contains(&quota),
         None => exceeded.is_empty(),
     };
 
-    // A client can create and delete the deletable shelf between the two lists.
+    // Clients delete only the shelf `DELETABLE`. It alone can have used the quota without showing in either list.
     let may_hide_change = refused.is_some() && step.key != DELETABLE && !before.documents.contains_key(DELETABLE);
     let has_changed = !others(before, &step.key).eq(others(after, &step.key));
 
@@ -75,6 +82,16 @@ fn breach_unless_lost(history: &History, write: &ShelfWrite, promise: Promise, v
         let what = format!("{} = {wanted:?} gets {status} {body} beside {:?}", step.key, before.documents);
         verdicts.breach(promise, *at, step.node, &what);
     }
+}
+
+/// The field that the response names, if the schema has refused the write.
+fn refused_field(write: &ShelfWrite) -> Option<&str> {
+    write.body["field"].as_str()
+}
+
+/// The quota that the response names, if one has refused the write.
+fn refusing_quota(write: &ShelfWrite) -> Option<&str> {
+    write.body["quota"].as_str()
 }
 
 fn old_value(write: &ShelfWrite) -> Option<&Value> {

@@ -1,21 +1,38 @@
-//! The workload of secrets, and of the rights and grants that guard them.
+//! Draws the steps that test access control: users write and read secrets while their rights change.
 //!
-//! A step's *mark* is the number of the secret that it writes.
+//! A *secret* is a numbered text, which the checkers search for in all that users and leaves receive. A step's `mark`
+//! is that number.
 //!
-//! The documents called *notes* hold secrets that rights protect. The step `brief` writes a secret into a group's
-//! template.
+//! | Verb | What the step does |
+//! |---|---|
+//! | `Note` | writes a secret into a document, called a *note* |
+//! | `Brief` | writes a secret into a group's template |
+//! | `Peek` | tries to read a note or its collection |
+//! | `Withdraw`, `Return` | takes a right from a user, and gives it back; in scenarios without grants |
+//! | `Grant`, `GrantTokens` | replaces the grants of a user's role, or tokens; in scenarios with grants |
+//! | `Share` | replaces what a user gets from its *giver*, the one other user that shares with it |
+//!
+//! `add_plain` adds a step without drawing request options. `chance(n)` is true `n` times in a thousand.
 
 use super::requests::Requests;
 use crate::draw::Draw;
 use crate::swarm::scenario::{Credential, Grant, NOTES, Right, SET_UP_MS, Step, Swarm, Verb, View};
 
-const PATTERNS: [&str; 6] = ["todos", "todos", "app.a", "app.*", "app*", "*"];
-const PREFIXES: [&str; 6] = ["{user_id}:", "{user_id}:", "team:", "team:a", "pub", ""];
+/// The mean time between two secrets.
+const SECRET_INTERVAL_MS: u64 = 350;
+/// The time from the write of a note to the next peek.
+const PEEK_DELAY_MS: u64 = 100;
+/// The mean time between two changes of a user's rights.
+const CHANGE_INTERVAL_MS: u64 = 8_000;
+
+/// The collections and key prefixes of random grants. A repeated entry is drawn twice as often.
+const GRANT_COLLECTIONS: [&str; 6] = ["todos", "todos", "app.a", "app.*", "app*", "*"];
+const GRANT_PREFIXES: [&str; 6] = ["{user_id}:", "{user_id}:", "team:", "team:a", "pub", ""];
 
 /// Draws writes and reads of notes without regard to permissions, so servers must refuse many of them.
 pub(super) fn add_notes(requests: &mut Requests<'_>) {
     let mut notes = Vec::new();
-    for at_ms in requests.times(350) {
+    for at_ms in requests.times(SECRET_INTERVAL_MS) {
         let server = requests.server();
         let note = note(requests, at_ms);
 
@@ -24,7 +41,7 @@ pub(super) fn add_notes(requests: &mut Requests<'_>) {
             requests.add_plain(Step { mark: note.mark, user: note.user, ..Step::new(at_ms, server, Verb::Brief) });
         } else {
             notes.push(note);
-            add_peek(requests, at_ms + 100, server, &notes);
+            add_peek(requests, at_ms + PEEK_DELAY_MS, server, &notes);
         }
     }
 
@@ -41,7 +58,9 @@ fn note(requests: &mut Requests<'_>, at_ms: u64) -> Step {
 
     let user = draw.index(users);
     let owner = format!("u{}:", draw.index(users));
-    let key = format!("{}mark{mark}z", draw.pick(&[&*owner, &owner, "team:a", "team:b", "pub", "x"]));
+    let prefix = *draw.pick(&[&*owner, &owner, "team:a", "team:b", "pub", "x"]);
+    let secret = format!("mark{mark}z");
+    let key = format!("{prefix}{secret}");
     let by = *draw.pick(&[Credential::Admin, Credential::Admin, Credential::Token, Credential::Session]);
     let node = draw.index(requests.swarm.machines().end);
     let collection = NOTES[draw.index(NOTES.len())].to_owned();
@@ -60,7 +79,8 @@ fn add_peek(requests: &mut Requests<'_>, at_ms: u64, server: usize, notes: &[Ste
 
 /// Changes the rights at random times after the setup.
 pub(super) fn add_changes(requests: &mut Requests<'_>) {
-    let times = requests.times(8_000);
+    // The first of these times is the end of the setup itself.
+    let times = requests.times(CHANGE_INTERVAL_MS);
     add_changes_at(requests, &times[1..]);
 }
 
@@ -115,8 +135,10 @@ fn right_to_withdraw(requests: &mut Requests<'_>) -> Option<Right> {
     }
 }
 
-/// Lets most grants of roles allow sharing. The users share and revoke without regard to that, often just before their
-/// giver's grants change.
+/// Adds shares to three in four of the scenarios that have grants and several users.
+///
+/// After each change of its role's grants, a giver shares twice: soon, and again several seconds later, which is often
+/// just before the next change. Most of those grants allow sharing, but the giver tries the others too.
 pub(super) fn add_shares(swarm: &mut Swarm) {
     let draw = &mut Draw::new(swarm.scenario.seed, "swarm shares");
     if !swarm.settings.grants || swarm.users().count() < 2 || draw.chance(250) {
@@ -147,6 +169,7 @@ pub(super) fn add_shares(swarm: &mut Swarm) {
 fn shares_from(draw: &mut Draw, grants: &[Grant]) -> Vec<Grant> {
     let mut shares: Vec<Grant> = Vec::new();
     for grant in grants.iter().take(draw.index(3)) {
+        // A share names one collection. All other patterns match `app.a`.
         let pattern = if grant.pattern == "todos" { "todos" } else { "app.a" }.to_owned();
         shares.retain(|other| other.pattern != pattern || other.prefix != grant.prefix);
         shares.push(Grant { writes: draw.chance(500), shares: false, pattern, prefix: grant.prefix.clone() });
@@ -164,7 +187,7 @@ fn add_grant(requests: &mut Requests<'_>, at_ms: u64, user: usize, verb: Verb) {
 }
 
 fn grant(draw: &mut Draw) -> Grant {
-    let pattern = PATTERNS[draw.index(PATTERNS.len())];
-    let prefix = PREFIXES[draw.index(PREFIXES.len())];
+    let pattern = GRANT_COLLECTIONS[draw.index(GRANT_COLLECTIONS.len())];
+    let prefix = GRANT_PREFIXES[draw.index(GRANT_PREFIXES.len())];
     Grant { writes: draw.chance(600), shares: false, pattern: pattern.to_owned(), prefix: prefix.to_owned() }
 }

@@ -1,4 +1,8 @@
 //! Suspicion timeouts (Lifeguard, section IV-B).
+//!
+//! A suspected member is declared failed unless it refutes the suspicion in time. Its *accusers* are the members whose
+//! probes it has missed, and each accuser after the first is a *confirmation*. The timeout starts at its maximum, and
+//! confirmations shorten it to its minimum. Both grow with the logarithm of `live`, the number of live members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,13 +16,13 @@ const ACCUSERS_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
-    /// A higher version ends the suspicion.
+    /// The suspected version of the member. The member refutes the suspicion with a higher one.
     pub(super) version: Version,
     pub(super) since: Instant,
     pub(super) accusers: BTreeSet<NodeId>,
     /// Accusers that got "connection refused".
     pub(super) refused: BTreeSet<NodeId>,
-    /// Whether the suspect has had its one extension of the timeout.
+    /// Whether the suspect has had its one extension of the timeout, for having been heard meanwhile.
     pub(super) extended: bool,
 }
 
@@ -48,6 +52,7 @@ pub(super) fn max_timeout(config: &Config, live: usize) -> Duration {
     min_timeout(config, live) * config.suspicion_max_factor
 }
 
+/// The configured minimum up to 10 members, twice that at 100, and three times at 1,000.
 fn min_timeout(config: &Config, live: usize) -> Duration {
     config.suspicion_min * log10_permille(live.max(10)) / 1000
 }
@@ -62,8 +67,8 @@ fn timeout_for(config: &Config, live: usize, confirmations: usize) -> Duration {
     }
 
     let most = least * config.suspicion_max_factor;
-    let shrunk = log10_permille(confirmations + 1) * 1000 / log10_permille(wanted + 1).max(1);
-    most.saturating_sub((most - least) * shrunk / 1000)
+    let reduction_permille = log10_permille(confirmations + 1) * 1000 / log10_permille(wanted + 1).max(1);
+    most.saturating_sub((most - least) * reduction_permille / 1000)
 }
 
 /// Approximates 1000 log10(n) in integers, so that all platforms agree.

@@ -9,6 +9,16 @@
 //! A *row* is a key and its value on disk. A document's *record* is the row that summarises it. A *hidden* document is
 //! damaged, and only repair sees it.
 //!
+//! An update takes these steps:
+//!
+//! 1. `next_sequence` numbers it. `write` adds its rows to the open batch, and `then` adds its completion.
+//! 2. `flush` hands the batch out for the disk.
+//! 3. `on_persisted` returns the completion to the replica. If the disk refuses, `on_full` or `on_failed` does.
+//! 4. Only after `on_persisted`, the replica enters the record into the index with `on_updated`.
+//!
+//! A purge takes a document's last update out of the feed, which thus *loses* that position. The store keeps the
+//! greatest lost position, because a reader that is behind it may have missed a delete.
+//!
 //! The disk is in one of three states:
 //!
 //! ```text
@@ -71,7 +81,7 @@ pub(crate) struct Store {
     is_short_of_space: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
-    removed: Removed,
+    lost_position: LostPosition,
     /// Documents whose rows a pending batch replaces or removes.
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents, which repair skips.
@@ -103,7 +113,7 @@ enum Disk {
 
 /// The greatest position that the change feed has lost to a purge. `None` before the first trim or purge.
 #[derive(Debug)]
-struct Removed {
+struct LostPosition {
     sequence: Option<u64>,
     is_saved: bool,
 }
@@ -111,7 +121,7 @@ struct Removed {
 /// The index positions that earlier runs have stored apart from the records.
 #[derive(Debug, Default)]
 pub(crate) struct StoredPositions {
-    /// The value of the row [`TRIMMED`].
+    /// The greatest position that the feed has lost. The row [`TRIMMED`] holds it, for purges as well as trims.
     pub(crate) removed: Option<u64>,
     /// No position up to this one is given out again.
     pub(crate) reached: u64,
@@ -142,7 +152,7 @@ impl Store {
             disk: Disk::Working,
             is_short_of_space: false,
             sequence,
-            removed: Removed { sequence: positions.removed, is_saved: true },
+            lost_position: LostPosition { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
             recent: RecentPushes::default(),
             expiries: RecentExpiries::default(),
@@ -150,7 +160,7 @@ impl Store {
         }
     }
 
-    /// Adopts another cluster's secret.
+    /// Moves an empty node into another cluster. The index derives its keys from the cluster's `secret`.
     pub(crate) fn adopt(&mut self, secret: [u8; 32]) {
         assert!(self.index.is_empty(), "a node with documents keeps its secret");
         self.index = new_index(&self.author, secret, DocumentRecords::default(), self.faults);
@@ -180,10 +190,13 @@ impl Store {
     }
 
     /// A simulation lowers the limits of documents, but not those of the server's own records.
+    ///
+    /// The lowered limit travels with the planted bugs, so this returns them without it for a system collection.
     pub(crate) fn faults_of_edits(&self, id: &DocumentId) -> Faults {
         if author::is_system(id.collection()) { self.faults().with_nodes_max(None) } else { self.faults() }
     }
 
+    /// Whether a simulation has switched the flat form off on this node.
     pub(crate) fn forbids_flat_form(&self) -> bool {
         self.faults().forbids_flat_form(self.author().node())
     }
@@ -373,6 +386,8 @@ impl Store {
         }
     }
 
+    /// Notes that a pending batch replaces the document's rows.
+    ///
     /// The index does not describe the document's rows until its record is updated or removed.
     pub(crate) fn begin_replacing(&mut self, key: DocKey) {
         self.replacing.insert(key);
@@ -448,25 +463,28 @@ impl Store {
 
     /// Notes that the change feed loses the position `sequence`.
     pub(crate) fn note_removal(&mut self, sequence: u64) {
-        self.removed = Removed { sequence: self.removed.sequence.max(Some(sequence)), is_saved: false };
+        self.lost_position =
+            LostPosition { sequence: self.lost_position.sequence.max(Some(sequence)), is_saved: false };
     }
 
     /// Writes the row [`TRIMMED`] if it has changed.
     pub(crate) fn save_removals(&mut self) {
-        if !self.removed.is_saved {
-            self.removed.is_saved = true;
+        if !self.lost_position.is_saved {
+            self.lost_position.is_saved = true;
             self.write_removals();
         }
     }
 
+    /// Writes that row even if it has not changed, as when it is damaged on disk.
     pub(crate) fn write_removals(&mut self) {
-        self.write(meta_write(TRIMMED, &[], self.removed.sequence.as_ref()));
+        self.write(meta_write(TRIMMED, &[], self.lost_position.sequence.as_ref()));
     }
 
     pub(crate) fn set_hidden(&mut self, key: DocKey, is_hidden: bool) {
         self.index.set_hidden(key, is_hidden);
     }
 
+    /// Notes how many leading changes of the document are local or have passed their trial.
     pub(crate) fn set_verified(&mut self, key: &DocKey, verified: u32) {
         self.index.set_verified(key, verified);
     }
@@ -476,7 +494,7 @@ impl Store {
         self.index.trust_clock_from(uptime_ms);
     }
 
-    /// Returns the number of newly trimmed changes.
+    /// Enters a new base into the index. Returns the number of newly trimmed changes.
     pub(crate) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
         self.index.set_base(key, base)
     }

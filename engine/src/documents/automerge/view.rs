@@ -9,6 +9,8 @@
 //!
 //! An array element has a *position* for each insertion, and a *marker* for each move. Insertions with the same
 //! *identity* hash are one element.
+//!
+//! "The edit" below is the client's edit that is being applied to the view. For a mere read, there is none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use crate::documents::{Conflict, ConflictValue};
 #[derive(Clone, Debug)]
 pub(super) struct Item {
     pub(super) content: Content,
-    /// The stored values that read as this one, the greatest first. Empty if the edit wrote it.
+    /// The ids of the operations whose values read as this one, the greatest first. Empty if the edit wrote it.
     pub(super) stored: Vec<Id>,
     pub(super) rivals: Vec<Rival>,
 }
@@ -62,6 +64,7 @@ pub(super) struct Element {
     pub(super) origin: ElementOrigin,
 }
 
+/// How an element got into its array. For a new one, this decides whether a concurrent insertion merges with it.
 #[derive(Clone, Debug)]
 pub(super) enum ElementOrigin {
     Stored(Box<StoredElement>),
@@ -69,7 +72,8 @@ pub(super) enum ElementOrigin {
     Added,
     /// Inserted by a PUT or merge patch. An equal insertion after the same element is the same element.
     Differed,
-    /// Inserted by the edit. An insertion for the same reason is the same element.
+    /// Inserted by an edit with an idempotency key, or moved here. The digest names that request or the moved value,
+    /// and insertions with equal digests are the same element.
     Given(Digest),
 }
 
@@ -77,7 +81,7 @@ pub(super) enum ElementOrigin {
 #[derive(Clone, Debug)]
 pub(super) struct StoredElement {
     pub(super) identity: Digest,
-    /// The position that shows the element, and its list.
+    /// The id of the position that shows the element, and the id of its list.
     pub(super) position: (Id, Id),
     /// The insertions with live values. The first one belongs to `position`.
     pub(super) insertions: Vec<Id>,
@@ -85,6 +89,7 @@ pub(super) struct StoredElement {
     pub(super) markers: Vec<Id>,
     /// The values that it showed before the edit.
     pub(super) values: Vec<Id>,
+    /// Whether the edit has moved the element within its array.
     pub(super) is_moved: bool,
 }
 
@@ -97,7 +102,7 @@ pub(super) struct Rival {
     pub(super) removed_by: Option<Id>,
     /// It holds a write that no overwrite has seen, and that does not come from an earlier release.
     pub(super) is_current: bool,
-    /// It read like the winner before the edit.
+    /// Whether it had the same JSON as the shown value before the edit.
     pub(super) was_equal: bool,
 }
 
@@ -178,7 +183,7 @@ impl Item {
         }
     }
 
-    /// The hash that a reader computes from the operations of this value.
+    /// A hash of the value with all its contents. A reader computes the same hash from the operations that store it.
     pub(super) fn shape(&self) -> Digest {
         match &self.content {
             Content::Object(object) => {
@@ -201,6 +206,7 @@ impl Item {
         found
     }
 
+    /// Calls `found` for this value and each one within it, if it has rivals. `path` leads to this value.
     fn visit<'a>(&'a self, path: &mut Vec<PathStep<'a>>, found: &mut RivalVisitor<'a, '_>) {
         if !self.rivals.is_empty() {
             found(path, Some(self), &self.rivals);
@@ -261,9 +267,11 @@ type RivalVisitor<'a, 'f> = dyn FnMut(&[PathStep<'a>], Option<&'a Item>, &'a [Ri
 enum PathStep<'a> {
     Field(&'a str),
     Index(usize),
+    /// Stands for a removed element, which has no index. A pointer spells it `-`.
     End,
 }
 
+/// Runs `visit` with `step` appended to `path`.
 fn within<'a>(path: &mut Vec<PathStep<'a>>, step: PathStep<'a>, visit: impl FnOnce(&mut Vec<PathStep<'a>>)) {
     path.push(step);
     visit(path);
@@ -282,27 +290,39 @@ fn pointer(path: &[PathStep<'_>]) -> String {
     pointer
 }
 
-/// The values of a conflict, unless they are all equal.
+/// The values of a conflict, the shown one first, unless they are all equal. If the field or element was removed,
+/// the first is null, in the name of the remover.
 fn conflict(shown: Option<&Item>, rivals: &[Rival]) -> Option<Vec<ConflictValue>> {
     let (value, by) = match shown {
         Some(item) => (item.value(), item.stored.first().copied()),
         None => (Value::Null, rivals.iter().filter_map(|rival| rival.removed_by).max()),
     };
     let mut values = vec![ConflictValue { value, node: by.unwrap_or_default().node() }];
-    rivals.iter().for_each(|rival| list(rival, &[], &mut values));
-    values.iter().zip(values.iter().skip(1)).any(|(one, next)| one.value != next.value).then_some(values)
+    for rival in rivals {
+        list_rival(rival, &[], &mut values);
+    }
+
+    let has_difference = values.iter().zip(values.iter().skip(1)).any(|(one, next)| one.value != next.value);
+    has_difference.then_some(values)
 }
 
 /// Lists a rival. Conflicts inside it have no pointer of their own, so their losers follow, each inside the objects and
 /// arrays that lead to it.
-fn list<'a>(rival: &'a Rival, path: &[PathStep<'a>], values: &mut Vec<ConflictValue>) {
+///
+/// For example, if the rival is `{"a": 1, "b": 5}` and 2 has lost at its `a`, then `{"a": 2}` follows it.
+fn list_rival<'a>(rival: &'a Rival, path: &[PathStep<'a>], values: &mut Vec<ConflictValue>) {
     let value = path.iter().rev().fold(rival.item.value(), |inner, step| match step {
         PathStep::Field(key) => Value::Object(Map::from_iter([((*key).to_owned(), inner)])),
         PathStep::Index(_) | PathStep::End => Value::Array(vec![inner]),
     });
     values.push(ConflictValue { value, node: rival.written_by.node() });
+
     rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {
-        let is_hidden = |inner: &&Rival| inner.is_current && (!inner.was_equal || inner.item.has_conflicts());
-        rivals.iter().filter(is_hidden).for_each(|inner| list(inner, path, values));
+        for inner in rivals {
+            // A loser that equals its winner shows nothing new, unless it has conflicts of its own.
+            if inner.is_current && (!inner.was_equal || inner.item.has_conflicts()) {
+                list_rival(inner, path, values);
+            }
+        }
     });
 }

@@ -2,14 +2,19 @@
 //!
 //! A change is quarantined if it fails the *gate* ([`judge`]), which checks its metadata, or its *trial*, which checks
 //! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the verdict.
-//! A change's `order` counts from the start of the full log, so `stored[index]` has the order `trimmed + index`.
+//! A change's *log index* counts from the start of the full log, so that of `stored[index]` is `trimmed + index`.
 //!
-//! A release reruns the gate, whose rules may have changed with an upgrade. A drop only dismisses the report. Neither
-//! alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one version
-//! reach the same verdict, so a release cannot override the gate.
+//! A release reruns the gate, whose rules may have changed with an upgrade. A drop only *dismisses* a change: it sets
+//! `dropped` in the row, so that this node no longer reports the change.
+//!
+//! Neither alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one
+//! version reach the same verdict, so a release cannot override the gate.
 //!
 //! A review has three steps. [`Documents::begin_review`] reloads the whole log. [`Documents::apply_review`] changes the
 //! verdicts in its rows. [`Documents::end_review`] answers, after the released changes have had their trial.
+//!
+//! Meanwhile, the review is the first of the document's *waiters*, its queued requests. Its field `tried` carries the
+//! changes to report from the second step to the third.
 
 use super::Documents;
 use super::queue::Waiter;
@@ -69,13 +74,13 @@ impl<D: Document> Documents<D> {
         let Some(log) = extend_log::<D>(start, stored, headers, faults) else { return };
 
         let reported = reported_changes(*review, before, &log, trimmed, headers);
-        *tried = reported.iter().filter_map(|order| log.hash(*order).copied()).collect();
+        *tried = reported.iter().filter_map(|log_index| log.hash(*log_index).copied()).collect();
         if modified.is_empty() {
             return;
         }
 
         // A released change may alter the value, and has yet to pass its trial.
-        if let Some(first_released) = reported.into_iter().find(|order| log.quarantined(*order).is_none()) {
+        if let Some(first_released) = reported.into_iter().find(|log_index| log.quarantined(*log_index).is_none()) {
             record.sequence = store.next_sequence();
             record.verified = record.verified.min(u32::try_from(first_released).unwrap_or(u32::MAX));
         }
@@ -161,7 +166,7 @@ fn release(
     // Copy the verdicts to the rows. A dismissal ends if its change was selected, or has left the quarantine.
     let mut modified = Vec::new();
     for (index, ((change, header), quarantine)) in stored.iter_mut().zip(headers).zip(judged).enumerate() {
-        // Use the final log: a later change can displace this one.
+        // Ask the final log, because a later change with the same actor and `seq` can put this one into quarantine.
         let dropped = change.dropped && !is_selected(&header.hash) && log.quarantined(change.order as usize).is_some();
         if change.quarantine != quarantine || change.dropped != dropped {
             change.quarantine = quarantine;
@@ -197,13 +202,13 @@ fn dismiss(
 /// The log indexes of the formerly quarantined changes that the review has named, or has released with an ancestor.
 fn reported_changes(review: Review, before: &Log, after: &Log, trimmed: usize, headers: &[ChangeHeader]) -> Vec<usize> {
     let mut reported = Vec::new();
-    for (order, header) in (trimmed..).zip(headers) {
+    for (log_index, header) in (trimmed..).zip(headers) {
         let is_named = match review {
             Review::Release(None) => true,
             Review::Release(Some(selected)) | Review::Drop(selected) => selected == header.hash,
         };
-        if before.quarantined(order).is_some() && (is_named || after.quarantined(order).is_none()) {
-            reported.push(order);
+        if before.quarantined(log_index).is_some() && (is_named || after.quarantined(log_index).is_none()) {
+            reported.push(log_index);
         }
     }
     reported
@@ -212,7 +217,7 @@ fn reported_changes(review: Review, before: &Log, after: &Log, trimmed: usize, h
 /// The number of quarantined changes that no operator has dismissed.
 fn count_undismissed(log: &Log, trimmed: usize, stored: &[StoredChange]) -> u32 {
     let changes = (trimmed..).zip(stored);
-    let count = changes.filter(|(order, change)| log.quarantined(*order).is_some() && !change.dropped).count();
+    let count = changes.filter(|(log_index, change)| log.quarantined(*log_index).is_some() && !change.dropped).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 

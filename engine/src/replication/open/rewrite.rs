@@ -3,6 +3,17 @@
 //! A *task* is maintenance of one document, such as a trim or a purge. The document's *rows* are its entries in the
 //! store: one for each change, its snapshots, and the *record* that summarises it. To *stage* a record is to add it to
 //! the next batch of writes.
+//!
+//! A task starts once it is first in its queue, it is *ready*, and its document is *quiet*. It then uses these steps:
+//!
+//! | To | Call |
+//! |---|---|
+//! | remove the document | `clear` and `remove_record`; `on_removed` follows when that is durable |
+//! | replace its log | `begin_rewrite` while the new log is built; then `clear`, write the rows and stage the record |
+//! | trim it | `replace_with_base` |
+//!
+//! A record's `changes` counts all changes, including the `base.changes` that are trimmed. `open.reset()` discards what
+//! is loaded of a document, so that the next request reads its rows again.
 
 use std::collections::VecDeque;
 
@@ -20,7 +31,7 @@ impl<D: Document> Documents<D> {
         self.cache.get(key).is_some_and(|open| open.is_quiet(store)) && store.is_started()
     }
 
-    /// Whether the first task needs only a quiet document.
+    /// Whether the first task has what it needs, such as a loaded log. It must still wait until the document is quiet.
     pub(crate) fn is_task_ready(&self, key: &DocKey) -> bool {
         let Some(open) = self.cache.get(key) else { return false };
         open.tasks.front().is_some_and(|task| match task {
@@ -59,11 +70,14 @@ impl<D: Document> Documents<D> {
         if let Some(record) = &record {
             store.remove_rows(&key, record.base.rows().start..record.changes);
         }
+
+        // Without a record, the length of the log is unknown, so any snapshot or image may exist.
         let may_have_image = record.as_ref().is_none_or(|record| record.changes > 1 || record.base.changes > 0);
         if D::COMPACTS && may_have_image {
             store.write(Image::removal(&key));
         }
-        store.extend(self.compaction.removals(key, record.map_or(usize::MAX, |record| record.changes as usize)));
+        let log_length = record.map_or(usize::MAX, |record| record.changes as usize);
+        store.extend(self.compaction.removals(key, log_length));
 
         self.drop_orphans(store, &key);
         store.begin_replacing(key);
@@ -96,7 +110,7 @@ impl<D: Document> Documents<D> {
         self.stage(store, key, record);
     }
 
-    /// Replaces the changes before `base` with it. `record` is the durable one.
+    /// Replaces the changes before `base` with it. `record` is the durable one, and `image` belongs to `base`.
     pub(crate) fn replace_with_base(
         &mut self,
         store: &mut Store,
@@ -105,14 +119,18 @@ impl<D: Document> Documents<D> {
         base: &Base,
         image: Option<Image>,
     ) {
+        // The base overwrites the rows of the last trimmed changes, so only the rows before it are removed.
         store.remove_rows(&key, record.base.rows().start..base.rank.rows().start);
         store.extend(base.writes(&key));
-        let stored = (record.changes - base.rank.changes) as usize;
-        store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
+        let changes_left = (record.changes - base.rank.changes) as usize;
+        store.extend(self.compaction.removals_beyond(key, changes_left, record.changes as usize));
 
-        // A long log probably has a snapshot after the base. Loads begin there, so keep that snapshot's image.
-        let stored_before = (record.changes - record.base.changes) as usize;
-        if stored_before < self.compaction.after || stored <= self.compaction.kept {
+        // A document has one image, which must fit the point where loads begin. In these two cases that is the base.
+        // Otherwise it is probably a later snapshot, whose image stays.
+        let changes_before = (record.changes - record.base.changes) as usize;
+        let was_too_short_for_snapshot = changes_before < self.compaction.after;
+        let has_only_recent_changes = changes_left <= self.compaction.kept;
+        if was_too_short_for_snapshot || has_only_recent_changes {
             store.write(image.map_or_else(|| Image::removal(&key), |image| image.write(&key)));
         }
 

@@ -2,6 +2,8 @@
 //!
 //! Each deadline is measured in this node's *uptime*, the running time of all its runs. It may also have an *end* by
 //! the wall clock, which keeps running while the node is down.
+//!
+//! A parameter `clock` is the wall time on which most members agree. With `None`, only the uptime counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,7 +72,8 @@ impl<D: Document> Replica<D> {
         self.store.has_expired(summary)
     }
 
-    /// Sets whether a local change that keeps the deadline says so. Earlier releases do not understand that.
+    /// Sets whether a local edit that leaves the deadline as it is records that in its change. Earlier releases would
+    /// not show the editor of such a change.
     pub(crate) const fn record_kept_deadlines(&mut self, is_enabled: bool) {
         self.records_kept_deadlines = is_enabled;
     }
@@ -80,12 +83,13 @@ impl<D: Document> Replica<D> {
         self.is_cluster_earlier = is_earlier;
     }
 
-    /// Sets the collections in which documents with a deadline keep the full retention too.
+    /// A document with a deadline usually keeps less history than others. This exempts the matching collections.
     pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
         planted!(self.store.faults(), LeafHistoryTrimmed, return);
         self.retained.keep_history_of(patterns);
     }
 
+    /// Stops trusting the ends of the stored deadlines, so that they go only by the uptime.
     pub(crate) fn on_clock_jumped(&mut self, now: Instant) {
         self.retained.on_clock_jumped(&mut self.store, now);
     }

@@ -1,4 +1,9 @@
-//! Decides when a document may have a stored value. That depends on several parts.
+//! Decides when a document may have a stored value.
+//!
+//! A *stored value* is a document's JSON on disk, which the driver serves without the engine. After `keep_values`, a
+//! document gets one in two ways: `value_with` supplies it for the batch of a change, and `store_value` adds it later.
+//!
+//! `self.open` holds the documents that are in memory. A *chunk* is the bytes of one change.
 
 use bytes::Bytes;
 
@@ -15,7 +20,7 @@ use crate::time::Instant;
 /// Where the value that goes with a change can come from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueSource {
-    /// More changes of the same edit or replay may follow, or the content lacks this one.
+    /// No value is stored. More changes of the same edit or replay may follow, or the content lacks this one.
     Nowhere,
     /// The content ends with this local change. `is_recent` means that the document was pushed a moment ago.
     Content { is_recent: bool },
@@ -27,7 +32,7 @@ impl<D: Document> Replica<D> {
     /// Starts to store values.
     pub(crate) fn keep_values(&mut self) {
         if self.open.keep_values() && !self.store.is_failed() {
-            // The start may have found damage.
+            // The driver must not serve the values of documents that the start has found damaged.
             let (recovery, mut cx) = self.recovery();
             recovery.healing.remove_values(&mut cx);
         }
@@ -35,8 +40,8 @@ impl<D: Document> Replica<D> {
 
     /// Stored values up to this position may be served. Later ones are not in the index yet.
     pub(crate) fn value_sequence(&self) -> Option<u64> {
-        let is_open = self.open.keeps_values() && self.store.is_started() && !self.store.is_failed();
-        is_open.then(|| self.index().sequence())
+        let may_serve = self.open.keeps_values() && self.store.is_started() && !self.store.is_failed();
+        may_serve.then(|| self.index().sequence())
     }
 
     /// Whether no update after `sequence` can have given the document a conflict.
@@ -92,6 +97,8 @@ impl<D: Document> Replica<D> {
     /// engine must have no reason to refuse or delay a read.
     fn may_have_value(&self, key: &DocKey) -> bool {
         let Some(record) = self.open.get(key).and_then(|open| open.record()) else { return false };
+
+        // Reads refuse a hidden document because it is damaged, and wait at a held one for the replay of late edits.
         self.open.keeps_values()
             && !record.deleted
             && !is_system(record.id.collection())

@@ -1,11 +1,15 @@
 //! Finds stable tombstones and changes past their retention. Each round starts an incremental sweep.
 //!
-//! The rounds and the timeline tell up to which index position history may be dropped. A tombstone has such a position,
+//! The stability *rounds* tell up to which index position all members hold the history, and the *timeline* tells how
+//! old a position is. Together they give the position up to which history may go. A tombstone has such a position,
 //! but the changes of a log have none. So the sweep *marks* long documents from time to time: it notes how many changes
 //! they had at a position. Once that position is stable and old enough, so are these changes.
 //!
 //! An *index position* is the sequence number that this node gives to each update. For example, a document had 40
 //! changes at position 100 and 90 at position 250. If history up to position 200 may go, a trim can drop 40 changes.
+//!
+//! `plan_sweep` starts a sweep, and `sweep` takes its steps while `is_sweeping`. The sweep drops nothing itself: it
+//! returns *tasks*, which purge or trim one document each.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};
@@ -24,22 +28,22 @@ use crate::retention::Retention;
 use crate::time::Instant;
 
 /// About this many documents get a task in one step of the sweep.
-const OPENED_PER_STEP: usize = 64;
+const TASKS_PER_STEP: usize = 64;
 /// One step looks at this many records for marks, and at as many for a trim.
 const ENTRIES_PER_STEP: usize = 1_024;
 /// The sweep pauses at this write backlog.
 const BUSY_BYTES: usize = 128 << 10;
-/// Changes expire late by up to one mark interval.
+/// How often a document is marked within its retention. Its changes are trimmed late by up to one such interval.
 const MARKS_PER_RETENTION: u32 = 8;
 const MARKS_MAX: usize = 24;
 /// A trim reads the whole log, so it waits until it can drop one change in this many.
 const TRIM_SHARE: u32 = 5;
 /// A document that expires keeps its history for its time to live, but for at least this long.
-const RENEWED_AGE_MIN: Duration = Duration::from_secs(60);
+const EXPIRING_AGE_MIN: Duration = Duration::from_secs(60);
 /// Such a document keeps at most this many versions beyond that time.
-const RENEWED_VERSIONS: u32 = 10;
+const EXPIRING_VERSIONS: u32 = 10;
 
-/// The rounds by which all members but the first delay their purges.
+/// The rounds by which all members but the one with the lowest id delay their purges.
 const PURGE_DELAY_ROUNDS: u32 = 3;
 
 /// How much of one document's history stays.
@@ -51,18 +55,20 @@ struct KeptHistory {
 }
 
 impl KeptHistory {
+    /// Applies the retention of the collection. A document with a deadline keeps less, unless its collection matches a
+    /// pattern of `kept_whole`.
     fn new(record: &DocumentRecord, retention: &Retention, kept_whole: &BTreeSet<String>) -> Self {
         let collection = record.id.collection();
         let usual = Self { age: retention.of(collection), versions: retention.versions, slack: 0 };
         let Some(deadline) = record.deadline() else { return usual };
-        let ttl = Duration::from_millis(deadline.ttl_ms).max(RENEWED_AGE_MIN);
+        let ttl = Duration::from_millis(deadline.ttl_ms).max(EXPIRING_AGE_MIN);
 
         // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
-        let is_chosen = usual.age == Duration::MAX || retention.collections.contains_key(collection);
-        if ttl >= usual.age || is_chosen || matches_any(kept_whole, collection) {
+        let is_set_by_operator = usual.age == Duration::MAX || retention.collections.contains_key(collection);
+        if ttl >= usual.age || is_set_by_operator || matches_any(kept_whole, collection) {
             return usual;
         }
-        Self { age: ttl, versions: retention.versions.min(RENEWED_VERSIONS), slack: RENEWED_VERSIONS }
+        Self { age: ttl, versions: retention.versions.min(EXPIRING_VERSIONS), slack: EXPIRING_VERSIONS }
     }
 }
 
@@ -77,7 +83,7 @@ fn matches_any(patterns: &BTreeSet<String>, collection: &str) -> bool {
 pub(super) struct Marks {
     /// Pairs of an index position and the number of changes at it. Both ascend.
     marks: Vec<(u64, u32)>,
-    /// The target of the last trim.
+    /// How many leading changes the last trim tried to drop.
     #[serde(skip)]
     pub(super) tried: u32,
     /// Consecutive fruitless trims. Each doubles how many changes must expire before the next.
@@ -118,7 +124,7 @@ impl Marks {
         self.marks.retain(|(_, changes)| *changes > record.base.changes);
         self.marks.push((record.sequence, record.changes));
         if self.marks.len() > MARKS_MAX {
-            // Thin evenly: after slow rounds, only old marks are stable.
+            // Drop the mark with the closest neighbours. Old marks must stay: after slow rounds, only they are stable.
             let gap = |at: &usize| self.marks[at + 1].1.saturating_sub(self.marks[at - 1].1);
             self.marks.remove((1..MARKS_MAX).min_by_key(gap).unwrap_or(1));
         }
@@ -133,7 +139,7 @@ pub(super) struct Sweep {
     tombstones: VecDeque<(Arc<str>, RangeInclusive<u64>)>,
     /// Where the search for expired changes continues. `None` once it has reached the end.
     trim_cursor: Option<Bound<DocKey>>,
-    /// The previous round's `stable_everywhere`.
+    /// The index position up to which the previous round allowed purges.
     stable_before: u64,
 }
 
@@ -149,7 +155,7 @@ impl<D: Document> Retained<D> {
         let stable = state.rounds.stable_everywhere();
         let stable_before = std::mem::replace(&mut state.sweep.stable_before, stable).min(stable);
 
-        // The first member purges and announces it. The rest wait, to avoid duplicate announcements.
+        // The member with the lowest id purges and announces it. The rest wait, to avoid duplicate announcements.
         let me = store.author().node();
         let is_first = state.rounds.first(me) == me;
         let purgeable = if is_first { stable } else { stable_before };
@@ -178,12 +184,13 @@ impl<D: Document> Retained<D> {
 
     /// Takes one bounded step, and returns the tasks that it has found.
     pub(crate) fn sweep(&mut self, store: &mut Store, now: Instant) -> Vec<(DocKey, Task)> {
-        let is_busy = store.outbox.loads_pending() >= OPENED_PER_STEP || store.bytes_waiting() >= BUSY_BYTES;
+        let is_busy = store.outbox.loads_pending() >= TASKS_PER_STEP || store.bytes_waiting() >= BUSY_BYTES;
         if is_busy || store.is_backing_off(now) {
             return Vec::new();
         }
 
-        let announced = self.announced.len().min(2 * OPENED_PER_STEP);
+        // Peers have announced purges of these documents. A check loads each, and drops it if it has a purged actor.
+        let announced = self.announced.len().min(2 * TASKS_PER_STEP);
         let mut tasks: Vec<_> = self.announced.drain(..announced).map(|key| (key, Task::Check)).collect();
         if self.is_marking {
             self.mark_changed(store);
@@ -193,6 +200,8 @@ impl<D: Document> Retained<D> {
         for scope in &scopes {
             self.find_tombstones(store, scope, &mut tasks);
         }
+
+        // One document is trimmed at a time. The global scope sorts first, so the reverse order prefers the zone.
         if self.trim.is_none() {
             tasks.extend(scopes.iter().rev().find_map(|scope| self.find_expired_changes(store, scope)));
         }
@@ -202,10 +211,10 @@ impl<D: Document> Retained<D> {
     /// Adds a purge for each of the next expired tombstones. The collections take turns.
     fn find_tombstones(&mut self, store: &Store, scope: &Scope, tasks: &mut Vec<(DocKey, Task)>) {
         let Some(state) = self.scopes.get_mut(scope) else { return };
-        while tasks.len() < OPENED_PER_STEP
+        while tasks.len() < TASKS_PER_STEP
             && let Some((collection, positions)) = state.sweep.tombstones.pop_front()
         {
-            let found = store.index().tombstones(scope, &collection, positions.clone(), OPENED_PER_STEP);
+            let found = store.index().tombstones(scope, &collection, positions.clone(), TASKS_PER_STEP);
             if let Some((last, _)) = found.last() {
                 state.sweep.tombstones.push_back((collection, last + 1..=*positions.end()));
             }
@@ -213,7 +222,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Marks the long documents among the next updated ones.
+    /// Marks the next updated documents, if they have more changes than the versions that always stay.
     fn mark_changed(&mut self, store: &mut Store) {
         let Self { retention: Some(retention), timeline, marks, marked, kept_whole, .. } = self else { return };
         let mut changed = store.index().updated_after(*marked);
@@ -226,7 +235,8 @@ impl<D: Document> Retained<D> {
                 continue;
             }
             let marks = marks.entry(key).or_default();
-            if marks.add(&record, timeline.older_than(kept.age / MARKS_PER_RETENTION)) {
+            let one_interval_ago = timeline.older_than(kept.age / MARKS_PER_RETENTION);
+            if marks.add(&record, one_interval_ago) {
                 writes.push(meta_write(MARKS, &key.0, Some(marks)));
             }
         }

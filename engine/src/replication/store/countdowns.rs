@@ -8,7 +8,10 @@
 //! are *standing*, and only their countdowns count.
 //!
 //! For example, A sets a TTL of an hour, while B patches the document and so keeps its old deadline, a minute away.
-//! After the merge, B's edit is overruled, and the document has an hour. A head is *live* unless it is quarantined.
+//! After the merge, B's edit is overruled, and the document has an hour.
+//!
+//! A countdown's *origin* is the change that set the deadline; later changes that keep the deadline share it. An edit
+//! *overrides* a concurrent delete, and so *revives* the document.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +27,11 @@ pub(crate) struct Countdown {
     origin: u64,
     /// This node's uptime when it stored the first change of that origin. The author wrote it no later.
     started_ms: u64,
-    /// The length of the countdown. This field and the next two come from the [`Lifetime`].
+    /// The length of the countdown.
     ttl_ms: u64,
+    /// The requested time to live. It exceeds `ttl_ms` if the change has kept an earlier deadline.
     full_ms: u64,
+    /// The deadline by the author's wall clock, if most members agreed with that clock.
     ends_ms: Option<i64>,
 }
 
@@ -47,7 +52,7 @@ pub(crate) struct Deadline {
     pub(crate) ends: Option<Wall>,
     /// The longest time to live that was requested.
     pub(crate) ttl_ms: u64,
-    /// The origin of the countdowns. The sum of several names the latest of their deadlines, whichever that is.
+    /// The origin of the countdowns. If they have several, their sum serves as the id of the combined deadline.
     pub(crate) origin: u64,
 }
 
@@ -76,7 +81,7 @@ impl Countdown {
 }
 
 impl Countdowns {
-    /// How a stored record says that its tombstone is an expiry.
+    /// The special value by which a stored record says that a deadline, not a client, has deleted the document.
     pub(crate) const EXPIRED: Self = Self { countdowns: Vec::new(), is_running: false };
 
     /// Selects the countdowns of the live heads of `log`, from `known` or else from `new`.
@@ -148,6 +153,7 @@ struct CountdownSelection<'a> {
 
 impl CountdownSelection<'_> {
     fn select(&self) -> Option<Countdowns> {
+        // Sort the standing edits: each has a countdown, has lost it (`lapsed`), or has no deadline (`untimed`).
         let mut countdowns = Vec::new();
         let mut lapsed = Vec::new();
         let mut untimed = Vec::new();
@@ -162,8 +168,7 @@ impl CountdownSelection<'_> {
             }
         }
 
-        // If the edits have no countdowns, those of the deletes that they override count, or else their lapsed
-        // deadlines.
+        // If no edit has a countdown, use those of the overridden deletes. Failing that, restart the lapsed ones.
         if countdowns.is_empty() && !self.edits.is_empty() {
             countdowns.extend(self.deletes.iter().filter_map(|delete| self.countdown_of_overridden(delete)));
         }
@@ -174,6 +179,7 @@ impl CountdownSelection<'_> {
             return None;
         }
 
+        // An untimed edit stops the countdowns only if its branch has removed the deadline concurrently with them.
         let timed: Vec<ChangeHash> = countdowns.iter().map(|countdown| countdown.change).collect();
         let is_running = untimed.is_empty() || !self.log.removes_deadline(&timed, &untimed);
         Some(Countdowns { countdowns, is_running })
@@ -182,11 +188,11 @@ impl CountdownSelection<'_> {
     /// Whether no other head overrules this edit.
     fn is_standing(&self, edit: &ChangeHash) -> bool {
         self.edits.iter().all(|other| self.log.overruling(edit, other).is_none())
-            && self.deletes.iter().all(|delete| self.unseen_ttl_s(edit, delete).is_none())
+            && self.deletes.iter().all(|delete| self.overruling_ttl_s(edit, delete).is_none())
     }
 
     /// The time to live that was set before `delete`, if it overrules `edit`.
-    fn unseen_ttl_s(&self, edit: &ChangeHash, delete: &ChangeHash) -> Option<u32> {
+    fn overruling_ttl_s(&self, edit: &ChangeHash, delete: &ChangeHash) -> Option<u32> {
         match self.log.overruling(edit, delete)? {
             DeadlineEffect::Sets(ttl_s) => Some(ttl_s),
             // Earlier releases name the editor of a delete with a change that looks as if it removed the deadline.
@@ -213,7 +219,7 @@ impl CountdownSelection<'_> {
         if self.log.is_expiry(delete) {
             return Some(Countdown::new(*delete, Lifetime::ENDED, 0));
         }
-        let ttl_s = self.edits.iter().find_map(|edit| self.unseen_ttl_s(edit, delete))?;
+        let ttl_s = self.edits.iter().find_map(|edit| self.overruling_ttl_s(edit, delete))?;
         self.countdown_of(delete).or_else(|| self.restart(delete, ttl_s))
     }
 

@@ -13,6 +13,9 @@
 //! A *letter* is one edit of an alphabet. A *cut* is a prefix of the changes that a snapshot can replace. A pattern is
 //! a list of *turns*: in `[(0, 0b00), (1, 0b00), (0, 0b11)]`, replicas 0 and 1 edit concurrently, and then replica 0
 //! edits after seeing both.
+//!
+//! The search is depth first. `extend` picks the next turn and letter, `try_edit` turns the letter into a change, and
+//! `check` judges the longer history, which `extend` then continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,8 +94,8 @@ pub fn run(alphabet: &Alphabet, edits: usize, sample: Option<(u64, u64)>) -> Tal
     match &alphabet.start {
         Some(start) => {
             let actor = actor(0);
-            let holders = vec![LoggedDocument::new()];
-            let author = Author { actor, seen: Vec::new(), reading: Reading::default(), holders };
+            let copies = vec![LoggedDocument::new()];
+            let author = Author { actor, seen: Vec::new(), reading: Reading::default(), copies };
             search.try_edit(&empty, &author, &Edit::Put(start.clone()), &Patterns::up_to(edits));
         }
         None => search.extend(&empty, &Patterns::up_to(edits)),
@@ -132,26 +135,46 @@ impl Patterns {
 /// All patterns that extend `pattern` by one turn, of a replica that has edited or of the next new one. A replica sees
 /// its own edits, and with each edit all that this edit has seen.
 fn continuations(pattern: &[Turn]) -> Vec<Vec<Turn>> {
-    let replicas = pattern.iter().map(|(replica, _)| replica + 2).max().unwrap_or(1).min(REPLICAS);
+    let used_replicas = pattern.iter().map(|(replica, _)| replica + 1).max().unwrap_or(0);
+    let replicas = (used_replicas + 1).min(REPLICAS);
     let turns = (0..replicas).flat_map(|replica| (0..1 << pattern.len()).map(move |seen| (replica, seen)));
     let is_possible = |(replica, seen): &Turn| {
         let mut earlier = pattern.iter().enumerate();
-        earlier.all(|(at, (author, past))| if seen >> at & 1 == 1 { seen & past == *past } else { author != replica })
+        earlier.all(|(at, (author, past))| if has_edit(*seen, at) { has_all(*seen, *past) } else { author != replica })
     };
     turns.filter(is_possible).map(|turn| [pattern, &[turn]].concat()).collect()
+}
+
+/// Whether a set of edits, given as bits, has the edit with this number.
+const fn has_edit(set: usize, edit: usize) -> bool {
+    (set >> edit) & 1 == 1
+}
+
+const fn has_all(set: usize, subset: usize) -> bool {
+    set & subset == subset
 }
 
 /// The canonical form that equivalent patterns share: the least happens-before matrix over all causal orders of the
 /// edits.
 fn shape(pattern: &[Turn]) -> Vec<bool> {
-    fn least(pattern: &[Turn], order: &[usize]) -> Vec<bool> {
-        let placed = order.iter().fold(0, |placed, edit| placed | 1 << edit);
-        let rest = (0..pattern.len()).filter(|edit| placed >> edit & 1 == 0 && pattern[*edit].1 & !placed == 0);
-        rest.map(|edit| least(pattern, &[order, &[edit]].concat())).min().unwrap_or_else(|| {
-            order.iter().flat_map(|one| order.iter().map(|other| pattern[*one].1 >> other & 1 == 1)).collect()
-        })
+    least_matrix(pattern, &[])
+}
+
+/// The least matrix over the causal orders that begin with the edits in `order`.
+fn least_matrix(pattern: &[Turn], order: &[usize]) -> Vec<bool> {
+    let seen_by = |edit: usize| pattern[edit].1;
+    let placed: usize = order.iter().fold(0, |placed, edit| placed | 1 << edit);
+    let next_edits = (0..pattern.len()).filter(|edit| !has_edit(placed, *edit) && has_all(placed, seen_by(*edit)));
+    if let Some(least) = next_edits.map(|edit| least_matrix(pattern, &[order, &[edit]].concat())).min() {
+        return least;
     }
-    least(pattern, &[])
+
+    // The order is complete. Each row says which edits one edit has seen.
+    let mut matrix = Vec::new();
+    for one in order {
+        matrix.extend(order.iter().map(|other| has_edit(seen_by(*one), *other)));
+    }
+    matrix
 }
 
 struct Search<'a> {
@@ -185,14 +208,14 @@ struct Author {
     seen: Vec<usize>,
     reading: Reading,
     /// The replica with its whole history, and a copy restarted from each snapshot.
-    holders: Vec<LoggedDocument>,
+    copies: Vec<LoggedDocument>,
 }
 
 impl Search<'_> {
     /// Tries each letter at each turn with which `patterns` continues `history`.
     fn extend(&mut self, history: &History<'_>, patterns: &Patterns) {
-        let offset = usize::from(self.alphabet.start.is_some());
-        let length = history.writes.len() - offset;
+        let start_writes = usize::from(self.alphabet.start.is_some());
+        let length = history.writes.len() - start_writes;
         for ((replica, seen), rest) in &patterns.0 {
             let mut letters = self.alphabet.letters.clone();
             if let Some((draw, per_mille)) = self.sample.as_mut()
@@ -204,7 +227,9 @@ impl Search<'_> {
                 continue;
             }
 
-            let seen = (0..offset).chain((0..length).filter(|at| seen >> at & 1 == 1).map(|at| at + offset));
+            // Turn the bits into numbers of writes. Every replica has seen the start.
+            let seen =
+                (0..start_writes).chain((0..length).filter(|at| has_edit(*seen, *at)).map(|at| at + start_writes));
             let author = match self.author(history, *replica, seen.collect()) {
                 Ok(author) => author,
                 Err(rejection) => return self.fail(&history.writes, rejection),
@@ -221,22 +246,26 @@ impl Search<'_> {
         writes >= EDITS_MAX + usize::from(self.alphabet.start.is_some())
     }
 
+    /// Builds the state of `replica` from the writes that it has `seen`.
     fn author(&self, history: &History<'_>, replica: usize, seen: Vec<usize>) -> Result<Author, Rejection> {
         let changes: Vec<&Authored> = seen.iter().map(|write| history.writes[*write].change).collect();
         let mut whole = LoggedDocument::new().load(&changes)?;
         let reading = whole.read();
-        let mut holders = vec![whole.clone()];
-        for cut in whole.cuts().iter().take(if self.is_longest(history.writes.len() + 1) { 1 } else { usize::MAX }) {
-            holders.extend(whole.snapshot(cut, &changes)?.map(|[_, resumed]| resumed));
+        let mut copies = vec![whole.clone()];
+
+        // The last edit of a longest history is made only from the latest snapshot, to save time.
+        let cuts_max = if self.is_longest(history.writes.len() + 1) { 1 } else { usize::MAX };
+        for cut in whole.cuts().iter().take(cuts_max) {
+            copies.extend(whole.snapshot(cut, &changes)?.map(|[_, resumed]| resumed));
         }
-        Ok(Author { actor: self.actors[replica].clone(), seen, reading, holders })
+        Ok(Author { actor: self.actors[replica].clone(), seen, reading, copies })
     }
 
     /// Applies `edit` to each copy of the author, and continues the search with each distinct change.
     fn try_edit(&mut self, history: &History<'_>, author: &Author, edit: &Edit, rest: &Patterns) {
         let mut changes = Vec::new();
-        for holder in &author.holders {
-            match holder.clone().edit(&author.actor, &author.reading, edit) {
+        for copy in &author.copies {
+            match copy.clone().edit(&author.actor, &author.reading, edit) {
                 Ok(change) if changes.contains(&change) => {}
                 Ok(change) => changes.push(change),
                 Err(rejection) => return self.fail(&history.writes, rejection),
@@ -244,6 +273,7 @@ impl Search<'_> {
         }
 
         for change in &changes {
+            // If the edit has made no change, the model must agree that there was nothing to change.
             let Some(change) = change else {
                 if let Err(rejection) = history.model.clone().unchanged(&author.seen, &author.reading, edit) {
                     self.fail(&history.writes, rejection);
@@ -259,7 +289,7 @@ impl Search<'_> {
         }
     }
 
-    /// Checks `writes`, which are `shorter` and one more.
+    /// Checks `writes`, which are `shorter` and one more. The author of that one has read `before`.
     fn check<'a>(
         &mut self,
         shorter: &History<'_>,
@@ -276,6 +306,7 @@ impl Search<'_> {
         model.read(&(0..writes.len()).collect::<Vec<_>>(), &reading)?;
         check_equal_puts(&writes, &reading)?;
 
+        // The replicas that restarted from earlier snapshots must read the same after the new change.
         let mut restarted = Vec::new();
         for earlier in &shorter.restarted {
             restarted.extend(earlier.clone().receive(change)?);
@@ -285,15 +316,17 @@ impl Search<'_> {
             earlier.expect(&reading, "after an earlier snapshot")?;
         }
 
+        // So must a snapshot that is taken now. One at a new cut joins those replicas for the longer histories.
         let changes: Vec<&Authored> = writes.iter().map(|write| write.change).collect();
         let is_longest = self.is_longest(writes.len());
         for cut in observer.cuts() {
             let is_covered = restarted.iter().any(|earlier| earlier.cut == cut.changes());
-            if !(is_covered && is_longest) {
-                let resumed = self.check_snapshot(&observer, &changes, &cut, &reading)?;
-                if !is_covered {
-                    restarted.extend(resumed);
-                }
+            if is_covered && is_longest {
+                continue;
+            }
+            let resumed = self.check_snapshot(&observer, &changes, &cut, &reading)?;
+            if !is_covered {
+                restarted.extend(resumed);
             }
         }
 
@@ -311,12 +344,12 @@ impl Search<'_> {
     /// Returns the replica that restarts from the snapshot.
     fn check_snapshot(
         &mut self,
-        holder: &LoggedDocument,
+        replica: &LoggedDocument,
         changes: &[&Authored],
         cut: &Cut,
         reading: &Reading,
     ) -> Result<Option<LoggedDocument>, Rejection> {
-        let Some([mut compacted, mut resumed]) = holder.snapshot(cut, changes)? else { return Ok(None) };
+        let Some([mut compacted, mut resumed]) = replica.snapshot(cut, changes)? else { return Ok(None) };
         self.tally.snapshots += 1;
         compacted.expect(reading, "after compacting")?;
         resumed.expect(reading, "after a restart from a snapshot")?;

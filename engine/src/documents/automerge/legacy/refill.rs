@@ -3,6 +3,13 @@
 //! That document exists only for one read. Concurrent maps in one field read as their union, so a field is written to
 //! the map with the greatest id and removed from the rest.
 //!
+//! The writer walks the `present` JSON and the wanted JSON together, and writes only where they differ. A *container*
+//! is a map or a list, and a `prop` is a key or an index in it. Its *candidates* are the concurrent values there, with
+//! the winner last.
+//!
+//! In JSON, a counter is a plain number. A field of a new object therefore becomes a counter if an equal object in the
+//! document has a counter there.
+//!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
 
@@ -25,28 +32,32 @@ pub(super) fn refill(
 ) -> Result<(), EditRefused> {
     let mut writer = RefillWriter { tx, pointer: String::new(), counters: None };
     match (present, value) {
-        (Value::Object(present), Value::Object(fields)) => writer.map(std::slice::from_ref(container), present, fields),
-        (Value::Array(present), Value::Array(elements)) => writer.list(container, present, elements),
+        (Value::Object(present), Value::Object(fields)) => {
+            writer.update_map(std::slice::from_ref(container), present, fields)
+        }
+        (Value::Array(present), Value::Array(elements)) => writer.update_list(container, present, elements),
         (_, _) => Ok(()),
     }
 }
 
 struct RefillWriter<'a, 'b> {
     tx: &'a mut Transaction<'b>,
+    /// The JSON pointer of the current value, for errors.
     pointer: String,
-    /// Computed lazily, before anything is deleted.
+    /// The document's counters. They are searched once, before the first splice or the first write of a container.
     counters: Option<counters::CounterFields>,
 }
 
 impl<'b> RefillWriter<'_, 'b> {
-    fn map(
+    /// Makes the concurrent `maps`, whose union reads as `present`, read as `fields`.
+    fn update_map(
         &mut self,
         maps: &[ObjId],
         present: &Map<String, Value>,
         fields: &Map<String, Value>,
     ) -> Result<(), EditRefused> {
         for (key, value) in fields {
-            let parent = self.pointer.len();
+            let parent_len = self.pointer.len();
             pointer_push(&mut self.pointer, key);
             let prop = Prop::Map(key.clone());
             match present.get(key) {
@@ -57,7 +68,7 @@ impl<'b> RefillWriter<'_, 'b> {
                     }
                 }
             }
-            self.pointer.truncate(parent);
+            self.pointer.truncate(parent_len);
         }
 
         // Delete last, so that moved counters are still found.
@@ -70,35 +81,37 @@ impl<'b> RefillWriter<'_, 'b> {
     }
 
     /// Updates paired elements in place, so that concurrent edits merge.
-    fn list(&mut self, list: &ObjId, present: &[Value], elements: &[Value]) -> Result<(), EditRefused> {
+    fn update_list(&mut self, list: &ObjId, present: &[Value], elements: &[Value]) -> Result<(), EditRefused> {
         // How many of the present and of the new elements are dealt with.
-        let mut shown = 0;
-        let mut written = 0;
+        let mut present_done = 0;
+        let mut elements_done = 0;
+        // A pair is the old and the new index of one element. A last pair past both ends covers the remainder.
         for (from, to) in align::pairs(present, elements).into_iter().chain([(present.len(), elements.len())]) {
             // Replace the unpaired elements before this pair.
-            let removed = from - shown;
-            let added = elements.get(written..to).unwrap_or_default();
+            let removed = from - present_done;
+            let added = elements.get(elements_done..to).unwrap_or_default();
             if removed > 0 || !added.is_empty() {
                 self.find_counters();
-                let added = added.iter().map(|element| self.stored(element)).collect::<Result<Vec<_>, _>>()?;
+                let added = added.iter().map(|element| self.to_stored(element)).collect::<Result<Vec<_>, _>>()?;
                 let removed = isize::try_from(removed).map_err(|_| EditRefused::TooLarge)?;
-                self.apply(|tx| tx.splice(list, written, removed, added));
+                self.apply(|tx| tx.splice(list, elements_done, removed, added));
             }
 
             if let (Some(shown), Some(element)) = (present.get(from), elements.get(to))
                 && shown != element
             {
-                let parent = self.pointer.len();
+                let parent_len = self.pointer.len();
                 pointer_push(&mut self.pointer, &to.to_string());
                 self.update(std::slice::from_ref(list), &Prop::Seq(to), shown, element)?;
-                self.pointer.truncate(parent);
+                self.pointer.truncate(parent_len);
             }
-            shown = from + 1;
-            written = to + 1;
+            present_done = from + 1;
+            elements_done = to + 1;
         }
         Ok(())
     }
 
+    /// Changes `prop` from `shown` to `value`. An object or array that keeps its type is updated in place.
     fn update(&mut self, containers: &[ObjId], prop: &Prop, shown: &Value, value: &Value) -> Result<(), EditRefused> {
         if shown == value {
             return Ok(());
@@ -107,9 +120,11 @@ impl<'b> RefillWriter<'_, 'b> {
         let candidates = read::candidates_at(self.tx, containers, prop);
         match (shown, value, candidates.last()) {
             (Value::Object(present), Value::Object(fields), _) => {
-                self.map(&read::maps_of(&candidates), present, fields)
+                self.update_map(&read::maps_of(&candidates), present, fields)
             }
-            (Value::Array(present), Value::Array(elements), Some(list)) => self.list(&list.id, present, elements),
+            (Value::Array(present), Value::Array(elements), Some(list)) => {
+                self.update_list(&list.id, present, elements)
+            }
             (_, _, Some(Candidate { content: LegacyContent::Counter(_), .. })) if let Some(sum) = value.as_i64() => {
                 // A merged sum stays a counter.
                 self.replace(containers, prop, &candidates, |writer, container| {
@@ -156,12 +171,13 @@ impl<'b> RefillWriter<'_, 'b> {
         }
     }
 
+    /// Overwrites `prop` in one container with a new copy of `value`.
     fn write(&mut self, container: &ObjId, prop: &Prop, value: &Value) -> Result<(), EditRefused> {
         if value.is_object() || value.is_array() {
             self.find_counters();
         }
 
-        match self.stored(value)? {
+        match self.to_stored(value)? {
             Stored::Scalar(scalar) => self.apply(|tx| tx.put(container, prop.clone(), scalar)),
             stored @ (Stored::Map(_) | Stored::List(_) | Stored::Text(_)) => {
                 self.apply(|tx| tx.batch_create_object(container, prop.clone(), &stored, false));
@@ -171,34 +187,34 @@ impl<'b> RefillWriter<'_, 'b> {
     }
 
     /// Converts JSON to Automerge's form, with the counters that an equal object in the document has.
-    fn stored(&self, value: &Value) -> Result<Stored, EditRefused> {
+    fn to_stored(&self, value: &Value) -> Result<Stored, EditRefused> {
         match value {
-            Value::Object(fields) => self.stored_map(fields).map(Stored::Map),
+            Value::Object(fields) => self.to_stored_map(fields).map(Stored::Map),
             Value::Array(elements) => {
-                let list: Vec<_> = elements.iter().map(|element| self.stored(element)).collect::<Result<_, _>>()?;
+                let list: Vec<_> = elements.iter().map(|element| self.to_stored(element)).collect::<Result<_, _>>()?;
                 Ok(Stored::List(list.into()))
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                self.scalar(value).map(Stored::Scalar)
+                self.to_scalar(value).map(Stored::Scalar)
             }
         }
     }
 
-    fn stored_map(&self, fields: &Map<String, Value>) -> Result<StoredMap, EditRefused> {
+    fn to_stored_map(&self, fields: &Map<String, Value>) -> Result<StoredMap, EditRefused> {
         let mut map = StoredMap::default();
         let counters = self.counters.as_ref().and_then(|counters| counters.fields(fields));
         for (key, field) in fields {
             let is_counter = counters.is_some_and(|names| names.contains(key));
             let value = match field.as_i64() {
                 Some(sum) if is_counter => Stored::Scalar(ScalarValue::counter(sum)),
-                Some(_) | None => self.stored(field)?,
+                Some(_) | None => self.to_stored(field)?,
             };
             map.insert(key.clone(), MapValue { value, conflict: false });
         }
         Ok(map)
     }
 
-    fn scalar(&self, value: &Value) -> Result<ScalarValue, EditRefused> {
+    fn to_scalar(&self, value: &Value) -> Result<ScalarValue, EditRefused> {
         match value {
             Value::Bool(yes) => Ok(ScalarValue::Boolean(*yes)),
             Value::String(text) => Ok(ScalarValue::Str(text.as_str().into())),

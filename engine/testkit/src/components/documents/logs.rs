@@ -1,4 +1,8 @@
 //! The engine's incremental verdicts on honest and forged changes match [`crate::rules`].
+//!
+//! A run appends random changes to a log. After each, it compares the log with a model that judges the whole history
+//! from scratch. A change is *condemned* if the model says that it belongs in quarantine. An earlier change is
+//! *displaced* if a step puts it there, as when a new change wins its actor and sequence number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +18,11 @@ use crate::rules::{Changes, Why, ancestors, breaks, condemned, last_op};
 
 const CHANGES: usize = 24;
 const AUTHORS: usize = 3;
+const DELETE_PER_MILLE: u64 = 300;
 const FORGED_PER_MILLE: u64 = 150;
-const BEHIND_PER_MILLE: u64 = 300;
-const FAILS_PER_MILLE: u64 = 80;
-const LARGEST_PER_MILLE: u64 = 20;
+const OLD_PARENT_PER_MILLE: u64 = 300;
+const FAILED_TRIAL_PER_MILLE: u64 = 80;
+const MOST_OPS_PER_MILLE: u64 = 20;
 
 /// The changes in the log, from which the reference rules compute every verdict from scratch.
 struct Model {
@@ -34,7 +39,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut log = Log::new(&genesis);
     let mut model = Model { genesis, changes: Changes::new(), order: Vec::new(), failed: BTreeSet::new() };
     for _ in 0..CHANGES {
-        let header = model.header(draw);
+        let header = model.draw_header(draw);
         let expected = model.judgement(&header);
         let judged = judge(&log, &header);
         check!(judged == expected, header, judged, expected)?;
@@ -51,11 +56,11 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         model.check_displaced(&before, Some(header.hash), &displaced)?;
 
         // An admitted change may still fail to apply.
-        if quarantine.is_none() && draw.chance(FAILS_PER_MILLE) {
+        if quarantine.is_none() && draw.chance(FAILED_TRIAL_PER_MILLE) {
             let before = model.condemned();
             model.failed.insert(header.hash);
-            let fallen = log.quarantine(model.order.len() - 1, Quarantine::Apply);
-            model.check_displaced(&before, None, &fallen)?;
+            let displaced = log.quarantine(model.order.len() - 1, Quarantine::Apply);
+            model.check_displaced(&before, None, &displaced)?;
         }
         model.check(draw, &log)?;
     }
@@ -68,16 +73,17 @@ impl Model {
     }
 
     /// A valid header, sometimes with one forged field.
-    fn header(&self, draw: &mut Draw) -> ChangeHeader {
+    fn draw_header(&self, draw: &mut Draw) -> ChangeHeader {
         let mut deps = self.heads(&BTreeMap::new());
-        if draw.chance(BEHIND_PER_MILLE) && !self.order.is_empty() {
+        if draw.chance(OLD_PARENT_PER_MILLE) && !self.order.is_empty() {
             deps = vec![*draw.pick(&self.order)];
         }
 
-        let before = ancestors(&self.changes, &deps);
-        let before = || before.iter().filter_map(|hash| self.changes.get(hash));
+        // A change continues the last change of its actor among its ancestors, and depends on it directly.
+        let seen_hashes = ancestors(&self.changes, &deps);
+        let seen_changes = || seen_hashes.iter().filter_map(|hash| self.changes.get(hash));
         let actor = actor_of(draw.index(AUTHORS), ACTOR_BYTES);
-        let own = before().filter(|change| change.actor == actor).max_by_key(|change| change.seq);
+        let own = seen_changes().filter(|change| change.actor == actor).max_by_key(|change| change.seq);
         if let Some(own) = own
             && !deps.contains(&own.hash)
         {
@@ -91,10 +97,10 @@ impl Model {
             start_op: deps.iter().filter_map(|dep| self.changes.get(dep)).map(last_op).max().unwrap_or(0) + 1,
             deps,
             actor,
-            ops: if draw.chance(LARGEST_PER_MILLE) { CHANGE_OPS_MAX } else { draw.between(0, 4) },
+            ops: if draw.chance(MOST_OPS_PER_MILLE) { CHANGE_OPS_MAX } else { draw.between(0, 4) },
             wall: Wall(0),
-            kind: if draw.chance(300) { ChangeKind::Delete } else { ChangeKind::Edit },
-            refers_to: before().take(draw.index(3)).map(|change| change.actor.clone()).collect(),
+            kind: if draw.chance(DELETE_PER_MILLE) { ChangeKind::Delete } else { ChangeKind::Edit },
+            refers_to: seen_changes().take(draw.index(3)).map(|change| change.actor.clone()).collect(),
         };
 
         if draw.chance(FORGED_PER_MILLE) {
@@ -109,10 +115,14 @@ impl Model {
             1 => header.seq -= 1,
             2 => header.start_op += 1,
             3 => header.ops = CHANGE_OPS_MAX + 1,
+            // The actor is too short.
             4 => header.actor = actor_of(0, ACTOR_BYTES - 8),
+            // No ancestor has this actor.
             5 => header.refers_to.push(actor_of(AUTHORS, ACTOR_BYTES)),
+            // A dependency is unknown.
             6 => header.deps.push(ChangeHash(draw.bytes())),
             7 => header.deps.resize(CHANGE_DEPS_MAX + draw.index(2), header.deps[0]),
+            // The log has this hash already.
             _ => header.hash = self.order.first().copied().unwrap_or(self.genesis),
         }
     }
@@ -156,11 +166,13 @@ impl Model {
         if heads.is_empty() { vec![self.genesis] } else { heads }
     }
 
-    /// The log must report exactly the earlier changes that became quarantined.
+    /// The indexes that the log has `named` must be exactly those of the changes that are condemned now and were not
+    /// `before`, apart from the `new` one.
     fn check_displaced(&self, before: &BTreeMap<ChangeHash, Why>, new: Option<ChangeHash>, named: &[usize]) -> Checked {
         let after = self.condemned();
-        let fell = |hash: &&ChangeHash| after.contains_key(hash) && !before.contains_key(hash) && new != Some(**hash);
-        let expected: Vec<&ChangeHash> = self.order.iter().filter(fell).collect();
+        let is_displaced =
+            |hash: &&ChangeHash| after.contains_key(hash) && !before.contains_key(hash) && new != Some(**hash);
+        let expected: Vec<&ChangeHash> = self.order.iter().filter(is_displaced).collect();
         let named: Vec<&ChangeHash> = named.iter().filter_map(|index| self.order.get(*index)).collect();
         check!(named == expected, named, expected)
     }

@@ -15,6 +15,12 @@
 //! A *fingerprint* is the first 8 bytes of an etag. A *run* is one start of a process. *Progress reports* are empty
 //! messages that keep a slow link alive. A leaf that *signs out* removes the cluster's data.
 //!
+//! The leaf syncs two kinds of data:
+//!
+//! - For documents, `Compare` finds those that differ, and `Pull` and `Push` exchange their changes. A *bucket* is a
+//!   range of name hashes, which the leaf narrows while the sums of its fingerprints differ.
+//! - System records only travel to the leaf, as values. `Records` asks for those that differ.
+//!
 //! Release 4847fd2 ignores bytes after a message. Additions therefore follow it as an `Option`: a `Greeting` after the
 //! hello, `DroppedCreations` after a ping, and an `Addendum` after some messages of the hub.
 
@@ -37,7 +43,7 @@ pub const VERSION: u16 = 1;
 pub const BATCH_MAX: usize = 128;
 /// The payload of one message, which its last item may exceed.
 pub const WINDOW_BYTES: usize = 256 << 10;
-/// Follows a ping of netcheck, and its pong.
+/// Enlarges a ping of netcheck and its pong, to put load on the link.
 pub(super) const PADDING: &[u8] = &[0; 8 << 10];
 
 /// A token or a password. `Debug` hides it.
@@ -55,7 +61,7 @@ impl fmt::Debug for Credential {
 pub struct Hello {
     pub version: u16,
     pub token: Credential,
-    /// The preimage of the leaf's node id, which other leaves never see.
+    /// The public key whose hash is the leaf's node id. Other leaves see only the id, so they cannot claim it.
     pub public: [u8; 32],
     pub collections: Selection,
 }
@@ -97,7 +103,8 @@ pub(super) struct Creation {
 pub(super) enum Addendum {
     /// After the first grant. Accepts progress reports.
     Welcome {
-        /// An author of the token's document. The cluster remembers it when it purges the token.
+        /// An author of the token's document, which the leaf sends back in its next greeting. The cluster remembers the
+        /// actor when it purges the token, and so can tell a purged token from one that a restore has lost.
         token_actor: Option<Vec<u8>>,
         /// This server's entry in the list of servers.
         url: String,
@@ -128,6 +135,7 @@ pub(super) enum Addendum {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     Ping,
+    /// The hub answers it with a pong.
     Report(Report),
     Login {
         name: String,
@@ -135,12 +143,14 @@ pub enum Request {
     },
     /// The digests of the leaf's records.
     Records(Vec<u64>),
-    /// The flag marks buckets that are empty on the leaf.
+    /// Asks for the contents of these buckets. The flag marks those that are empty on the leaf.
     Compare(Vec<(Bucket, bool)>),
     Pull(Vec<Pull>),
+    /// Sends changes of each of these documents.
     Push(Vec<(DocumentId, Vec<Bytes>)>),
 }
 
+/// A message from the hub.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum FromHub {
     /// Ends the session. `signs_out` is false if another server may decide differently.
@@ -150,13 +160,14 @@ pub enum FromHub {
         signs_out: bool,
     },
     Grant(Grant),
-    /// Documents and their fingerprints. At most one such message follows each request.
+    /// Documents and their fingerprints, or `None` if purged. At most one such message follows each request.
     Changed(Vec<(DocumentId, Option<u64>)>),
     /// The leaf has missed announcements and must compare.
     Lagged,
     Response(Response),
 }
 
+/// The answer to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Response {
     Pong {
@@ -167,7 +178,9 @@ pub enum Response {
     },
     Login(Result<Login, LoginError>),
     Records {
+        /// The records whose digests the leaf has not sent.
         missing: Vec<Record>,
+        /// The leaf's digests that match no record. It is empty while `has_more`.
         stale: Vec<u64>,
         has_more: bool,
     },
@@ -236,8 +249,10 @@ pub enum Pushed {
     Retry,
 }
 
-/// Among the digests of [`Request::Records`], it asks for the schemas too. A leaf of an earlier release would end its
-/// session at such a record, and a server of an earlier release only calls this digest stale.
+/// A false digest that a leaf adds to [`Request::Records`] to receive the records of schemas too.
+///
+/// The leaf must ask, because a leaf of an earlier release would end its session at such a record. Asking is safe:
+/// a server of an earlier release only lists this digest as stale.
 pub(super) const WANTS_SCHEMAS: u64 = 0;
 
 pub(super) fn bytes_of(changes: &[Bytes]) -> usize {

@@ -1,5 +1,8 @@
 //! Which format a data folder has, and the renames that change it.
 //!
+//! Earlier formats keep the data in the *tree*: the B-tree file `knot.redb` and its journal. Format 4 keeps it in
+//! *segments*, the files of the folder `segments`, which a *manifest* lists.
+//!
 //! `knot.redb` decides. In format 4 it is only a *marker*, which holds the number of the format so that earlier
 //! releases refuse the folder. Renaming a file to that name is the one step that changes the format. A kill before or
 //! after it therefore leaves one of these states:
@@ -9,6 +12,9 @@
 //! | data | no | unfinished, outdated or none | `knot.redb` |
 //! | marker | no | complete | `segments.new` |
 //! | marker | yes | unfinished or none | `segments` |
+//!
+//! The next `knot.redb`, be it a marker or a tree, is first written as the *new file*, `knot.redb.new`.
+//! `install_new_file` renames it.
 //!
 //! This module also opens the segments, and decides which damage a start accepts. To *replay* segments is to rebuild
 //! the index from them. A *gap* is a part that cannot be read. It makes the loss *open-ended*: nothing says which rows
@@ -25,7 +31,7 @@ use knot_engine::storage::Write;
 use super::error::{LostFile, StorageError};
 use super::folder::{Folder, inherit_owner, length, no_space_or, refuse_unfinished_restore, unavailable, was_used};
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, NEW_SEGMENTS_NAME, SEGMENTS_NAME};
-use super::segments::{COPY_NAMES, Directory, Replayed, SegmentId, SegmentStore, Tuning};
+use super::segments::{COPY_NAMES as MANIFEST_NAMES, Directory, Replayed, SegmentId, SegmentStore, Tuning};
 use super::store::Storage;
 use super::tree::{self, TreeFiles};
 
@@ -85,7 +91,7 @@ pub(super) fn lost_data(data_dir: &Path) -> StorageError {
 pub(super) fn replay(data_dir: &Path, name: &str, accepts_loss: bool) -> Result<Replayed, StorageError> {
     let incomplete = |lost| StorageError::Incomplete { data_dir: data_dir.to_owned(), lost };
     let path = data_dir.join(name);
-    let has_manifest = COPY_NAMES.iter().any(|copy| length(&path.join(copy)).is_some_and(|bytes| bytes > 0));
+    let has_manifest = MANIFEST_NAMES.iter().any(|copy| length(&path.join(copy)).is_some_and(|bytes| bytes > 0));
 
     let directory = Directory::open(&path).map_err(|error| unavailable(&path, error))?;
     let replayed = match Replayed::read(directory) {
@@ -235,7 +241,7 @@ fn keep_damaged_segments(folder: &Folder, replayed: &Replayed) -> io::Result<Pat
         let file = file?;
         let file_name = file.file_name();
         let Some(name) = file_name.to_str() else { continue };
-        if !COPY_NAMES.contains(&name) && !may_have_gap(name, replayed) {
+        if !MANIFEST_NAMES.contains(&name) && !may_have_gap(name, replayed) {
             continue;
         }
 
@@ -257,6 +263,8 @@ fn may_have_gap(name: &str, replayed: &Replayed) -> bool {
 }
 
 /// Makes the complete `knot.redb.new` the folder's data. The store must be closed.
+///
+/// From format 4, this goes through the module's table from the bottom up, so a kill leaves one of its states.
 pub(super) fn install_tree(folder: &Arc<Folder>, location: DataLocation) -> Result<(), StorageError> {
     // The new file needs no journal.
     folder.mark_clean().map_err(StorageError::Failed)?;
@@ -283,7 +291,7 @@ pub(super) fn install_tree(folder: &Arc<Folder>, location: DataLocation) -> Resu
 #[derive(Debug)]
 pub(super) struct NewSegments {
     folder: Arc<Folder>,
-    /// `None` once it may be the folder's data.
+    /// `None` once the installation has begun. The files may be the folder's data then, so a drop must keep them.
     store: Option<SegmentStore>,
 }
 

@@ -1,4 +1,8 @@
 //! Test helpers and a fault-injecting disk.
+//!
+//! The disk is one file. Reads see its page cache, and a write becomes durable with the next successful sync. A test
+//! injects faults with `Disk::set`, and restarts on the copy that `Disk::after_power_cut` returns. A *fuse* counts
+//! operations down, and its fault occurs at zero.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,6 +57,7 @@ pub(super) fn remove(table: Table, key: &str) -> Write {
     Write { table, key: Bytes::copy_from_slice(key.as_bytes()), value: None }
 }
 
+/// Scans a range. Returns its rows as `key=value key=value`, and whether the scan is complete.
 pub(super) fn read(store: &impl Storage, table: Table, start: &str, end: &str, bytes_max: usize) -> (String, bool) {
     let scan = store
         .scan(&Query {
@@ -79,8 +84,9 @@ pub(super) struct Disk {
 
 #[derive(Debug, Default)]
 pub(super) struct DiskState {
-    stable: Vec<u8>,
-    dirty: Vec<(u64, Vec<u8>)>,
+    durable: Vec<u8>,
+    /// The offset and the bytes of each write since the last sync.
+    unsynced: Vec<(u64, Vec<u8>)>,
     pub(super) full: bool,
     /// Number of upcoming writes that find the disk full.
     pub(super) full_for: usize,
@@ -112,44 +118,50 @@ impl Disk {
         self.state().syncs
     }
 
+    /// A new disk with only the durable bytes.
     pub(super) fn after_power_cut(&self) -> Arc<Self> {
         self.after_torn_power_cut(|| false)
     }
 
-    /// `survives` selects the unsynced blocks that persist.
+    /// A new disk that also keeps some unsynced data. `survives` is asked first for the file's new length, and then
+    /// for each unsynced block.
     pub(super) fn after_torn_power_cut(&self, mut survives: impl FnMut() -> bool) -> Arc<Self> {
         let state = self.state();
-        let mut stable = state.stable.clone();
+        let mut durable = state.durable.clone();
         if survives() {
-            stable.resize(usize::try_from(self.cache.len().expect("memory")).expect("it fits"), 0);
+            durable.resize(usize::try_from(self.cache.len().expect("memory")).expect("it fits"), 0);
         }
-        for (offset, data) in &state.dirty {
+
+        for (offset, data) in &state.unsynced {
             let offset = usize::try_from(*offset).expect("it fits");
             for (at, block) in data.chunks(BLOCK_BYTES).enumerate() {
                 let start = offset + at * BLOCK_BYTES;
                 if survives()
-                    && let Some(stored) = stable.get_mut(start..start + block.len())
+                    && let Some(stored) = durable.get_mut(start..start + block.len())
                 {
                     stored.copy_from_slice(block);
                 }
             }
         }
         drop(state);
+
         let disk = Self::default();
-        disk.cache.set_len(stable.len() as u64).expect("memory");
-        disk.cache.write(0, &stable).expect("memory");
-        disk.set(|state| state.stable = stable);
+        disk.cache.set_len(durable.len() as u64).expect("memory");
+        disk.cache.write(0, &durable).expect("memory");
+        disk.set(|state| state.durable = durable);
         Arc::new(disk)
     }
 
+    /// Flips one bit, both in the cache and in the durable bytes.
     pub(super) fn rot(&self, offset: usize) {
         let mut byte = [0];
         self.cache.read(offset as u64, &mut byte).expect("memory");
         self.cache.write(offset as u64, &[byte[0] ^ 1]).expect("memory");
-        self.set(|state| state.stable[offset] ^= 1);
+        self.set(|state| state.durable[offset] ^= 1);
     }
 
-    fn power(&self) -> io::Result<()> {
+    /// Counts one operation against the fuse, and fails once the power is cut.
+    fn check_power(&self) -> io::Result<()> {
         match &mut self.state().fuse {
             Some(0) => Err(Errno::IO.into()),
             Some(left) => {
@@ -160,7 +172,7 @@ impl Disk {
         }
     }
 
-    fn no_space(&self) -> io::Result<()> {
+    fn check_space(&self) -> io::Result<()> {
         let mut state = self.state();
         let full = state.full || state.full_for > 0;
         state.full_for = state.full_for.saturating_sub(1);
@@ -178,29 +190,32 @@ impl StorageBackend for Disk {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.power()?;
-        self.no_space()?;
+        self.check_power()?;
+        self.check_space()?;
         self.cache.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.power()?;
+        self.check_power()?;
         let takes = self.state().sync_takes;
         let panics = self.state().syncs_panic;
         assert!(!panics, "as the test wants it");
         std::thread::sleep(takes);
+
+        // Even a failed sync persists the length. It forgets the writes, so no later sync persists them.
         let mut state = self.state();
         state.syncs += 1;
-        let dirty = std::mem::take(&mut state.dirty);
-        state.stable.resize(usize::try_from(self.cache.len()?).expect("it fits"), 0);
-        let blown = state.sync_fuse == Some(0);
+        let unsynced = std::mem::take(&mut state.unsynced);
+        state.durable.resize(usize::try_from(self.cache.len()?).expect("it fits"), 0);
+        let is_fuse_blown = state.sync_fuse == Some(0);
         state.sync_fuse = state.sync_fuse.and_then(|left| left.checked_sub(1));
-        if state.syncs_fail || blown {
+        if state.syncs_fail || is_fuse_blown {
             return Err(Errno::IO.into());
         }
-        for (offset, data) in dirty {
+
+        for (offset, data) in unsynced {
             let start = usize::try_from(offset).expect("it fits");
-            if let Some(stored) = state.stable.get_mut(start..start + data.len()) {
+            if let Some(stored) = state.durable.get_mut(start..start + data.len()) {
                 stored.copy_from_slice(&data);
             }
         }
@@ -208,18 +223,19 @@ impl StorageBackend for Disk {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if let Err(full) = self.no_space() {
-            // Space may end in the middle of a write.
+        if let Err(full) = self.check_space() {
+            // Space may end in the middle of a write, so a write of several blocks leaves its first one.
             if let Some((first, [_, ..])) = data.split_at_checked(BLOCK_BYTES) {
                 self.cache.write(offset, first)?;
-                self.set(|state| state.dirty.push((offset, first.to_vec())));
+                self.set(|state| state.unsynced.push((offset, first.to_vec())));
             }
             return Err(full);
         }
+
         // An interrupted write may partly persist.
-        let powered = self.power();
+        let powered = self.check_power();
         self.cache.write(offset, data)?;
-        self.set(|state| state.dirty.push((offset, data.to_vec())));
+        self.set(|state| state.unsynced.push((offset, data.to_vec())));
         powered
     }
 }

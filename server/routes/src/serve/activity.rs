@@ -11,6 +11,8 @@
 //!
 //! A connection is *waiting* while its next step is up to the client: in `NEW`, `HEAD`, `BODY` and `IDLE`, and during a
 //! stalled write. Only a waiting connection can be evicted, which moves it to `CLOSED`.
+//!
+//! The `on_*` methods advance the phase. [`Watched`] wraps the socket, and calls those for reads and writes.
 
 use std::io;
 use std::pin::Pin;
@@ -43,7 +45,7 @@ const IDLE: u8 = 6;
 /// Evicted. This phase is final.
 const CLOSED: u8 = 7;
 /// A write blocked this long makes the connection evictable.
-const STALLED: Duration = Duration::from_secs(5);
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 const UNBLOCKED: u64 = u64::MAX;
 
 /// The timeout that a connection has exceeded.
@@ -58,30 +60,34 @@ pub(super) enum Overdue {
 /// What one connection is doing. Its task updates this, and the accept loop reads it and may close it.
 #[derive(Debug)]
 pub(super) struct Activity {
-    origin: Instant,
+    created_at: Instant,
     phase: AtomicU8,
-    /// Start of `phase`, relative to `origin`.
+    /// Start of `phase`, relative to `created_at`.
     since_ms: AtomicU64,
     /// Start of the blocked write, or [`UNBLOCKED`].
-    blocked_ms: AtomicU64,
+    blocked_since_ms: AtomicU64,
     /// Whether the connection has been upgraded to a WebSocket.
     switched: AtomicBool,
+    /// The callback that gets the stream after an upgrade, if the client is a leaf.
     pub(super) leaf: OnceLock<LeafUpgrade>,
+    /// The callback that continues on the connection's own task after an upgrade, as for a web port.
     pub(super) takeover: OnceLock<Takeover>,
     /// Whether the client has closed its sending side.
     half_closed: AtomicBool,
-    /// The current request is given up as soon as the client closes its side.
+    /// Whether the current request ends as soon as the client closes its side. A request to a web port does, because
+    /// its application may never answer.
     needs_client: AtomicBool,
+    /// The rest of a request body that its handler has dropped.
     pub(super) unread: Unread,
 }
 
 impl Activity {
     pub(super) fn new() -> Self {
         Self {
-            origin: Instant::now(),
+            created_at: Instant::now(),
             phase: AtomicU8::new(NEW),
             since_ms: AtomicU64::new(0),
-            blocked_ms: AtomicU64::new(UNBLOCKED),
+            blocked_since_ms: AtomicU64::new(UNBLOCKED),
             switched: AtomicBool::new(false),
             leaf: OnceLock::new(),
             takeover: OnceLock::new(),
@@ -92,7 +98,7 @@ impl Activity {
     }
 
     pub(super) fn overdue(&self, limits: &Limits) -> Option<Overdue> {
-        let blocked = self.blocked_ms.load(Ordering::Relaxed);
+        let blocked = self.blocked_since_ms.load(Ordering::Relaxed);
         if blocked != UNBLOCKED && self.has_passed(blocked, limits.write_timeout) {
             return Some(Overdue::Silent);
         }
@@ -111,8 +117,8 @@ impl Activity {
     }
 
     fn is_waiting_in(&self, phase: u8) -> bool {
-        let blocked = self.blocked_ms.load(Ordering::Relaxed);
-        let is_stalled = blocked != UNBLOCKED && self.has_passed(blocked, STALLED);
+        let blocked = self.blocked_since_ms.load(Ordering::Relaxed);
+        let is_stalled = blocked != UNBLOCKED && self.has_passed(blocked, STALLED_AFTER);
         phase != CLOSED && (is_stalled || matches!(phase, NEW | HEAD | BODY | IDLE))
     }
 
@@ -127,7 +133,7 @@ impl Activity {
         self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, close).is_ok()
     }
 
-    /// Restarts the header timeout.
+    /// Restarts the header timeout after the TLS handshake.
     pub(super) fn on_handshake(&self) {
         self.enter(NEW);
     }
@@ -146,7 +152,7 @@ impl Activity {
         // A client may finish its upload before it reads, so an upload restarts the timeout of a blocked write.
         if is_ready {
             let restart = |blocked: u64| (blocked != UNBLOCKED).then(|| self.now_ms());
-            let _ = self.blocked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
+            let _ = self.blocked_since_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
         }
 
         let phase = self.phase.load(Ordering::Relaxed);
@@ -185,11 +191,12 @@ impl Activity {
         }
     }
 
+    /// Notes whether the socket has taken a write. The first refusal starts the time of a blocked write.
     fn on_write(&self, done: bool) {
         if done {
-            self.blocked_ms.store(UNBLOCKED, Ordering::Relaxed);
-        } else if self.blocked_ms.load(Ordering::Relaxed) == UNBLOCKED {
-            self.blocked_ms.store(self.now_ms(), Ordering::Relaxed);
+            self.blocked_since_ms.store(UNBLOCKED, Ordering::Relaxed);
+        } else if self.blocked_since_ms.load(Ordering::Relaxed) == UNBLOCKED {
+            self.blocked_since_ms.store(self.now_ms(), Ordering::Relaxed);
         }
     }
 
@@ -211,7 +218,7 @@ impl Activity {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(UNBLOCKED - 1)
+        u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(UNBLOCKED - 1)
     }
 }
 
@@ -220,13 +227,13 @@ impl Activity {
 pub(super) struct Watched<I> {
     io: I,
     activity: Arc<Activity>,
-    /// First byte of the next request, consumed by `poll_peer`.
-    early: Option<u8>,
+    /// A byte that `check_client` has read. The next read returns it first.
+    read_ahead: Option<u8>,
 }
 
 impl<I> Watched<I> {
     pub(super) fn new(io: I, activity: Arc<Activity>) -> Self {
-        Self { io, activity, early: None }
+        Self { io, activity, read_ahead: None }
     }
 
     pub(super) fn into_inner(self) -> I {
@@ -237,24 +244,26 @@ impl<I> Watched<I> {
 impl<I: AsyncRead + Unpin> Watched<I> {
     /// Detects disconnects during an event stream, or a request that needs its client. With half-close enabled, hyper
     /// does not read until the response ends.
-    fn poll_peer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn check_client(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let needs_client = self.activity.needs_client.load(Ordering::Relaxed) && !self.activity.has_switched();
         let phase = self.activity.phase.load(Ordering::Relaxed);
         let watches_client = phase == STREAM || (phase == BUSY && needs_client);
-        if self.early.is_some() || !watches_client {
+        if self.read_ahead.is_some() || !watches_client {
             return Ok(());
         }
 
+        // Only a read can tell that the client has closed its side: it then returns no byte.
         let mut byte = [0];
         let mut buf = ReadBuf::new(&mut byte);
         if let Poll::Ready(read) = Pin::new(&mut self.io).poll_read(cx, &mut buf) {
             read?;
-            self.early = buf.filled().first().copied();
-            self.activity.half_closed.store(self.early.is_none(), Ordering::Relaxed);
-            match self.early {
+            self.read_ahead = buf.filled().first().copied();
+            self.activity.half_closed.store(self.read_ahead.is_none(), Ordering::Relaxed);
+            match self.read_ahead {
                 // It may be a byte of the body, for which hyper is waiting.
                 Some(_) => cx.waker().wake_by_ref(),
                 None if needs_client => return Err(io::ErrorKind::ConnectionAborted.into()),
+                // The client of an event stream may still be reading.
                 None => {}
             }
         }
@@ -265,9 +274,9 @@ impl<I: AsyncRead + Unpin> Watched<I> {
 impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() > 0
-            && let Some(early) = self.early.take()
+            && let Some(read_ahead) = self.read_ahead.take()
         {
-            buf.put_slice(&[early]);
+            buf.put_slice(&[read_ahead]);
             self.activity.on_read();
             return Poll::Ready(Ok(()));
         }
@@ -309,7 +318,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<I> {
         }
         ready!(flushed)?;
         self.activity.on_flush();
-        Poll::Ready(self.poll_peer(cx))
+        Poll::Ready(self.check_client(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -6,6 +6,8 @@
 //!
 //! Volumes have no labels, so the name holds all facts: `knot-SPACE-NAME-CLUSTER`, with the cluster in hexadecimal. The
 //! part before the cluster is the *stem*.
+//!
+//! A space's job has one task group. Its `Volumes` holds a *request* for each volume, under an arbitrary *key*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::read::TASK;
+use super::read::TASK as MAIN_TASK_KEY;
 use super::{Nomad, POLL_INTERVAL, PREFIX, timeout_error};
 use crate::runtime::{CALL_TIMEOUT, Call, RuntimeError, encoded, optional};
 use crate::spec::Options;
@@ -99,7 +101,7 @@ impl Nomad {
         // The job runs on one node, so all its volumes must be there.
         let node_id = match existing.first() {
             Some(volume) => volume.node_id.clone(),
-            None => self.scout(space_id, job, stems).await?,
+            None => self.choose_node(space_id, job, stems).await?,
         };
         self.create_volume(stem, &node_id, job).await
     }
@@ -115,8 +117,9 @@ impl Nomad {
         Ok(())
     }
 
-    /// The node on which the scheduler would run the job without the volumes in `absent`.
-    async fn scout(
+    /// Places a scout, removes it again, and returns its node. The scout leaves out the requests in `absent`, whose
+    /// volumes do not exist yet.
+    async fn choose_node(
         &self,
         space_id: &str,
         job: &Value,
@@ -165,6 +168,7 @@ impl Nomad {
     /// The volumes of this cluster. There are none if the release of Nomad or the token does not allow volumes.
     async fn own_volumes(&self) -> Result<Vec<Volume>, RuntimeError> {
         match self.volumes().await {
+            // The range begins at 200, because a response that does not parse counts as a refusal too.
             Err(RuntimeError::Refused { status: 200..=404, .. }) => Ok(Vec::new()),
             all => Ok(all?.into_iter().filter(|volume| volume.name.ends_with(&self.volume_suffix())).collect()),
         }
@@ -182,13 +186,15 @@ impl Nomad {
 
 /// The stem of each volume that the template declares and the job requests, by the key of the request.
 fn requested_stems(space_id: &str, options: &Options, job: &Value) -> BTreeMap<String, String> {
-    let lasting = options.volume_names.lasting();
+    // A name may refer to the space or its owner. Placeholders stand for those parts, so a rename keeps the volume.
+    let stable_names = options.volume_names.lasting();
     let mut stems = BTreeMap::new();
     for (key, request) in job["TaskGroups"][0]["Volumes"].as_object().into_iter().flatten() {
         if request["Type"] == "host"
             && let Some(source) = request["Source"].as_str()
-            && let Some(name) = lasting.get(source)
+            && let Some(name) = stable_names.get(source)
         {
+            // The stem has the space's id already, so a placeholder stands for it within the name.
             stems.insert(key.clone(), format!("{PREFIX}{space_id}-{}", name.replace(space_id, "_id")));
         }
     }
@@ -203,7 +209,7 @@ fn placement_fields(from: &Value, keys: &[&str]) -> Value {
 /// The user id and the group id of the job's main task.
 fn owner_ids(job: &Value) -> Result<(&str, &str), RuntimeError> {
     let mut tasks = job["TaskGroups"][0]["Tasks"].as_array().into_iter().flatten();
-    let main_task = tasks.find(|task| task["Name"] == job["Meta"][TASK]);
+    let main_task = tasks.find(|task| task["Name"] == job["Meta"][MAIN_TASK_KEY]);
     let user = match main_task.and_then(|task| task["User"].as_str()) {
         None | Some("" | "root") => "0",
         Some(user) => user,

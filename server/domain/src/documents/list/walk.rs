@@ -2,6 +2,14 @@
 //!
 //! A walk first takes a batch of *names* from the engine: the summaries of documents, without their values. It then
 //! copies their stored values, and asks the engine only for the documents that have none.
+//!
+//! Three queues begin at the next document, and each is refilled when it is empty:
+//!
+//! ```text
+//! unvisited   a     b     c     d     e    the names
+//! stored      None  None  JSON  None       the stored values of the first names
+//! loaded      JSON  JSON                   the engine's answers for the leading gaps in `stored`
+//! ```
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -82,13 +90,13 @@ pub(super) struct Walk {
     after: Option<String>,
     has_more_names: bool,
     /// The names that the walk has taken and not yet visited.
-    left: VecDeque<Summary>,
-    /// The stored values of the first documents of `left`.
+    unvisited: VecDeque<Summary>,
+    /// The stored values of the first documents of `unvisited`.
     stored: VecDeque<Option<DocumentJson>>,
-    /// The engine's answers for the first documents of `left`, which have no stored values.
+    /// The engine's answers for the first documents of `unvisited`, which have no stored values.
     loaded: VecDeque<Result<Result<DocumentJson, ReadError>, Stopped>>,
-    /// Current read concurrency.
-    reads: usize,
+    /// How many documents the next refill of `loaded` reads at most.
+    concurrent_reads: usize,
 }
 
 impl Omitted {
@@ -176,10 +184,10 @@ impl Walk {
             names_max,
             after: None,
             has_more_names: false,
-            left: VecDeque::new(),
+            unvisited: VecDeque::new(),
             stored: VecDeque::new(),
             loaded: VecDeque::new(),
-            reads: READS_FIRST,
+            concurrent_reads: READS_FIRST,
         };
         walk.take_names(names);
         Ok((walk, damaged))
@@ -197,12 +205,12 @@ impl Walk {
     }
 
     pub(super) fn has_more(&self) -> bool {
-        self.has_more_names || !self.left.is_empty()
+        self.has_more_names || !self.unvisited.is_empty()
     }
 
     /// Visits the next document. After an error, the same document is still next.
     pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, DocumentError> {
-        if self.left.is_empty() && self.has_more_names {
+        if self.unvisited.is_empty() && self.has_more_names {
             let range = self.range.clone();
             let after = self.after.clone();
             let limit = self.names_max + 1;
@@ -210,15 +218,15 @@ impl Walk {
             self.take_names(names);
         }
 
-        let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(None) };
-        if self.with_values && self.left.len().is_multiple_of(VISITS_AT_ONCE) {
+        let Some(&Summary { etag, modified, .. }) = self.unvisited.front() else { return Ok(None) };
+        if self.with_values && self.unvisited.len().is_multiple_of(VISITS_AT_ONCE) {
             tokio::task::yield_now().await;
         }
 
         let metadata = Metadata { etag, modified, conflicts: Vec::new() };
         let visited = if self.with_values { self.read_first().await? } else { Visited::Live(metadata, None) };
         self.stored.pop_front();
-        Ok(self.left.pop_front().map(|summary| (summary.id, visited)))
+        Ok(self.unvisited.pop_front().map(|summary| (summary.id, visited)))
     }
 
     /// Begins a batch. The caller has asked for one extra name, which shows that more follow.
@@ -226,21 +234,23 @@ impl Walk {
         self.has_more_names = names.len() > self.names_max;
         names.truncate(self.names_max);
         self.after = names.last().map(|last| last.id.key().to_owned());
-        self.left = names.into();
+        self.unvisited = names.into();
     }
 
-    /// Reads the value of the first document of `left`, and its conflicts if the range asks for them.
+    /// Reads the value of the first document of `unvisited`, and its conflicts if the range asks for them.
     async fn read_first(&mut self) -> Result<Visited, DocumentError> {
         if self.stored.is_empty() {
             let _permit = self.handle.value_permit().await?;
-            self.stored = self.handle.stored_json(self.left.iter().map(summary_id)).await?;
+            self.stored = self.handle.stored_json(self.unvisited.iter().map(summary_id)).await?;
         }
+
+        // After an error the same document is still next, so the answers for later ones must leave `loaded`.
         let answer = match self.stored.front_mut().and_then(Option::take) {
             Some(document) => Ok(document),
             None => self.load_first().await.inspect_err(|_| self.loaded.clear())?,
         };
 
-        let answer = match (answer, self.left.front()) {
+        let answer = match (answer, self.unvisited.front()) {
             (Ok(document), Some(summary)) if self.range.has_conflicts && document.may_conflict => {
                 let _permit = self.handle.value_permit().await?;
                 conflicts::add(&self.handle, &summary.id, document).await?
@@ -262,7 +272,7 @@ impl Walk {
         }
     }
 
-    /// The engine's answer for the first document of `left`, which has no stored value.
+    /// The engine's answer for the first document of `unvisited`, which has no stored value.
     async fn load_first(&mut self) -> Result<Result<DocumentJson, ReadError>, Stopped> {
         if self.loaded.is_empty() {
             self.load_batch().await;
@@ -272,9 +282,9 @@ impl Walk {
 
     /// Concurrently reads the next few documents that have no stored value.
     async fn load_batch(&mut self) {
-        let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
+        let count = self.stored.iter().take(self.concurrent_reads).take_while(|stored| stored.is_none()).count();
         let mut reads = JoinSet::new();
-        for (index, summary) in self.left.iter().take(count).enumerate() {
+        for (index, summary) in self.unvisited.iter().take(count).enumerate() {
             let handle = self.handle.clone();
             let id = summary.id.clone();
             reads.spawn(async move { (index, read(&handle, id).await) });
@@ -284,9 +294,10 @@ impl Walk {
         answers.sort_unstable_by_key(|(index, _)| *index);
         self.loaded = answers.into_iter().map(|(_, answer)| answer).collect();
 
+        // Size the next batch so that it takes about `READS_BYTES`.
         let bytes: usize = self.loaded.iter().flatten().flatten().map(|document| document.json.len()).sum();
         let average_bytes = bytes.div_ceil(count).max(1);
-        self.reads = (READS_BYTES / average_bytes).clamp(1, READS_MAX);
+        self.concurrent_reads = (READS_BYTES / average_bytes).clamp(1, READS_MAX);
     }
 }
 

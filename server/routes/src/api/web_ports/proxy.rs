@@ -1,4 +1,8 @@
-//! Passes requests to the application. A *pool* holds the connections of one credential to one port.
+//! Passes requests to the application that listens on a web port of a space.
+//!
+//! A *visit* is one credential at one port, and a *pool* holds its connections. Each runs over a *pipe*, a byte stream
+//! into the space. A request waits for a *turn* in its pool, and takes an idle connection or opens one. After the
+//! response, the connection is idle until the next request takes it or it times out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -49,7 +53,7 @@ struct IdleConnection {
     sender: SendRequest<Body>,
     since: Instant,
     /// Dropping it ends the task that would close the connection.
-    _is_idle: oneshot::Sender<()>,
+    _cancel_timeout: oneshot::Sender<()>,
 }
 
 impl Proxy {
@@ -156,17 +160,18 @@ impl Pool {
 
     /// Keeps the connection for the next request, once its response is complete.
     async fn keep(self: Arc<Self>, mut sender: SendRequest<Body>, turn: Option<OwnedSemaphorePermit>) {
+        // The connection is ready once the response has ended. A long response gives up its turn, and is not pooled.
         if !matches!(timeout(TURN_WAIT, sender.ready()).await, Ok(Ok(()))) {
             return;
         }
 
-        let (is_idle, taken) = oneshot::channel();
+        let (cancel_timeout, taken) = oneshot::channel();
         {
             let mut idle = locked(&self.idle);
             if idle.len() == IDLE_CONNECTIONS_MAX {
                 idle.remove(0);
             }
-            idle.push(IdleConnection { sender, since: Instant::now(), _is_idle: is_idle });
+            idle.push(IdleConnection { sender, since: Instant::now(), _cancel_timeout: cancel_timeout });
         }
         drop(turn);
 
@@ -179,15 +184,16 @@ impl Pool {
 /// Completes a WebSocket upgrade. The two connections are joined once the client has the response.
 async fn upgrade(mut response: hyper::Response<Incoming>) -> Result<Response, Refused> {
     let upgraded = hyper::upgrade::on(&mut response).await.map_err(|error| bad_gateway(&error))?;
-    // A takeover is an `Fn`, so it can move the connection only out of a mutex.
+    // A takeover is the callback that gets the client's connection, with the bytes already read from it. It is an `Fn`,
+    // so it can move the application's connection only out of a mutex.
     let application = Mutex::new(Some(TokioIo::new(upgraded)));
 
     response.extensions_mut().insert(Switched);
-    response.extensions_mut().insert(Takeover::new(move |mut client, early| {
+    response.extensions_mut().insert(Takeover::new(move |mut client, read_ahead| {
         let application = locked(&application).take();
         Box::pin(async move {
             if let Some(mut application) = application
-                && application.write_all(&early).await.is_ok()
+                && application.write_all(&read_ahead).await.is_ok()
             {
                 let (mut from_application, mut to_application) = split(application);
                 let (mut from_client, mut to_client) = split(&mut client);

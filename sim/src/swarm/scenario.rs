@@ -1,5 +1,9 @@
 //! A swarm's input: an ordinary scenario for machines and faults, and a table `[swarm]` with the steps.
 //!
+//! A *swarm* is one run of whole servers and leaves, its *machines*, under random workloads. It begins with a *setup*,
+//! which creates the users and the first documents. A *step* is then one request of a client, or one action of the
+//! operator. An edit has a number, its *mark*, which it leaves in its document for the checkers.
+//!
 //! Every step stands alone, so a shrunk scenario can lack any of them.
 
 mod check;
@@ -39,14 +43,14 @@ pub(crate) const SIGN_ONS: &str = "sign_ons";
 pub(crate) const ACCOUNTS: &str = "accounts";
 /// Takes the place of the collection in a step whose key is the name of a space.
 pub(crate) const SPACES: &str = "spaces";
-/// This user has a role that requires a factor.
+/// The name of the user whose role requires a second factor.
 pub(crate) const STRICT: &str = "strict";
 
 /// A time to live that outlasts the run.
 pub(crate) const LONG_TTL_S: u64 = 3_600;
 /// The limit on every other time to live, so that it ends while the cluster settles.
 pub(crate) const LEASE_TTL_MAX_S: u64 = 30;
-/// The highest mark of a request. The secrets that the setup writes have higher marks.
+/// The highest mark of a request. Higher numbers name the *secrets* of the setup: texts that only some users may see.
 pub(crate) const MARK_MAX: u32 = 999_999;
 const TABLE: &str = "swarm";
 
@@ -58,7 +62,8 @@ pub(crate) struct Swarm {
     pub(crate) settings: Settings,
     /// The requests and the operator's actions, in time order.
     pub(crate) steps: Vec<Step>,
-    /// The scenario has no table `[swarm]`. It has no setup and no leaves, and need not pass [`Self::check`].
+    /// Whether this wraps a *plain* scenario, one without the table `[swarm]`. That has `operations` instead of steps,
+    /// no setup and no leaves, and need not pass [`Self::check`].
     pub(crate) is_plain: bool,
 }
 
@@ -84,7 +89,7 @@ pub(crate) struct Settings {
     /// About half of the servers and leaves never use the flat form of documents.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) mixed_forms: bool,
-    /// About a third of the servers speak the wire version of earlier releases, without hints and tallies.
+    /// About a third of the servers speak the wire version of earlier releases.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) mixed_versions: bool,
     /// The servers have the lowest `catch_up_kbps`.
@@ -264,7 +269,7 @@ impl Swarm {
         (step.by != Credential::Admin).then_some(step.user)
     }
 
-    /// Whether the fault concerns only leaves.
+    /// Whether the fault concerns only leaves. Of a partition, only the left side counts.
     pub(crate) fn spares_servers(&self, fault: &Fault) -> bool {
         let nodes = if let FaultKind::Partition { left, .. } = &fault.kind { left.clone() } else { fault.kind.nodes() };
         !nodes.is_empty() && nodes.into_iter().all(|node| self.is_leaf(node))

@@ -5,6 +5,16 @@
 //! A stream *stalls* when a frame meets a blocked link, and then keeps its frames. If the link recovers, the next
 //! retransmission delivers them in order. Otherwise the stream breaks after [`STREAM_TIMEOUT`]. Each end learns of a
 //! break separately, and the stream is removed once both are closed.
+//!
+//! Nothing here waits. A method appends future events to the [`Plan`], and the caller passes each to its `on_*` method
+//! when it is due:
+//!
+//! ```text
+//! opening   connect -> on_connect -> open -> on_opened, at each end
+//! a frame   send -> on_departed, at the sender; on_arrive, at the receiver
+//! a stall   on_links_changed -> on_retry; or else on_give_up
+//! closing   close, a reset or a timeout -> on_break
+//! ```
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -140,6 +150,7 @@ impl Streams {
         self.opened += 1;
         let number = self.opened;
         let mut ends = [End::new(opener.0, opener.1, now), End::new(acceptor.0, acceptor.1, now)];
+        // No frame may reach an end before it has heard that the stream is open.
         ends[0].arrives_last = acceptor_hears;
         ends[1].arrives_last = opener_hears;
         self.streams.insert(number, Stream { ends, stalled_since: None, forgotten: false });
@@ -182,12 +193,12 @@ impl Streams {
             // The peer's host answers data for a closed socket with a reset.
             links.counts.unread_bytes += frame.len() as u64;
             let back = links.stream_latency(stream.ends[1 - side].process.node, from.node);
-            break_at(number, side, Closed::Reset, now + back * 2, plan);
+            plan_break(number, side, Closed::Reset, now + back * 2, plan);
         } else if blocked || peer_gone || stream.stalled_since.is_some() {
             stream.ends[side].held.push_back(frame);
             stall(number, stream, now, plan);
         } else {
-            depart(links, number, stream, side, frame, now, plan);
+            plan_departure(links, number, stream, side, frame, now, plan);
         }
     }
 
@@ -260,7 +271,7 @@ impl Streams {
             stream.stalled_since = None;
             for side in [0, 1] {
                 let delay = if stream.has_unacknowledged(side) { Duration::ZERO } else { KEEPALIVE };
-                break_at(number, side, Closed::Timeout, now + delay, plan);
+                plan_break(number, side, Closed::Timeout, now + delay, plan);
             }
         }
     }
@@ -271,7 +282,7 @@ impl Streams {
             stream.forgotten = true;
             for side in [0, 1] {
                 // An idle end finds out through its keepalive.
-                break_at(*number, side, Closed::Timeout, now + KEEPALIVE, plan);
+                plan_break(*number, side, Closed::Timeout, now + KEEPALIVE, plan);
             }
         }
     }
@@ -305,7 +316,7 @@ impl Streams {
         for (&number, stream) in &self.streams {
             if stream.nodes().contains(&node) {
                 for side in [0, 1] {
-                    break_at(number, side, Closed::Reset, now, plan);
+                    plan_break(number, side, Closed::Reset, now, plan);
                 }
             }
         }
@@ -356,7 +367,7 @@ impl Streams {
         // If one end has closed meanwhile, its host answers the retransmission with a reset.
         if let Some(gone) = stream.ends.iter().position(|end| !end.open) {
             let back = links.stream_latency(nodes[gone], nodes[1 - gone]);
-            break_at(number, 1 - gone, Closed::Reset, now + back, plan);
+            plan_break(number, 1 - gone, Closed::Reset, now + back, plan);
             return;
         }
 
@@ -366,13 +377,13 @@ impl Streams {
             let undelivered = std::mem::take(&mut stream.ends[side].undelivered);
             let sender = 1 - side;
             for frame in undelivered {
-                arrive(links, number, stream, sender, frame, now, plan);
+                plan_arrival(links, number, stream, sender, frame, now, plan);
             }
         }
         for side in [0, 1] {
             let held = std::mem::take(&mut stream.ends[side].held);
             for frame in held {
-                depart(links, number, stream, side, frame, now, plan);
+                plan_departure(links, number, stream, side, frame, now, plan);
             }
         }
     }
@@ -399,12 +410,12 @@ impl Streams {
 
         if !stream.is_blocked(links) && links.hosts[here].up {
             let at = (now + links.stream_latency(here, there)).max(stream.ends[side].arrives_last);
-            break_at(number, 1 - side, why, at, plan);
+            plan_break(number, 1 - side, why, at, plan);
             return;
         }
 
         // The close cannot reach the peer, which has to time out.
-        break_at(number, 1 - side, Closed::Timeout, now + KEEPALIVE, plan);
+        plan_break(number, 1 - side, Closed::Timeout, now + KEEPALIVE, plan);
         if !stream.ends[1 - side].held.is_empty() {
             stall(number, stream, now, plan);
         }
@@ -427,7 +438,7 @@ impl Streams {
     }
 }
 
-fn break_at(stream: u64, side: usize, why: Closed, at: Instant, plan: &mut Plan) {
+fn plan_break(stream: u64, side: usize, why: Closed, at: Instant, plan: &mut Plan) {
     plan.push((at, Delivery::Break { stream, side, why }));
 }
 
@@ -458,7 +469,7 @@ fn next_retry(since: Instant, now: Instant) -> Instant {
 }
 
 /// Plans when a frame leaves the send queue of `side`, and when it arrives.
-fn depart(
+fn plan_departure(
     links: &mut Links,
     number: u64,
     stream: &mut Stream,
@@ -474,14 +485,15 @@ fn depart(
     let departs = links.departs(here, there, bytes, stream.ends[side].busy_until.max(now) + takes);
     stream.ends[side].busy_until = departs;
 
-    let arrives = arrive(links, number, stream, side, frame, departs, plan);
-    // A slow reader applies backpressure.
-    let leaves = if links.uplinks[there].reads.least().is_some() { arrives } else { departs };
+    let arrives = plan_arrival(links, number, stream, side, frame, departs, plan);
+    // A reader with a rate limit applies backpressure: the frame stays in the send queue until it is read.
+    let is_reader_slow = links.uplinks[there].reads.least().is_some();
+    let leaves = if is_reader_slow { arrives } else { departs };
     plan.push((leaves, Delivery::Departed { stream: number, side, bytes }));
 }
 
 /// Plans a frame's arrival after all earlier frames of its sender, and returns that time.
-fn arrive(
+fn plan_arrival(
     links: &mut Links,
     number: u64,
     stream: &mut Stream,

@@ -1,6 +1,8 @@
 //! Describes the step at which a stream failed to open. The first failing step hides the later ones.
 //!
-//! This module picks a symptom and a stable code for what was seen. [`suspects`](super::suspects) says what may cause it.
+//! A finding has three parts. The [`Symptom`] selects the possible faults in [`suspects`](super::suspects). The *code*,
+//! a [`Cause`], classifies the finding under a stable name. The *evidence* says in words what happened. A `suspected`
+//! finding lists several possible faults, whereas a `proven` one names a single cause.
 //!
 //! A [`Direction`] is one probe from the *prober* to the *target*, and `seen` is what it observed. The *greeting* is
 //! its first authenticated exchange, and a *pong* is the authenticated reply to a UDP ping. A [`Side`] names the server
@@ -70,34 +72,34 @@ fn greeting_failure(direction: &Direction<'_>, greeting: &Greeting) -> Option<Fi
 
 fn connect_failure(direction: &Direction<'_>, attempt: &Attempt) -> Option<Finding> {
     let error = attempt.error.as_ref()?;
-    let seen = describe_connect(direction, attempt, error);
+    let evidence = describe_connect(direction, attempt, error);
     if let Some(proof) = Proof::from_no_descriptors(error) {
-        return Some(direction.proven(proof, Cause::DescriptorLimit, Side::Prober, seen));
+        return Some(direction.proven(proof, Cause::DescriptorLimit, Side::Prober, evidence));
     }
 
     // The prober's own machine stopped the connect, whether it was meant for a proxy or for the target.
     let symptom = Symptom::from_connect_error(error);
     if direction.has_blocking_route() {
-        return Some(direction.suspected(symptom, Cause::NoRoute, Side::Prober, seen));
+        return Some(direction.suspected(symptom, Cause::NoRoute, Side::Prober, evidence));
     }
     if *error == ConnectError::Denied {
-        return Some(direction.suspected(symptom, Cause::LocalFirewall, Side::Prober, seen));
+        return Some(direction.suspected(symptom, Cause::LocalFirewall, Side::Prober, evidence));
     }
 
     if direction.is_proxied() {
-        return Some(direction.suspected(Symptom::NoProxy, Cause::ProxyUnreachable, Side::Prober, seen));
+        return Some(direction.suspected(Symptom::NoProxy, Cause::ProxyUnreachable, Side::Prober, evidence));
     }
     if let Some((code, side)) = classify_address_or_rejection(direction, error) {
-        return Some(direction.suspected(symptom, code, side, seen));
+        return Some(direction.suspected(symptom, code, side, evidence));
     }
 
     if *error == ConnectError::TimedOut {
         // Congestion has a finding of its own.
-        return if direction.is_congested() { None } else { Some(silence(direction, &seen)) };
+        return if direction.is_congested() { None } else { Some(silence(direction, &evidence)) };
     }
 
     let (code, side) = classify_error(direction, error);
-    Some(direction.suspected(symptom, code, side, seen))
+    Some(direction.suspected(symptom, code, side, evidence))
 }
 
 /// Picks the code if a firewall has rejected the connect, or if the dialed address does not seem to be the target's.
@@ -179,7 +181,9 @@ fn describe_connect(direction: &Direction<'_>, attempt: &Attempt, error: &Connec
 /// Reports a connect that timed out.
 ///
 /// A one-way drop times out both directions. Only the receivers' ping counts tell it from a partition.
-fn silence(direction: &Direction<'_>, seen: &str) -> Finding {
+///
+/// `parallel` has the probes in this direction, and `opposite` those from the target to the prober.
+fn silence(direction: &Direction<'_>, evidence: &str) -> Finding {
     let (code, side, detail) = if any_answered(direction.parallel) {
         // Another port, protocol or address of the target works.
         (Cause::PortFiltered, Side::Target, "")
@@ -199,9 +203,10 @@ fn silence(direction: &Direction<'_>, seen: &str) -> Finding {
 
     // The kernel gives up on ARP at about the same time as the probe.
     let symptom = if direction.lacks_neighbour() { Symptom::HostUnreachable } else { Symptom::Silence };
-    let finding = direction.dropped(symptom, code, side, format!("{seen}{detail}"));
+    let finding = direction.dropped(symptom, code, side, format!("{evidence}{detail}"));
 
-    // Without a second vantage point, the prober's own network is as likely.
+    // If no other server knows whether the target is alive, the prober's own network is as likely to be at fault.
+    // The finding then blames neither side.
     let is_located = direction.alive.is_some() || !matches!(finding.cause, Cause::PortFiltered | Cause::NoAnswer);
     if is_located { finding } else { Finding { at: None, ..finding } }
 }
@@ -220,8 +225,8 @@ fn any_ping_arrived(probes: &[Observation]) -> bool {
 fn web_failure(direction: &Direction<'_>, failure: &WebFailure) -> Finding {
     match failure {
         WebFailure::Tunnel(why) => {
-            let seen = format!("CONNECT through {}: {why}", direction.seen.proxy.as_deref().unwrap_or_default());
-            direction.suspected(Symptom::NoTunnel, Cause::ProxyRefused, Side::Prober, seen)
+            let evidence = format!("CONNECT through {}: {why}", direction.seen.proxy.as_deref().unwrap_or_default());
+            direction.suspected(Symptom::NoTunnel, Cause::ProxyRefused, Side::Prober, evidence)
         }
         // In TLS 1.3, the demand for a client certificate arrives after the handshake.
         WebFailure::NotHttp(why) if !direction.sends_alert() => {
@@ -246,8 +251,8 @@ fn web_failure(direction: &Direction<'_>, failure: &WebFailure) -> Finding {
             untrusted_certificate(direction, certificate, format!("issued by {}{habit}", certificate.issuer))
         }
         WebFailure::Status { code, redirect_host: Some(host) } => {
-            let seen = format!("HTTP {code} redirects to {host}");
-            direction.suspected(Symptom::Redirected, Cause::CaptivePortal, Side::Prober, seen)
+            let evidence = format!("HTTP {code} redirects to {host}");
+            direction.suspected(Symptom::Redirected, Cause::CaptivePortal, Side::Prober, evidence)
         }
         WebFailure::Status { code, redirect_host: None } => unexpected_status(direction, *code),
     }
@@ -261,9 +266,13 @@ fn untrusted_certificate(direction: &Direction<'_>, certificate: &Certificate, i
     }
 
     match certificate.defect(direction.seen.unix_s) {
-        Some((code @ Cause::TlsExpired, seen)) => direction.suspected(Symptom::Expired, code, Side::Target, seen),
-        Some((code @ Cause::TlsWrongName, seen)) => direction.suspected(Symptom::OtherName, code, Side::Target, seen),
-        Some((code, seen)) => direction.suspected(Symptom::NotYetValid, code, Side::Target, seen),
+        Some((code @ Cause::TlsExpired, evidence)) => {
+            direction.suspected(Symptom::Expired, code, Side::Target, evidence)
+        }
+        Some((code @ Cause::TlsWrongName, evidence)) => {
+            direction.suspected(Symptom::OtherName, code, Side::Target, evidence)
+        }
+        Some((code, evidence)) => direction.suspected(Symptom::NotYetValid, code, Side::Target, evidence),
         None => direction.suspected(Symptom::UnknownIssuer, Cause::TlsUnknownAuthority, Side::Prober, issued_by),
     }
 }

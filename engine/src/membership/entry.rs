@@ -35,7 +35,7 @@ pub(super) enum Detail {
     Full,
 }
 
-/// A member's replicated state, a join semilattice.
+/// What gossip replicates about a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MemberState {
     pub(super) record: Arc<Record>,
@@ -95,7 +95,7 @@ pub(super) struct Entry {
     pub(super) is_expected: bool,
     /// From the previous run and unconfirmed: never gossiped, and overridden by updates.
     pub(super) restored: bool,
-    /// The status to persist while `restored`.
+    /// The status that the previous run had saved. While `restored`, it is saved again in place of `status`.
     pub(super) restored_from: Status,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Contact {
     pub(super) clock: Option<ClockOffset>,
     /// The boot for which the member sent its own record, not through gossip.
     pub(super) first_hand_boot: Option<Boot>,
-    /// A version that the member repudiated.
+    /// A version from gossip that this node has dropped, because the member itself insisted on a lower one.
     pub(super) disowned: Option<Version>,
     pub(super) link: Link,
 }
@@ -129,23 +129,24 @@ pub(super) struct Link {
     pub(super) heard_at: Option<Instant>,
     /// Whether datagrams are verified.
     pub(super) datagrams: bool,
-    /// Lost datagram probes while both transports were thought to work.
-    pub(super) datagrams_missed: u8,
-    /// Like `datagrams_missed`, but also counts while datagrams are unverified.
-    pub(super) unanswered: u8,
-    /// Selects the datagram address.
+    /// Lost datagram probes while both transports were thought to work. A few of them clear `datagrams`.
+    pub(super) losses_while_verified: u8,
+    /// Lost datagram probes to the current address, verified or not. A few of them advance `datagram_turn`.
+    pub(super) losses_at_address: u8,
+    /// Selects which of the member's addresses gets the datagrams.
     pub(super) datagram_turn: u8,
     pub(super) connect_failures: u32,
     /// A connection was refused since its last message.
     pub(super) refused: bool,
-    /// When it was last sent its own status.
+    /// When this node last told the member which status it has here.
     pub(super) status_sent: Option<Instant>,
-    /// How many of its probes and replies in a row had another view hash than this node.
+    /// How many of its probes and replies in a row had another hash of the member table than this node's.
     pub(super) differing_views: u8,
+    /// When this node last began to compare member tables with it.
     pub(super) synced_at: Option<Instant>,
     /// The version that it was asked to outbid on this stream.
     pub(super) challenged: Option<Version>,
-    /// When it was last sent a refutation.
+    /// When this node last sent it a refutation of an accusation.
     pub(super) refutation_sent: Option<Instant>,
 }
 
@@ -171,8 +172,8 @@ impl Link {
         upgrade_failures: 0,
         heard_at: None,
         datagrams: false,
-        datagrams_missed: 0,
-        unanswered: 0,
+        losses_while_verified: 0,
+        losses_at_address: 0,
         datagram_turn: 0,
         connect_failures: 0,
         refused: false,

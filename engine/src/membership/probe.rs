@@ -11,6 +11,9 @@
 //!
 //! The [`Rotation`] chooses the targets of routine probes. A *contest* is a probe that verifies another node's report
 //! of a failure, and a *standing* is the status in such a report, with its accuser.
+//!
+//! A routine probe that succeeds only by stream or through a helper has lost its datagram. After a few such losses,
+//! this node tries the member's next address. After a few more, it falls back to the stream.
 
 mod rotation;
 
@@ -35,10 +38,10 @@ use crate::time::{Instant, Wall};
 const PROBES_MAX: usize = 1_024;
 const DELEGATED_MAX: usize = 256;
 /// Consecutive lost datagram probes before falling back to the stream.
-const DATAGRAMS_MISSED_MAX: u8 = 5;
+const LOSSES_WHILE_VERIFIED_MAX: u8 = 5;
 /// Consecutive lost datagram probes before trying the next address.
-const UNANSWERED_MAX: u8 = 3;
-const UNANSWERED_KEPT_MAX: usize = 1_024;
+const LOSSES_AT_ADDRESS_MAX: u8 = 3;
+const READDRESSED_MAX: usize = 1_024;
 /// A new sample makes up one part in this many of the smoothed round-trip time, as in TCP.
 const RTT_SMOOTHING: u32 = 8;
 /// The direct phase lasts this many round trips, within the configured bounds.
@@ -55,8 +58,8 @@ pub(super) struct Prober {
     rotation: Rotation,
     /// The suspect or failed member that was pinged last.
     failed_cursor: NodeId,
-    /// The members whose datagram address was rotated, until the driver takes them.
-    unanswered: BTreeSet<NodeId>,
+    /// The members for which this node has moved on to the next datagram address, until the driver takes them.
+    readdressed: BTreeSet<NodeId>,
 }
 
 /// The lower parts, which the prober borrows while it handles an event.
@@ -129,7 +132,7 @@ impl Prober {
             last_seq: 0,
             rotation: Rotation::new(),
             failed_cursor: NodeId([0; 16]),
-            unanswered: BTreeSet::new(),
+            readdressed: BTreeSet::new(),
         }
     }
 
@@ -190,7 +193,7 @@ impl Prober {
         cx.core.timers.arm(Timer::ProbeDirect(seq), now + timeout);
     }
 
-    /// Repeats a pending probe on a newly opened stream.
+    /// Repeats a pending probe on a newly opened stream. Only in a partial mesh does a probe dial its target.
     pub(super) fn probe_by_stream(&self, cx: &mut ProbeContext<'_>, peer: NodeId, now: Instant) {
         if cx.mesh.is_full() {
             return;
@@ -261,6 +264,7 @@ impl Prober {
         cx.health.record_miss(probe.target, now);
 
         let entry = cx.core.table.get(&probe.target)?;
+        // Any message from the target since the direct phase shows that it is alive.
         let heard = entry.contact().last_seen.is_some_and(|seen| seen > probe.sent + probe.timeout);
         planted!(cx.core.faults, SilenceUnexcused, let heard = false);
         if heard {
@@ -290,6 +294,7 @@ impl Prober {
         }
     }
 
+    /// Handles the reply to a ping, for this node's own probe or for one in which it is a helper.
     pub(super) fn on_ack(
         &mut self,
         cx: &mut ProbeContext<'_>,
@@ -303,7 +308,7 @@ impl Prober {
         if via == Via::Datagram
             && let Some(entry) = cx.core.table.get_mut(&from)
         {
-            entry.link_mut().unanswered = 0;
+            entry.link_mut().losses_at_address = 0;
         }
 
         if self.delegated.get(&seq).is_some_and(|probe| probe.target == from) {
@@ -325,14 +330,14 @@ impl Prober {
 
         // An urgent probe races both transports, so its reply by stream says nothing about datagrams.
         if via == Via::Stream && !probe.urgent {
-            miss_datagram(cx.core, from);
-            self.record_unanswered(cx, from);
+            count_loss_while_verified(cx.core, from);
+            self.count_loss_at_address(cx, from);
         }
         let Some(entry) = cx.core.table.get_mut(&from) else {
             return;
         };
         if via == Via::Datagram {
-            entry.link_mut().datagrams_missed = 0;
+            entry.link_mut().losses_while_verified = 0;
         }
 
         // In the indirect phase, the reply may belong to a later ping, so its delay is no round trip.
@@ -345,15 +350,15 @@ impl Prober {
     }
 
     /// Counts a lost datagram probe. After several, moves on to the member's next datagram address.
-    fn record_unanswered(&mut self, cx: &mut ProbeContext<'_>, node: NodeId) {
+    fn count_loss_at_address(&mut self, cx: &mut ProbeContext<'_>, node: NodeId) {
         let Some(entry) = cx.core.table.get_mut(&node) else { return };
         let link = entry.link_mut();
-        link.unanswered += 1;
-        if link.unanswered >= UNANSWERED_MAX {
-            link.unanswered = 0;
+        link.losses_at_address += 1;
+        if link.losses_at_address >= LOSSES_AT_ADDRESS_MAX {
+            link.losses_at_address = 0;
             link.datagram_turn = link.datagram_turn.wrapping_add(1);
-            if self.unanswered.len() < UNANSWERED_KEPT_MAX {
-                self.unanswered.insert(node);
+            if self.readdressed.len() < READDRESSED_MAX {
+                self.readdressed.insert(node);
             }
         }
     }
@@ -398,6 +403,7 @@ impl Prober {
         cx.core.timers.arm(Timer::Delegated(own_seq), now + timeout);
     }
 
+    /// Sends a nack, because the target has not answered this helper in time.
     pub(super) fn on_delegated_missed(&mut self, cx: &mut ProbeContext<'_>, seq: u32) {
         if let Some(probe) = self.delegated.remove(&seq) {
             sometimes!("helper in vain");
@@ -405,13 +411,14 @@ impl Prober {
         }
     }
 
+    /// Handles a helper's vouch.
     pub(super) fn on_indirect_ack(&mut self, cx: &mut ProbeContext<'_>, from: NodeId, seq: u32, now: Instant) {
         if self.pending.get(&seq).is_some_and(|probe| probe.indirect && probe.target != from) {
             sometimes!("saved by a helper");
             // Indirect acknowledgements may always beat the stream, so they count as datagram losses too.
             if let Some(probe) = self.finish(cx, seq, now).filter(|probe| !probe.urgent) {
-                miss_datagram(cx.core, probe.target);
-                self.record_unanswered(cx, probe.target);
+                count_loss_while_verified(cx.core, probe.target);
+                self.count_loss_at_address(cx, probe.target);
             }
         }
     }
@@ -443,8 +450,9 @@ impl Prober {
         cx.core.timers.arm(Timer::Failed, now + mean_interval / 2 + spread);
     }
 
+    /// The next member that has ignored the datagrams to one of its addresses.
     pub(super) fn poll_unanswered(&mut self) -> Option<NodeId> {
-        self.unanswered.pop_first()
+        self.readdressed.pop_first()
     }
 }
 
@@ -498,16 +506,16 @@ fn choose_helpers(core: &mut Core, target: &NodeId) -> Vec<(NodeId, Via)> {
 }
 
 /// Counts a lost datagram probe. After several, falls back to the stream.
-fn miss_datagram(core: &mut Core, node: NodeId) {
+fn count_loss_while_verified(core: &mut Core, node: NodeId) {
     let Some(entry) = core.table.get_mut(&node).filter(|entry| entry.link().datagrams && entry.is_open()) else {
         return;
     };
 
     let link = entry.link_mut();
-    link.datagrams_missed += 1;
-    if link.datagrams_missed >= DATAGRAMS_MISSED_MAX {
+    link.losses_while_verified += 1;
+    if link.losses_while_verified >= LOSSES_WHILE_VERIFIED_MAX {
         sometimes!("datagrams given up");
         link.datagrams = false;
-        link.datagrams_missed = 0;
+        link.losses_while_verified = 0;
     }
 }

@@ -1,5 +1,7 @@
-//! One node's copy of the documents. It routes between the *parts* that the parent module lists, such as the store and
-//! the open documents. Requests and changes go in, and [`Effect`]s and [`Job`]s come out.
+//! One node's copy of the documents. Requests and changes go in, and [`Effect`]s and [`Job`]s come out.
+//!
+//! The replica consists of *parts*, which the fields of [`Replica`] describe. This file builds them and passes simple
+//! calls on. The modules below route the work that involves several parts.
 //!
 //! | Module | Routes |
 //! |---|---|
@@ -11,6 +13,7 @@
 //! | [`deadlines`] | the questions of expiry, to the index |
 //! | [`causal`] | causal tokens, to the index and the logs |
 //! | [`values`] | each stored value, past every part that can forbid it |
+//! | [`corrections`] | the edits that remove what a retry has doubled, ahead of the next request |
 
 mod causal;
 mod changes;
@@ -53,20 +56,28 @@ use crate::time::Instant;
 /// One node's copy of the documents. It owns the parts, and is all that the rest of the engine sees of them.
 #[derive(Debug)]
 pub(crate) struct Replica<D> {
+    /// The batches of writes, and the index of what is durable.
     store: Store,
+    /// The documents in memory, each with its queue of requests.
     open: Documents<D>,
+    /// The reads of stored changes: histories, versions and repair responses.
     readers: Readers,
+    /// Trims and purges.
     retained: Retained<D>,
+    /// Heals damaged documents, and replays late edits.
     recovery: Recovery,
+    /// On a leaf, the changes that its cluster has not confirmed.
     leaf: Leaf,
+    /// The changes that causal tokens wait for.
     awaited: AwaitedDots,
     /// The counter value after each increment, kept until the driver fetches it.
     totals: BTreeMap<EditId, i64>,
-    /// Whether a change that keeps the deadline says so. Earlier releases would not show the editor of such a change.
+    /// Whether to mark the changes that leave a document's time to live as it is. Earlier releases would not show the
+    /// editor of a change with that mark.
     records_kept_deadlines: bool,
     /// On a leaf, whether its cluster may have a member of an earlier release.
     is_cluster_earlier: bool,
-    /// The jobs, each after the effects that were in the outbox before it.
+    /// The jobs for the engine. To keep the order, each follows the effects that were in the store's outbox before it.
     outgoing: VecDeque<Outgoing<D>>,
     /// Whether the engine has left or is fenced.
     is_closed: bool,
@@ -105,6 +116,7 @@ impl<D: Document> Replica<D> {
             is_closed: false,
         };
 
+        // Hide the documents that were damaged or incomplete before this start.
         let (recovery, mut cx) = replica.recovery();
         recovery.healing.recall(&mut cx, rows);
         replica
@@ -126,7 +138,7 @@ impl<D: Document> Replica<D> {
         self.store.outbox.poll_notice()
     }
 
-    /// Adopts another cluster's secret.
+    /// Adopts another cluster's secret. The keys of documents derive from it, so this empties the cache.
     pub(crate) fn adopt(&mut self, secret: [u8; 32]) {
         self.store.adopt(secret);
         self.open.forget_all(self.store.limits(), self.store.faults());
@@ -140,10 +152,12 @@ impl<D: Document> Replica<D> {
         self.store.become_leaf(editor);
     }
 
+    /// For simulators: shortens a log in memory to about `kept` changes whenever it reaches `changes`.
     pub(crate) fn compact_after(&mut self, changes: usize, kept: usize) {
         self.open.set_compaction(Compaction { after: changes, kept });
     }
 
+    /// Refuses all later edits and transfers.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
     }
@@ -167,6 +181,7 @@ impl<D: Document> Replica<D> {
         self.store.is_failed()
     }
 
+    /// Whether the disk is full, or takes only writes that free space.
     pub(crate) const fn is_full(&self) -> bool {
         self.store.is_full()
     }
@@ -203,6 +218,7 @@ impl<D: Document> Replica<D> {
         self.open.log(&self.index().key(document)).map(Log::landmarks).unwrap_or_default()
     }
 
+    /// The document's durable state, for reads on another task.
     pub(crate) fn stored(&self, id: &DocumentId) -> StoredDocument {
         self.leaf.stored(&self.store, &self.open, id)
     }

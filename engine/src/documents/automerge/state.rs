@@ -112,6 +112,7 @@ impl FullState {
         }
     }
 
+    /// Adds a change to the history and to both trees. Its parents must have been applied.
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
         let note = Note::take(&mut ops).map_err(|_| Invalid::Header)?;
         let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
@@ -124,7 +125,7 @@ impl FullState {
         let seen = |id: Id| history.sees(&stamp.clock, id);
 
         // The plain tree goes first, and drops the invalid operations.
-        let count = ops.len();
+        let submitted_ops = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
 
         // The merged tree follows the note, if there is a usable one.
@@ -146,11 +147,14 @@ impl FullState {
         {
             repeats.handle_change(note, &stamp, first, header.wall, &seen);
         }
-        if ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|it| !it.overwrites.is_empty()) {
+        let may_remove_values =
+            ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|note| !note.overwrites.is_empty());
+        if may_remove_values {
             repeats.handle_removal(&seen);
         }
         let only_records_replay = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
-        revivals.handle_change(&stamp, only_records_replay || note.is_some() && repeats.is_correction(first));
+        let is_by_engine = only_records_replay || (note.is_some() && repeats.is_correction(first));
+        revivals.handle_change(&stamp, is_by_engine);
 
         // Remember the replayed changes and the request, so that neither counts twice.
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
@@ -164,7 +168,7 @@ impl FullState {
         } else if let Some(unkeyed) = unkeyed {
             unkeyed.extend(merging.increment);
         }
-        if is_valid && ops.len() == count { Ok(rules) } else { Err(Invalid::Operations(rules)) }
+        if is_valid && ops.len() == submitted_ops { Ok(rules) } else { Err(Invalid::Operations(rules)) }
     }
 
     /// The lives that the document shows or has conflicts in.
@@ -172,6 +176,7 @@ impl FullState {
         lives_left(&self.history.head_stamps())
     }
 
+    /// Estimates the bytes that the state takes in memory.
     pub(super) fn weight(&self) -> usize {
         const ENTRY_BYTES: usize = 120;
         let entries = (self.copies.values.len() + self.copies.positions.len() + self.replayed.len()) * ENTRY_BYTES;
@@ -232,15 +237,18 @@ pub(super) fn apply_plain(tree: &mut Tree, op: &Op) -> Option<()> {
         return None;
     }
 
+    // The plain tree ignores notes, so it treats every write as that of an earlier release.
+    let is_legacy = true;
     match &op.action {
-        OpAction::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), true))?,
-        OpAction::Delete | OpAction::Increment(_) => op.preds.first().map(drop)?,
+        OpAction::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), is_legacy))?,
+        OpAction::Delete | OpAction::Increment(_) if op.preds.is_empty() => return None,
+        OpAction::Delete | OpAction::Increment(_) => {}
     }
     for pred in &op.preds {
         match op.action {
             OpAction::Increment(by) if is_counter(tree, *pred) => tree.increment(*pred, by, None),
             OpAction::Increment(_) | OpAction::Set(_) | OpAction::Delete => {
-                tree.overwrite(*pred, Writer { id: op.id, is_legacy: true })
+                tree.overwrite(*pred, Writer { id: op.id, is_legacy })
             }
         };
     }
@@ -251,7 +259,8 @@ pub(super) fn is_counter(tree: &Tree, id: Id) -> bool {
     tree.node(id).is_some_and(|node| matches!(node.atom, Atom::Counter(_)))
 }
 
-/// Applies a change with a note to the merged tree.
+/// Applies a change with a note to the merged tree. A method returns `None` if the note does not fit the change or the
+/// tree.
 struct Merging<'a, S> {
     tree: &'a mut Tree,
     copies: &'a mut Copies,
@@ -271,21 +280,23 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             return None;
         }
 
-        // Overwrite the old values.
+        // Overwrite the old values. That also *covers* what the author had seen inside them, so that only concurrent
+        // writes in there become conflicts.
         let by = Writer { id: self.first, is_legacy: false };
-        let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, OpAction::Increment(_)));
-        let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_in_this_change(**pred));
+        let overwriting = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, OpAction::Increment(_)));
+        let preds = overwriting.flat_map(|op| &op.preds).filter(|pred| !self.is_in_this_change(**pred));
         for id in preds.chain(&note.overwrites).copied().collect::<BTreeSet<Id>>() {
             self.tree.overwrite(id, by)?;
             self.tree.cover(id, self.seen);
         }
 
         // Apply each operation with its roles.
-        let mut left = note.roles.as_slice();
+        let mut unused_roles = note.roles.as_slice();
         let mut inserted = Vec::new();
         for (index, op) in (0..).zip(ops) {
+            let own_roles = unused_roles.iter().take_while(|(at, _)| *at == index).count();
             let roles;
-            (roles, left) = left.split_at(left.iter().take_while(|(at, _)| *at == index).count());
+            (roles, unused_roles) = unused_roles.split_at(own_roles);
             self.apply_op(op, roles)?;
             if self.tree.position(op.id).is_some() {
                 inserted.push((op.id, roles));
@@ -297,10 +308,11 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         for (id, roles) in inserted {
             self.identify(id, roles)?;
             if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_))) {
+                // Another attempt may have inserted this element too. Both are then overwritten together.
                 self.tree.pair_with_attempts(id);
             }
         }
-        left.is_empty().then_some(())
+        unused_roles.is_empty().then_some(())
     }
 
     fn apply_op(&mut self, op: &Op, roles: &[(u32, OpRole)]) -> Option<()> {
@@ -329,10 +341,12 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         let OpAction::Set(atom) = &op.action else { return None };
         let container = if target.container == Id::ROOT { self.root } else { target.container };
         let target = Target { container, key: target.key.clone() };
-        self.tree.add(op.id, Node::new(target, atom.clone(), false))?;
+        let is_legacy = false;
+        self.tree.add(op.id, Node::new(target, atom.clone(), is_legacy))?;
         if let Atom::Counter(by) = atom {
             self.increment = Some(Increment { id: op.id, counter: op.id, by: *by });
         }
+        // `segment` numbers the elements that a list is created with, from 1. Their identities derive from it.
         let index = u32::try_from(self.tree.positions(container).len()).ok()?;
         if self.is_in_this_change(container)
             && let Some(position) = self.tree.position_mut(op.id)
@@ -386,6 +400,9 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
     }
 
     /// Gives an inserted element its identity. The position before it already has one.
+    ///
+    /// A role gives it a *tag*, an identity that concurrent insertions can share. Without such a role, the identity
+    /// comes from its place in a new list, or else from its id. A marker has that of the element that it moves.
     fn identify(&mut self, id: Id, roles: &[(u32, OpRole)]) -> Option<()> {
         let Position { list, after, segment, moves, .. } = self.tree.position(id)?;
         if !moves.is_empty() {
@@ -394,8 +411,8 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
         let identity = if self.is_in_this_change(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
         match roles.iter().map(|(_, role)| role).find(|role| matches!(role, OpRole::Follows(_) | OpRole::Identity(_))) {
-            Some(OpRole::Follows(attempt)) => {
-                let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
+            Some(OpRole::Follows(collisions)) => {
+                let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *collisions);
                 self.tree.tag(id, tag, self.seen)
             }
             Some(OpRole::Identity(tag)) => self.tree.tag(id, *tag, self.seen),

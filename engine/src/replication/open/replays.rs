@@ -1,9 +1,13 @@
-//! Tells a causal token whether a change that the log lacks was [replayed](crate::replication::recovery::replay).
+//! Remembers which late changes of a document were [replayed](crate::replication::recovery::replay).
 //!
-//! Only the content records replays. The answer is kept with the log, so that a waiting token loads the content once
-//! for each state of the document.
+//! A replay writes a late edit again as a new change, so the original never enters the log. Two callers still need to
+//! know of it: a causal token that waits for the original, and a purge, which must also cover the original's actor.
 //!
-//! The *log* is the metadata of the changes, and is cheap to load. The *content* is the result of applying them.
+//! Only the content records replays, and it is costly to load. So the answer is kept beside the log:
+//!
+//! 1. `want_replays` queues a [`Waiter::NoteReplays`], which loads the content.
+//! 2. `note_replays` serves that waiter, and copies the replays out of the content.
+//! 3. `replayed` answers from the copy. Once the log has grown, `want_replays` renews it.
 
 use super::Documents;
 use super::document::OpenDocument;
@@ -18,17 +22,17 @@ pub(super) struct Replays {
     /// The length of the log that the content reflected.
     changes: usize,
     /// The last replayed sequence number of each actor.
-    until: Vec<(Actor, u64)>,
+    last_seqs: Vec<(Actor, u64)>,
 }
 
 impl<D: Document> Documents<D> {
     /// The replays within the first `durable` changes, as far as they are known.
     pub(crate) fn replayed(&self, key: &DocKey, durable: usize) -> &[(Actor, u64)] {
         let replays = self.cache.get(key).and_then(|open| open.replays.as_deref());
-        replays.filter(|replays| replays.changes <= durable).map_or(&[], |replays| &replays.until)
+        replays.filter(|replays| replays.changes <= durable).map_or(&[], |replays| &replays.last_seqs)
     }
 
-    /// Queues a look at the content if the last one is outdated. Returns whether it did.
+    /// Asks for a new copy if there is none that reflects the first `durable` changes. Returns whether it has asked.
     pub(crate) fn want_replays(&mut self, key: DocKey, durable: usize) -> bool {
         let Some(open) = self.cache.get(&key) else { return false };
         let is_current = open.replays.as_ref().is_some_and(|replays| replays.changes >= durable);
@@ -41,9 +45,10 @@ impl<D: Document> Documents<D> {
         true
     }
 
-    /// Queues a look at the content of a deleted document that may record replays. An untrimmed document records them
-    /// only if a replay has created it. For such a document, only the server that first stores the delete looks, on
-    /// behalf of the cluster.
+    /// Call after appending a delete, to find the replays before the document is purged.
+    ///
+    /// Every server checks a trimmed document. An untrimmed one records replays only if a replay has created it, so
+    /// only the server that first stores the delete checks it, on behalf of the cluster.
     pub(crate) fn want_replays_of_tombstone(&mut self, key: DocKey, origin: Origin) {
         let Some(record) = self.cache.get(&key).and_then(|open| open.record.as_ref()) else { return };
         let is_first_server = matches!(origin, Origin::Here | Origin::Leaf);
@@ -70,7 +75,7 @@ impl<D: Document> Documents<D> {
             return Vec::new();
         }
 
-        let unknown = replays.until.iter().filter(|(actor, _)| log.greatest_seq(actor) == 0);
+        let unknown = replays.last_seqs.iter().filter(|(actor, _)| log.greatest_seq(actor) == 0);
         unknown.map(|(actor, _)| actor.clone()).collect()
     }
 
@@ -78,6 +83,6 @@ impl<D: Document> Documents<D> {
     pub(crate) fn note_replays(&mut self, key: &DocKey) {
         let Some(open) = self.cache.get_mut(key) else { return };
         let changes = open.log.as_ref().map_or(0, |log| log.len());
-        open.replays = open.content_mut().map(|document| Box::new(Replays { changes, until: document.replayed() }));
+        open.replays = open.content_mut().map(|document| Box::new(Replays { changes, last_seqs: document.replayed() }));
     }
 }

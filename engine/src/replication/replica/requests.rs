@@ -3,6 +3,9 @@
 //! Changes that arrive together form a *delivery*, named by a *ticket*. Each change is one *part* of it. A *transfer*
 //! is a step of a sync between a leaf and its server. The *reserve* is disk space that the store keeps back for
 //! deletes.
+//!
+//! A request waits in its document's queue, and `advance` serves that queue as far as it can. A document is *hidden*
+//! while it is damaged. It is *outranked* if another node has a base that must replace this node's.
 
 use std::ops::Range;
 
@@ -15,7 +18,7 @@ use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
 use crate::replication::open::queue::{Incoming, QueuedEdit, Task, Waiter};
-use crate::replication::store::base::is_part;
+use crate::replication::store::base;
 use crate::replication::store::batch::Origin;
 use crate::replication::store::outbox::Ticket;
 use crate::replication::store::records::DocKey;
@@ -56,9 +59,9 @@ impl<D: Document> Replica<D> {
             return Err(EditError::NotHeldHere);
         }
 
-        let crowded = self.store.is_write_queue_full();
-        planted!(self.store.faults(), PersistUnbounded, let crowded = false);
-        if self.waiting() >= self.store.limits().waiters || crowded {
+        let is_queue_full = self.store.is_write_queue_full();
+        planted!(self.store.faults(), PersistUnbounded, let is_queue_full = false);
+        if self.waiting() >= self.store.limits().waiters || is_queue_full {
             sometimes!("edit refused as busy");
             return Err(EditError::Busy);
         }
@@ -82,7 +85,8 @@ impl<D: Document> Replica<D> {
         let index = self.index();
         let key = index.key(document);
         let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && self.open.get(&key).is_none();
-        if is_unknown && !self.recovery.unplaced.is_held(document) {
+        let awaits_replay = || self.recovery.unplaced.is_held(document);
+        if is_unknown && !awaits_replay() {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));
         }
 
@@ -147,16 +151,21 @@ impl<D: Document> Replica<D> {
         self.readers.responses.start(&mut self.store, &self.open, session, request, wanted, stats);
     }
 
+    /// Limits the size of each repair response on this session.
     pub(crate) fn limit_windows(&mut self, session: SessionId, bytes: usize) {
         self.readers.responses.limit_windows(session, bytes);
     }
 
     /// Whether only the stored log can tell if this node holds a peer's heads of the document.
+    ///
+    /// The index knows only the current heads. The log in memory knows the earlier changes, unless it is absent or cut.
     pub(crate) fn needs_search(&self, document: &DocumentId) -> bool {
         let key = self.index().key(document);
-        let has_history = self.index().record(&key).is_some_and(|record| record.changes as usize > record.heads.len());
-        let is_intact = !self.index().is_hidden(&key) && !self.store.is_replacing(&key) && !self.is_outranked(document);
-        has_history && is_intact && self.open.log(&key).is_none_or(Log::is_cut)
+        let has_changes_before_heads =
+            self.index().record(&key).is_some_and(|record| record.changes as usize > record.heads.len());
+        let is_stored_log_usable =
+            !self.index().is_hidden(&key) && !self.store.is_replacing(&key) && !self.is_outranked(document);
+        has_changes_before_heads && is_stored_log_usable && self.open.log(&key).is_none_or(Log::is_cut)
     }
 
     /// Looks for a peer's heads in the stored log. That ends in
@@ -249,7 +258,8 @@ impl<D: Document> Replica<D> {
         let (origin, changes) = match transfer {
             Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
             Transfer::FromCluster(changes) => {
-                if changes.first().is_some_and(|chunk| is_part(chunk)) {
+                // The cluster has sent its base, which travels in pieces ahead of the changes.
+                if changes.first().is_some_and(|chunk| base::is_part(chunk)) {
                     self.note_outranked(&document);
                 }
                 (Origin::Repair, changes)

@@ -17,21 +17,22 @@ use crate::edits::{self, Base, Expected};
 /// The share of histories with arbitrary JSON instead of a board.
 const ARBITRARY_PER_MILLE: u64 = 250;
 /// A history uses only this many kinds of board edit, so that they meet often.
-const KINDS: [usize; 3] = [4, 8, 50];
+const KIND_COUNTS: [usize; 3] = [4, 8, 50];
 const SNAPSHOT_PER_MILLE: u64 = 250;
 
 /// Checks one history of up to `edits` edits on two to four replicas.
 pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
     let mut draw = Draw::new(seed, "laws");
-    let replicas = vec![Replica { holder: LoggedDocument::new(), writes: Vec::new() }; 2 + draw.index(3)];
+    let replicas = vec![Replica { document: LoggedDocument::new(), writes: Vec::new() }; 2 + draw.index(3)];
     let mut kinds: Vec<usize> = (0..board::KINDS.len()).collect();
     draw.shuffle(&mut kinds);
-    kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KINDS) });
+    kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KIND_COUNTS) });
 
     let model = Model::default();
     let readings = BTreeMap::new();
     let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
     cluster.run(edits).map_err(|rejection| match rejection {
+        // A message of one line does not show the history yet.
         Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
         Rejection::Wrong(_) | Rejection::TooLarge | Rejection::Undecided => rejection,
     })
@@ -39,7 +40,7 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
 
 #[derive(Clone)]
 struct Replica {
-    holder: LoggedDocument,
+    document: LoggedDocument,
     /// The writes that the replica holds, in order of arrival.
     writes: Vec<usize>,
 }
@@ -50,6 +51,7 @@ struct Cluster {
     kinds: Vec<usize>,
     replicas: Vec<Replica>,
     model: Model,
+    /// The change of each write. A write is an index into this list.
     changes: Vec<Authored>,
     /// The history, for reports.
     lines: Vec<String>,
@@ -61,12 +63,12 @@ impl Cluster {
     fn run(&mut self, edits: usize) -> Result<(), Rejection> {
         let count = self.replicas.len();
         let pulls_per_mille = *self.draw.pick(&[200, 450, 650]);
-        let has_start = self.draw.chance(700);
+        let shares_first_edit = self.draw.chance(700);
 
         for round in 0..edits {
             let at = self.draw.index(count);
             self.edit(at, round)?;
-            if round == 0 && has_start {
+            if round == 0 && shares_first_edit {
                 for to in 0..count {
                     self.pull(to, at)?;
                 }
@@ -90,10 +92,10 @@ impl Cluster {
     }
 
     fn edit(&mut self, at: usize, round: usize) -> Result<(), Rejection> {
-        let before = self.replicas[at].holder.read();
+        let before = self.replicas[at].document.read();
         let Some(edit) = self.draw_edit(&before, round) else { return Ok(()) };
-        let Replica { holder, writes } = &mut self.replicas[at];
-        let Some(change) = holder.edit(&actor(at), &before, &edit)? else {
+        let Replica { document, writes } = &mut self.replicas[at];
+        let Some(change) = document.edit(&actor(at), &before, &edit)? else {
             return self.model.unchanged(writes, &before, &edit);
         };
 
@@ -103,19 +105,23 @@ impl Cluster {
         self.check(at)
     }
 
+    /// Returns `None` if the drawn edit is one that the engine should not accept.
     fn draw_edit(&mut self, before: &Reading, round: usize) -> Option<Edit> {
         if self.kinds.is_empty() {
             let base = before.value.clone().map_or(Base::Nothing, |value| Base::Present(Etag([0; 16]), value));
             let drawn = edits::draw(&mut self.draw, &base, Backend::Automerge, false);
             return matches!(drawn.expected, Expected::Value(_) | Expected::Deleted).then_some(drawn.edit);
         }
-        let pick = 3 * round + self.draw.index(3);
-        Some(board::numbered(pick * board::KINDS.len() + self.draw.pick(&self.kinds), before.value.as_ref()))
+        // The number of a board edit encodes its kind and the element that it picks.
+        let element = 3 * round + self.draw.index(3);
+        let kind = *self.draw.pick(&self.kinds);
+        Some(board::numbered(element * board::KINDS.len() + kind, before.value.as_ref()))
     }
 
+    /// Gives the replica `to` all writes that `from` holds.
     fn pull(&mut self, to: usize, from: usize) -> Result<(), Rejection> {
         let mut missing = self.replicas[from].writes.clone();
-        let Replica { holder, writes } = &mut self.replicas[to];
+        let Replica { document, writes } = &mut self.replicas[to];
         missing.retain(|write| !writes.contains(write));
         if missing.is_empty() {
             return Ok(());
@@ -123,8 +129,9 @@ impl Cluster {
 
         for write in missing {
             writes.push(write);
-            *holder = match holder.clone().receive(&self.changes[write])? {
-                Some(holder) => holder,
+            *document = match document.clone().receive(&self.changes[write])? {
+                Some(document) => document,
+                // The change needs history from before the replica's snapshot.
                 None => {
                     LoggedDocument::new().load(&writes.iter().map(|write| &self.changes[*write]).collect::<Vec<_>>())?
                 }
@@ -135,11 +142,11 @@ impl Cluster {
 
     /// Judges a replica's reading, and sometimes replaces the replica with a snapshot.
     fn check(&mut self, at: usize) -> Result<(), Rejection> {
-        let Replica { holder, writes } = &mut self.replicas[at];
+        let Replica { document, writes } = &mut self.replicas[at];
         let changes: Vec<&Authored> = writes.iter().map(|write| &self.changes[*write]).collect();
         let mut set = writes.clone();
         set.sort_unstable();
-        let reading = holder.read();
+        let reading = document.read();
         match self.readings.get(&set) {
             Some(known) if *known == reading => {}
             Some(known) => return wrong(format!("the writes {set:?} read as {known} and as {reading}")),
@@ -150,12 +157,14 @@ impl Cluster {
             }
         }
 
-        if let Some(cut) = holder.log.cut(self.draw.index(4))
+        // The replica goes on either as compacted in memory, or as resumed from the stored snapshot.
+        let kept_changes = self.draw.index(4);
+        if let Some(cut) = document.log.cut(kept_changes)
             && self.draw.chance(SNAPSHOT_PER_MILLE)
-            && let Some([compacted, resumed]) = holder.snapshot(&cut, &changes)?
+            && let Some([compacted, resumed]) = document.snapshot(&cut, &changes)?
         {
-            *holder = if self.draw.chance(500) { compacted } else { resumed };
-            holder.expect(&reading, "after a snapshot")?;
+            *document = if self.draw.chance(500) { compacted } else { resumed };
+            document.expect(&reading, "after a snapshot")?;
         }
         Ok(())
     }

@@ -5,6 +5,12 @@
 //! An insertion's [`Source`] is its value and left neighbour, or the path from which it was moved. Two sources are
 //! *alike* if they are equal, except that they may name different insertions whose own sources are alike. So if both
 //! replicas append `x` and then `y`, the two `y` are alike although each follows its own `x`.
+//!
+//! This is part of the reference model of merging. An [`Id`] is the index of an operation. A value's `sets` are the
+//! operations that set it, of which there are several if concurrent values have merged. An insertion's `within` is the
+//! `sets` of its array. A *difference* is an insertion that follows from comparing two arrays, as for a PUT.
+//!
+//! Where the specification allows several outcomes, the code lists them as options, and `choices` selects one.
 
 use super::operations::{Id, Key, Operations, Source};
 use super::requests::Writer;
@@ -22,8 +28,9 @@ impl Writer<'_> {
             candidates.iter().map(|first| operations.compatible_group(*first, &candidates)).collect();
         options.dedup();
 
-        // The specification demands one element only after the same element, and in the same copy of an array.
-        let is_certain = |id: &Id| match (source, &operations[*id].source) {
+        // A twin is mandatory if both insertions follow the same element, or both moved into the same array. If those
+        // are merely alike, the insertion may also have no twin.
+        let is_mandatory = |id: &Id| match (source, &operations[*id].source) {
             (Source::Moved(_), _) => operations[*id].within == array.sets,
             (
                 Source::Difference(_, Some(Key::Inserted(one))),
@@ -31,7 +38,7 @@ impl Writer<'_> {
             ) => one == other || operations.are_twins(*one, *other),
             (Source::Difference(..), _) => true,
         };
-        if !candidates.iter().any(is_certain) {
+        if !candidates.iter().any(is_mandatory) {
             options.push(Vec::new());
         }
         options.swap_remove(self.choices.index(options.len()))
@@ -46,7 +53,8 @@ impl Writer<'_> {
             return false;
         }
 
-        let is_concurrent = other.write != self.write && self.seen >> other.write & 1 == 0;
+        // `seen` has one bit for each write.
+        let is_concurrent = other.write != self.write && (self.seen >> other.write) & 1 == 0;
         if !is_concurrent {
             return false;
         }

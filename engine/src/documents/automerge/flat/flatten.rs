@@ -2,8 +2,10 @@
 //!
 //! A full state has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
 //! so an earlier release, reads. This module walks the *view*, which is the merged tree as JSON, beside the plain tree.
-//! It returns `None` unless both show the same values, and none has a *rival* that lost a conflict. A `host` is the
-//! plain map or list that corresponds to a container of the view.
+//! It returns `None` unless both show the same values, and none has a *rival* that lost a conflict.
+//!
+//! Each value has an id in both trees. The walk collects these ids first, because slots store them as short numbers,
+//! their *serials*, which must be assigned in ascending order.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,28 +23,34 @@ use crate::documents::automerge::view::{Array, Content, ElementOrigin, Item, Obj
 pub(super) fn slots(state: &FullState, is_seen: impl Fn(Id) -> bool) -> Option<Slots> {
     let view = read::document(state);
     let mut walk = FlattenWalk { state, found: Vec::new(), unvisited: VecDeque::new() };
-    walk.object(&view, None, Id::ROOT)?;
-    while let Some((number, item)) = walk.unvisited.pop_front() {
-        let [plain, merged] = walk.found[number].value;
+    walk.visit_object(&view, None, Id::ROOT)?;
+    while let Some((parent, item)) = walk.unvisited.pop_front() {
+        let container = walk.found[parent].value;
         match &item.content {
-            Content::Object(object) => walk.object(object, Some(number), plain)?,
-            Content::Array(array) => walk.array(array, number, [plain, merged])?,
+            Content::Object(object) => walk.visit_object(object, Some(parent), container.plain)?,
+            Content::Array(array) => walk.visit_array(array, parent, container)?,
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
 
-    // Slots store short numbers for ids, which must be assigned in ascending order.
+    // Assign the serials, to one run of consecutive ids at a time.
     let mut ids: Vec<Id> = walk.found.iter().flat_map(PendingSlot::ids).collect();
     ids.sort_unstable();
     ids.dedup();
     let mut slots = Slots::default();
     for run in ids.chunk_by(|id, next| id.plus(1) == Some(*next)) {
-        is_seen(*run.last()?).then(|| slots.assign_serials(run[0], u32::try_from(run.len()).ok()?))??;
+        if !is_seen(*run.last()?) {
+            return None;
+        }
+        slots.assign_serials(run[0], u32::try_from(run.len()).ok()?)?;
     }
+
+    // The walk has found each container before its contents, so a parent already has its slot.
     slots.reserve(Size { nodes: walk.found.len(), bytes: view.bytes() });
     let mut indexes: Vec<SlotIndex> = Vec::with_capacity(walk.found.len());
     for found in &walk.found {
-        indexes.push(found.add_to(&mut slots, found.parent.map_or(SlotIndex::ROOT, |parent| indexes[parent]))?);
+        let parent = found.parent.map_or(SlotIndex::ROOT, |parent| indexes[parent]);
+        indexes.push(found.add_to(&mut slots, parent)?);
     }
     Some(slots)
 }
@@ -55,57 +63,96 @@ struct FlattenWalk<'a> {
     unvisited: VecDeque<(usize, &'a Item)>,
 }
 
-/// A slot before its ids have numbers. Of a pair of ids, the plain one is first.
+/// The ids that one value or position has in the two trees.
+#[derive(Clone, Copy)]
+struct TreeIds {
+    plain: Id,
+    merged: Id,
+}
+
+/// A slot before its ids have serials.
 struct PendingSlot<'a> {
+    /// The index of its container in `found`. `None` for a top-level field.
     parent: Option<usize>,
-    heading: Heading<'a>,
-    value: [Id; 2],
+    location: SlotLocation<'a>,
+    value: TreeIds,
     literal: Literal<'a>,
 }
 
-/// Where a slot is in its container. [`ElementPosition`] explains the fields of an element.
-enum Heading<'a> {
+/// Where a slot is in its container.
+enum SlotLocation<'a> {
     Field(&'a str),
-    Element { insertion: [Id; 2], shown_at: Id, identity: Digest },
+    Element {
+        /// The position that holds the element's value.
+        insertion: TreeIds,
+        /// The merged position that shows it. It differs from the insertion after a move.
+        shown_at: Id,
+        /// The hash that equal concurrent insertions share.
+        identity: Digest,
+    },
 }
 
 impl<'a> FlattenWalk<'a> {
-    fn object(&mut self, object: &'a Object, parent: Option<usize>, host: Id) -> Option<()> {
+    /// Pairs the fields of `object` with the live fields of `plain_map`.
+    fn visit_object(&mut self, object: &'a Object, parent: Option<usize>, plain_map: Id) -> Option<()> {
         let state = self.state;
-        let mut held = state.plain.fields(host).filter(|(_, values)| values.iter().any(|id| is_live(state, *id)));
+        let mut plain_fields =
+            state.plain.fields(plain_map).filter(|(_, values)| values.iter().any(|id| is_live(state, *id)));
         for (key, item) in &object.fields {
-            let (_, values) = held.next().filter(|(plain, _)| *plain == key)?;
-            self.item(item, parent, Heading::Field(key), values)?;
+            let (_, values) = plain_fields.next().filter(|(plain_key, _)| *plain_key == key)?;
+            self.visit_item(item, parent, SlotLocation::Field(key), values)?;
         }
-        (held.next().is_none() && object.removed.is_empty()).then_some(())
+
+        // The plain map must have no further field, and no removed field may have left a rival.
+        (plain_fields.next().is_none() && object.removed.is_empty()).then_some(())
     }
 
-    fn array(&mut self, array: &'a Array, parent: usize, [host, list]: [Id; 2]) -> Option<()> {
-        let (state, mut identities) = (self.state, BTreeSet::new());
-        let mut held = state.plain.sequence(host).into_iter();
-        let mut next = || held.find(|(_, position)| position.values.iter().any(|id| is_live(state, *id)));
+    /// Pairs the elements of `array` with the live elements of the plain list.
+    fn visit_array(&mut self, array: &'a Array, parent: usize, list: TreeIds) -> Option<()> {
+        let state = self.state;
+        let mut identities = BTreeSet::new();
+        let positions = state.plain.sequence(list.plain).into_iter();
+        let mut plain_elements = positions.filter(|(_, position)| position.values.iter().any(|id| is_live(state, *id)));
+
         for element in &array.elements {
-            let (ElementOrigin::Stored(stored), (plain, position)) = (&element.origin, next()?) else { return None };
-            let (&[insertion], (shown_at, _), identity) = (&stored.insertions[..], stored.position, stored.identity)
-            else {
-                return None;
-            };
+            let (plain, position) = plain_elements.next()?;
+            let ElementOrigin::Stored(stored) = &element.origin else { return None };
+            // A slot cannot stand for several concurrent insertions.
+            let [merged] = stored.insertions[..] else { return None };
+            let (shown_at, _) = stored.position;
+            let identity = stored.identity;
+
+            // Both merged positions must be in this list, under an identity that no other element has.
             let agrees =
-                |id: Id| state.merged.position(id).is_some_and(|at| (at.list, at.identity) == (list, identity));
-            (agrees(insertion) && agrees(shown_at) && identities.insert(identity)).then_some(())?;
-            let heading = Heading::Element { insertion: [plain, insertion], shown_at, identity };
-            self.item(&element.item, Some(parent), heading, &position.values)?;
+                |id: Id| state.merged.position(id).is_some_and(|at| (at.list, at.identity) == (list.merged, identity));
+            if !agrees(merged) || !agrees(shown_at) || !identities.insert(identity) {
+                return None;
+            }
+
+            let location = SlotLocation::Element { insertion: TreeIds { plain, merged }, shown_at, identity };
+            self.visit_item(&element.item, Some(parent), location, &position.values)?;
         }
-        (next().is_none() && array.removed.is_empty()).then_some(())
+
+        (plain_elements.next().is_none() && array.removed.is_empty()).then_some(())
     }
 
-    /// `values` are those of the same field or element in the plain tree.
-    fn item(&mut self, item: &'a Item, parent: Option<usize>, heading: Heading<'a>, values: &[Id]) -> Option<()> {
+    /// Records the slot of one field or element. `values` are the ones that it has in the plain tree.
+    fn visit_item(
+        &mut self,
+        item: &'a Item,
+        parent: Option<usize>,
+        location: SlotLocation<'a>,
+        values: &[Id],
+    ) -> Option<()> {
+        // Each tree must have exactly one value here.
         let state = self.state;
         let mut live = values.iter().copied().filter(|id| is_live(state, *id));
-        let (Some(plain), None, &[merged], []) = (live.next(), live.next(), &item.stored[..], &item.rivals[..]) else {
+        let plain = live.next()?;
+        let [merged] = item.stored[..] else { return None };
+        if live.next().is_some() || !item.rivals.is_empty() {
             return None;
-        };
+        }
+
         let literal = match &item.content {
             Content::Scalar(atom) => Literal::from_atom(atom)?,
             Content::Object(_) => Literal::Map,
@@ -113,39 +160,48 @@ impl<'a> FlattenWalk<'a> {
             Content::Incremented { .. } => return None,
         };
         let node = state.plain.node(plain)?;
-        let shown = if let Atom::Counter(_) = node.atom {
+        let plain_literal = if let Atom::Counter(_) = node.atom {
             node.total().map(Literal::Counter)
         } else {
             Literal::from_atom(&node.atom)
         };
-        let is_alone = state.copies.origins(&plain) == [merged] && !state.merged.node(merged)?.has_twins();
-        (is_alone && shown == Some(literal)).then_some(())?;
+
+        // The two values must be equal and stand only for each other. A *twin* is the same value from a retry.
+        let is_one_to_one = state.copies.origins(&plain) == [merged] && !state.merged.node(merged)?.has_twins();
+        if !is_one_to_one || plain_literal != Some(literal) {
+            return None;
+        }
+
         if node.atom.is_container() {
             self.unvisited.push_back((self.found.len(), item));
         }
-        self.found.push(PendingSlot { parent, heading, value: [plain, merged], literal });
+        self.found.push(PendingSlot { parent, location, value: TreeIds { plain, merged }, literal });
         Some(())
     }
 }
 
 impl PendingSlot<'_> {
+    /// The ids that need a serial. They often all equal that of the plain value, so that one is listed only once.
     fn ids(&self) -> impl Iterator<Item = Id> {
-        let positions = match self.heading {
-            Heading::Element { insertion: [plain, merged], shown_at, .. } => Some([plain, merged, shown_at]),
-            Heading::Field(_) => None,
+        let positions = match self.location {
+            SlotLocation::Element { insertion: TreeIds { plain, merged }, shown_at, .. } => {
+                Some([plain, merged, shown_at])
+            }
+            SlotLocation::Field(_) => None,
         };
-        let [plain, _] = self.value;
-        let others = self.value.into_iter().chain(positions.into_iter().flatten()).filter(move |id| *id != plain);
+        let TreeIds { plain, merged } = self.value;
+        let others = std::iter::once(merged).chain(positions.into_iter().flatten()).filter(move |id| *id != plain);
         others.chain([plain])
     }
 
     fn add_to(&self, slots: &mut Slots, parent: SlotIndex) -> Option<SlotIndex> {
         let serial = |id: Id| slots.ids().serial(id);
-        let id_pair = |[plain, merged]: [Id; 2]| Some(IdPair { plain: serial(plain)?, merged: serial(merged)? });
+        let id_pair =
+            |TreeIds { plain, merged }: TreeIds| Some(IdPair { plain: serial(plain)?, merged: serial(merged)? });
         let value = id_pair(self.value)?;
-        match self.heading {
-            Heading::Field(key) => slots.add_field(parent, key, value, self.literal),
-            Heading::Element { insertion, shown_at, identity } => {
+        match self.location {
+            SlotLocation::Field(key) => slots.add_field(parent, key, value, self.literal),
+            SlotLocation::Element { insertion, shown_at, identity } => {
                 let identity = Identity::Known(identity);
                 let element_position =
                     ElementPosition { insertion: id_pair(insertion)?, shown_at: serial(shown_at)?, identity };

@@ -1,4 +1,9 @@
 //! Probe order, indirect probes and suspicion timeouts, as SWIM, Lifeguard and the configuration define them.
+//!
+//! One real `Membership` runs on a virtual clock. Its peers are scripted: they answer after a fixed round trip, unless
+//! they are *silent*. A *turn* is one firing of the probe timer, and a *round* has a turn for each member. Asked to
+//! probe for another server, a helper *vouches* for a target that answers, and otherwise sends a *nack*. A server's
+//! *local health* falls when it misses replies, which slows its probes. Chances are per mille.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +18,21 @@ use super::table::{BEGIN, connect, record};
 use crate::components::{Checked, check};
 use crate::draw::Draw;
 
-/// A smaller zone does not monitor itself; in a larger one, gossip takes over a second.
+/// The range of the number of peers. A smaller zone does not monitor itself; in a larger one, gossip takes over a
+/// second.
 const PEERS: [u64; 2] = [4, 13];
 /// Every nth probe picks a random member.
-const ANYWHERE_EVERY: u32 = 10;
+const RANDOM_TARGET_EVERY: u32 = 10;
 const INDIRECT_PROBES_MAX: usize = 256;
+/// How many other servers should monitor each member.
 const WATCHERS: usize = 3;
+/// A direct probe waits for this many round trips.
+const TIMEOUT_RTTS: u32 = 4;
 /// Consecutive datagram losses before probes switch to the stream.
 const DATAGRAMS_MISSED: usize = 5;
 const LOCAL_HEALTH_FACTOR_MAX: u32 = 9;
 /// This many simultaneous suspects suggest a network failure.
-const MASS: usize = 5;
+const MASS_SUSPECTS: usize = 5;
 /// Extra time for a suspect that sends a message.
 const EXTENSION: Duration = Duration::from_secs(4);
 /// Retransmissions per decimal digit of the cluster size.
@@ -32,7 +41,7 @@ const RETRANSMITS_MIN: usize = 8;
 /// More updates than fit in one message.
 const NEWS: usize = 60;
 /// Error of the engine's integer logarithm, relative to the longest suspicion.
-const LOG_PER_MILLE: u32 = 45;
+const LOG_ERROR_PER_MILLE: u32 = 45;
 
 /// The server under test and its scripted peers.
 pub(super) struct Cluster {
@@ -51,12 +60,15 @@ pub(super) struct Cluster {
     /// Messages in flight to the server, by arrival time and then by order of sending.
     arrives: BTreeMap<(Instant, usize), (NodeId, Via, Message)>,
     sent: usize,
+    /// What the server has sent, when, and to which peer.
     outbox: Vec<(Instant, NodeId, Message)>,
     /// When the probe timer fired.
     turns: Vec<Instant>,
+    /// The status changes that the server has reported.
     pub(super) changes: Vec<(Instant, NodeId, Status)>,
+    /// The evidence of its latest accusation.
     pub(super) evidence: Option<Evidence>,
-    is_gone: bool,
+    has_left: bool,
 }
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
@@ -111,7 +123,7 @@ impl Cluster {
             turns: Vec::new(),
             changes: Vec::new(),
             evidence: None,
-            is_gone: false,
+            has_left: false,
         };
         for number in 1..=count {
             cluster.join(&Arc::new(record(500 + 2 * number, 1, 0)), draw);
@@ -181,11 +193,12 @@ impl Cluster {
                     self.tries.extend(peer.map(|peer| (peer, address)));
                 }
             } else if action == Action::LeftDone {
-                self.is_gone = true;
+                self.has_left = true;
             }
         }
     }
 
+    /// Schedules a scripted peer's reply to a message of the server.
     fn answer(&mut self, peer: NodeId, via: Via, message: &Message) {
         let is_lost = self.silent.contains(&peer) || self.blocked && via == Via::Datagram;
         if is_lost {
@@ -213,18 +226,24 @@ impl Cluster {
         self.arrives.insert((self.now + after, self.sent), (peer, via, message));
     }
 
+    /// The turns that complete `rounds`, given that the random picks do not advance a round.
+    fn turns_for(&self, rounds: usize) -> usize {
+        let period = RANDOM_TARGET_EVERY as usize;
+        rounds * (self.peers.len() + 1) * period / (period - 1) + 1
+    }
+
     /// Probes are round-robin, apart from the random picks.
     fn check_rounds(&mut self) -> Checked {
         let rounds = 3;
-        let turns = rounds * (self.peers.len() + 1) * 10 / 9 + 1;
+        let turns = self.turns_for(rounds);
         let begins = self.now;
         self.run_until(begins + self.config.probe_interval * u32::try_from(turns).unwrap_or(0));
         let pinged: Vec<NodeId> = self.pings().map(|(_, to)| to).collect();
         check!(pinged.len().abs_diff(turns) <= 1, pinged.len(), turns)?;
         for peer in self.peers.keys() {
             let count = pinged.iter().filter(|to| *to == peer).count();
-            let beside = turns / usize::try_from(ANYWHERE_EVERY).unwrap_or(1) + 1;
-            let expected = rounds - 1..=rounds + 1 + beside;
+            let random_picks = turns / usize::try_from(RANDOM_TARGET_EVERY).unwrap_or(1) + 1;
+            let expected = rounds - 1..=rounds + 1 + random_picks;
             check!(expected.contains(&count), peer, count, rounds)?;
             let shown = self.server.member(peer).and_then(|member| member.rtt);
             let is_expected = shown.is_some_and(|rtt| rtt.abs_diff(self.peers[peer]) <= Duration::from_micros(50));
@@ -233,18 +252,19 @@ impl Cluster {
         check!(self.changes.iter().all(|(.., to)| *to == Status::Alive), self.changes)
     }
 
-    /// Single-member zones monitor each other if there are enough of them.
+    /// Single-member zones monitor each other if there are enough of them. This server then probes them only at random.
     fn check_small_zones(&mut self, draw: &mut Draw) -> Checked {
         let alone = WATCHERS + 1 + draw.index(3);
         for number in 0..alone {
             let record = Arc::new(Record { zone: format!("small-{number}"), ..record(601 + 2 * number, 1, 0) });
             self.join(&record, draw);
         }
-        let turns = 20 * ANYWHERE_EVERY;
+        let turns = 20 * RANDOM_TARGET_EVERY;
         self.run_for(self.config.probe_interval * turns);
-        let of_small = |node: &NodeId| self.server.record(node).is_some_and(|record| record.zone.starts_with("small"));
-        let pings = self.pings().filter(|(_, to)| of_small(to)).count();
-        let most = usize::try_from(turns / ANYWHERE_EVERY).unwrap_or(0) + 1;
+        let is_in_small_zone =
+            |node: &NodeId| self.server.record(node).is_some_and(|record| record.zone.starts_with("small"));
+        let pings = self.pings().filter(|(_, to)| is_in_small_zone(to)).count();
+        let most = usize::try_from(turns / RANDOM_TARGET_EVERY).unwrap_or(0) + 1;
         check!(pings <= most, alone, pings, turns)
     }
 
@@ -271,7 +291,7 @@ impl Cluster {
     fn check_blocked(&mut self) -> Checked {
         self.blocked = true;
         self.changes.clear();
-        let turns = (DATAGRAMS_MISSED + 1) * (self.peers.len() + 1) * 10 / 9 + 1;
+        let turns = self.turns_for(DATAGRAMS_MISSED + 1);
         self.run_for(self.config.probe_interval * u32::try_from(turns).unwrap_or(0));
         check!(self.changes.is_empty(), self.changes)?;
         for peer in self.peers.keys() {
@@ -282,6 +302,7 @@ impl Cluster {
             check!(tries.count() > 2 * DATAGRAMS_MISSED, peer)?;
         }
         self.outbox.clear();
+        // Each turn now pings by datagram and by stream, and needs no helper.
         self.run_for(self.config.probe_interval * 5);
         let pings = self.pings().count();
         let ping_reqs = self.ping_reqs().len();
@@ -290,25 +311,26 @@ impl Cluster {
 
     /// A server delays failures if it is isolated or many members are silent at once.
     fn check_mass_silence(&mut self, draw: &mut Draw) -> Checked {
-        let some_answer = self.peers.len() >= 2 * MASS && draw.chance(500);
-        self.silent = self.peers.keys().copied().take(if some_answer { MASS } else { usize::MAX }).collect();
+        let some_answer = self.peers.len() >= 2 * MASS_SUSPECTS && draw.chance(500);
+        self.silent = self.peers.keys().copied().take(if some_answer { MASS_SUSPECTS } else { usize::MAX }).collect();
         self.changes.clear();
         let turns = u32::try_from(20 * self.peers.len()).unwrap_or(0);
         self.run_for(self.config.probe_interval * turns + self.config.cut_off_hold * 3);
 
         let changes_to = |status: Status| self.changes.iter().filter(move |(.., to)| *to == status);
-        let (ended, first, _) = *changes_to(Status::Failed).next().ok_or("no member failed")?;
+        let (failed_at, first, _) = *changes_to(Status::Failed).next().ok_or("no member failed")?;
         let (suspected, ..) =
             *changes_to(Status::Suspect).find(|(_, node, _)| *node == first).ok_or("failed without suspicion")?;
 
+        // No peer confirms the suspicion, so it lasts its longest time. `cut_off_hold` is the delay on top of that.
         let longest = self.config.suspicion_min * self.config.suspicion_max_factor;
-        let least = longest * (1_000 - LOG_PER_MILLE) / 1_000;
-        let is_mass = changes_to(Status::Suspect).filter(|(at, ..)| *at < suspected + least).count() >= MASS;
+        let least = longest * (1_000 - LOG_ERROR_PER_MILLE) / 1_000;
+        let is_mass = changes_to(Status::Suspect).filter(|(at, ..)| *at < suspected + least).count() >= MASS_SUSPECTS;
         let is_isolated = self.silent.len() == self.peers.len();
         let hold_for = if is_mass || is_isolated { self.config.cut_off_hold } else { Duration::ZERO };
         let least = least + hold_for;
         let most = longest * 3 / 2 + self.config.cut_off_hold;
-        let lasts = ended.since(suspected);
+        let lasts = failed_at.since(suspected);
         if is_isolated {
             // Poor local health slows probing.
             let [.., before, last] = &self.turns[..] else { return Err("probing stopped".to_owned()) };
@@ -345,7 +367,7 @@ impl Cluster {
             .collect();
 
         let Config { probe_timeout_min, probe_timeout_max, .. } = self.config;
-        let timeout = (self.peers[&target] * 4).clamp(probe_timeout_min, probe_timeout_max);
+        let timeout = (self.peers[&target] * TIMEOUT_RTTS).clamp(probe_timeout_min, probe_timeout_max);
         let expected = match (is_known, is_silent) {
             (false, _) => (Duration::ZERO, false),
             (true, true) => (timeout, false),
@@ -356,6 +378,7 @@ impl Cluster {
         check!(is_expected, reported, expected)
     }
 
+    /// A helper answers the requests beyond its limit with a nack at once.
     fn check_indirect_limit(&mut self, draw: &mut Draw) -> Checked {
         let target = self.any(draw);
         let asker = self.any(draw);
@@ -387,12 +410,13 @@ impl Cluster {
             check!(times == 2, peer, times)?;
         }
         let me = self.server.me();
-        check!(self.is_gone && me.status == Status::Left && me.durable != retire, me)?;
+        check!(self.has_left && me.status == Status::Left && me.durable != retire, me)?;
         self.outbox.clear();
         self.run_for(Duration::from_secs(20));
         check!(self.pings().next().is_none())
     }
 
+    /// The server tells a suspect of the suspicion. A higher incarnation then makes the suspect alive for good.
     fn check_refutation(&mut self, draw: &mut Draw, silent: NodeId) -> Checked {
         let is_accused = |(_, to, message): &(Instant, NodeId, Message)| {
             let Message::Gossip { updates } = message else { return false };
@@ -430,7 +454,7 @@ impl Cluster {
 
     /// A silent member is probed indirectly, then suspected. Returns the time of the suspicion.
     fn check_suspicion(&mut self, silent: NodeId) -> Result<Instant, String> {
-        let turns = 2 * (self.peers.len() + 1) * 10 / 9 + 2;
+        let turns = self.turns_for(2) + 1;
         let latest = self.now + self.config.probe_interval * u32::try_from(turns).unwrap_or(0);
         while self.suspected_at(silent).is_none() && self.now < latest {
             self.run_until(self.now + Duration::from_millis(10));
@@ -441,7 +465,7 @@ impl Cluster {
 
         let (pinged, _) = self.pings().find(|(_, to)| *to == silent).ok_or("suspected without a probe")?;
         let Config { probe_timeout_min, probe_timeout_max, indirect_probes, .. } = self.config;
-        let direct = (self.peers[&silent] * 4).clamp(probe_timeout_min, probe_timeout_max);
+        let direct = (self.peers[&silent] * TIMEOUT_RTTS).clamp(probe_timeout_min, probe_timeout_max);
         let near =
             |at: Instant, expected: Instant| at.since(expected).max(expected.since(at)) <= Duration::from_micros(300);
 
@@ -455,7 +479,8 @@ impl Cluster {
             expected
         )?;
         check!(ping_reqs.iter().all(|(at, _)| near(*at, pinged + direct)), silent, pinged, ping_reqs, direct)?;
-        let expected = pinged + direct + probe_timeout_max + direct;
+        let indirect = probe_timeout_max + direct;
+        let expected = pinged + direct + indirect;
         check!(near(at, expected), silent, at, expected)?;
 
         self.check_sole_accuser(silent)?;
@@ -482,8 +507,8 @@ impl Cluster {
     /// Nacks keep local health intact, so the probe interval never changes.
     fn check_pace(&self) -> Checked {
         let pauses = || self.turns.windows(2).map(|turns| turns[1].since(turns[0]));
-        let odd = pauses().find(|pause| *pause != self.config.probe_interval);
-        check!(odd.is_none() && pauses().len() > self.peers.len(), odd)
+        let irregular = pauses().find(|pause| *pause != self.config.probe_interval);
+        check!(irregular.is_none() && pauses().len() > self.peers.len(), irregular)
     }
 
     /// Confirmations shorten a suspicion, and the failure is gossiped.
@@ -520,11 +545,11 @@ impl Cluster {
             lasts += EXTENSION;
         }
 
-        let exact = most * LOG_PER_MILLE / 1000;
-        self.run_until(suspected + lasts + exact);
+        let tolerance = most * LOG_ERROR_PER_MILLE / 1000;
+        self.run_until(suspected + lasts + tolerance);
         let failed = self.changes.iter().find(|(_, node, to)| (*node, *to) == (silent, Status::Failed));
         let after = failed.map(|(at, ..)| at.since(suspected));
-        check!(after.is_some_and(|after| after + exact >= lasts), live, confirmed, after, lasts)?;
+        check!(after.is_some_and(|after| after + tolerance >= lasts), live, confirmed, after, lasts)?;
 
         self.check_failure_gossip(silent, live)
     }

@@ -1,4 +1,7 @@
 //! A repair sends every change that the peer lacks and may see, once, in full windows.
+//!
+//! The server holds random documents. One peer of its own zone and one of another ask for them, by name or by a range
+//! of storage keys. A *chunk* is an encoded change. Chances are per mille.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +19,21 @@ use crate::rules::ancestors;
 
 const DOCUMENTS: u64 = 7;
 const CHANGES: usize = 14;
-const ASKED: usize = 6;
-const LONG_PER_MILLE: u64 = 200;
-/// Further gaps in a log are merged into the last run.
-const RUNS: usize = 32;
+const REQUEST_ROUNDS: usize = 6;
+const MANY_RUNS_PER_MILLE: u64 = 200;
+/// A *run* is a stretch of the log that the peer lacks. The server tracks this many, and extends the last over the
+/// rest.
+const RUNS_MAX: usize = 32;
 const WINDOWS_MAX: usize = 200;
 
-const PLACE_BYTES: usize = 24;
+/// The size of a document's storage key. Its first `SCOPE_BYTES` stand for the scope.
+const DOCUMENT_KEY_BYTES: usize = 24;
 const SCOPE_BYTES: usize = 8;
-/// Storage overhead of a change: key, format and quarantine reason.
-const STORED_BYTES: usize = PLACE_BYTES + 4 + 2;
+/// The format and the quarantine reason, which precede the chunk in its row.
+const ROW_HEADER_BYTES: usize = 2;
+/// What storage adds to a chunk: the document's key, the index in the log, and the header.
+const STORED_BYTES: usize = DOCUMENT_KEY_BYTES + size_of::<u32>() + ROW_HEADER_BYTES;
+/// The most that a document's name takes in a window.
 const NAME_BYTES: usize = ZONE_BYTES_MAX + COLLECTION_BYTES_MAX + KEY_BYTES_MAX + 16;
 
 type Window = Vec<DocumentChanges>;
@@ -42,30 +50,30 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     let serves_per_peer = 1 + draw.index(3);
     let limits = Limits { window_bytes, serves_per_peer, ..Limits::default() };
     let mut server = TestNode::shuffled(draw, limits);
-    let [near, far] = [ZONE, "us"].map(|zone| server.connect(zone));
+    let [same_zone, other_zone] = [ZONE, "us"].map(|zone| server.connect(zone));
 
     let mut written = Vec::new();
     for number in 0..draw.between(1, DOCUMENTS) {
         let target = note(draw.chance(300).then_some(ZONE), &format!("k{number}"));
         let count = 1 + draw.index(CHANGES);
         let document = Generated::new(draw, &target, count);
-        let held = server.push(near, &document.id, document.chunks.clone());
+        let held = server.push(same_zone, &document.id, document.chunks.clone());
         check!(held, document.id)?;
         written.push(document);
     }
 
     let mut repairs = Repairs { server, written, window_bytes, requests: 0 };
-    for _ in 0..ASKED {
-        let peer = *draw.pick(&[near, far]);
-        repairs.ask_for_documents(draw, peer, peer == near)?;
-        repairs.ask_for_range(draw, peer, peer == near)?;
+    for _ in 0..REQUEST_ROUNDS {
+        let peer = *draw.pick(&[same_zone, other_zone]);
+        repairs.ask_for_documents(draw, peer, peer == same_zone)?;
+        repairs.ask_for_range(draw, peer, peer == same_zone)?;
     }
-    repairs.check_concurrent_requests(near, serves_per_peer)?;
-    if draw.chance(LONG_PER_MILLE) { ask_for_long(draw, window_bytes) } else { Ok(()) }
+    repairs.check_concurrent_requests(same_zone, serves_per_peer)?;
+    if draw.chance(MANY_RUNS_PER_MILLE) { check_many_runs(draw, window_bytes) } else { Ok(()) }
 }
 
 /// The peer has one of two interleaved authors, so its gaps form many runs.
-fn ask_for_long(draw: &mut Draw, window_bytes: usize) -> Checked {
+fn check_many_runs(draw: &mut Draw, window_bytes: usize) -> Checked {
     let mut server = TestNode::shuffled(draw, Limits { window_bytes, ..Limits::default() });
     let peer = server.connect(ZONE);
     let length = 50 + draw.index(600);
@@ -75,11 +83,11 @@ fn ask_for_long(draw: &mut Draw, window_bytes: usize) -> Checked {
     let heads = vec![hash_of(&document.chunks[length / 2 + draw.index(length / 2)])];
     let held = ancestors(&document.changes, &heads);
     let lacks: Vec<bool> = document.chunks.iter().map(|chunk| !held.contains(&hash_of(chunk))).collect();
-    let begins = |place: &usize| lacks[*place] && (*place == 0 || !lacks[place - 1]);
-    let last = (0..length).filter(begins).nth(RUNS - 1).unwrap_or(length);
-    let end = lacks.iter().rposition(|lacks| *lacks).map_or(0, |place| place + 1);
-    let is_expected = |place: &usize| lacks[*place] || (last..end).contains(place);
-    let expected: Vec<Bytes> = (0..length).filter(is_expected).map(|place| document.chunks[place].clone()).collect();
+    let begins_run = |index: &usize| lacks[*index] && (*index == 0 || !lacks[index - 1]);
+    let last_run_start = (0..length).filter(begins_run).nth(RUNS_MAX - 1).unwrap_or(length);
+    let last_run_end = lacks.iter().rposition(|lacks| *lacks).map_or(0, |index| index + 1);
+    let is_expected = |index: &usize| lacks[*index] || (last_run_start..last_run_end).contains(index);
+    let expected: Vec<Bytes> = (0..length).filter(is_expected).map(|index| document.chunks[index].clone()).collect();
 
     let documents = vec![(document.id.clone(), heads)];
     let mut repairs = Repairs { server, written: vec![document], window_bytes, requests: 0 };
@@ -102,6 +110,7 @@ fn random_heads(draw: &mut Draw, document: &Generated) -> Vec<ChangeHash> {
 }
 
 impl Repairs {
+    /// Requests documents with random heads. If the peer lacks nothing, the server must not read its disk.
     fn ask_for_documents(&mut self, draw: &mut Draw, peer: SessionId, is_same_zone: bool) -> Checked {
         let mut documents: Vec<DocumentHeads> = Vec::new();
         let mut expected: BTreeMap<DocumentId, Vec<Bytes>> = BTreeMap::new();
@@ -144,15 +153,15 @@ impl Repairs {
         let stored = self.stored();
         let document = draw.pick(&self.written);
         let first_change = stored.iter().find(|(_, chunk)| self.id_of(chunk) == Some(&document.id));
-        let place = first_change.map(|(key, _)| key.clone()).unwrap_or_default();
+        let document_key = first_change.map(|(key, _)| key.clone()).unwrap_or_default();
         let scope = document.id.scope().clone();
-        let up_to = SCOPE_BYTES + draw.index(3);
-        let prefix = place.slice(SCOPE_BYTES..up_to).to_vec();
-        let is_expected = |(key, _): &&(Bytes, Bytes)| key.starts_with(&place[..up_to]);
+        let prefix_end = SCOPE_BYTES + draw.index(3);
+        let prefix = document_key.slice(SCOPE_BYTES..prefix_end).to_vec();
+        let is_expected = |(key, _): &&(Bytes, Bytes)| key.starts_with(&document_key[..prefix_end]);
         let expected: Vec<Bytes> = stored.iter().filter(is_expected).map(|(_, chunk)| chunk.clone()).collect();
 
         // A forged cursor must not reach another scope.
-        let after = draw.chance(200).then(|| Bytes::copy_from_slice(&draw.bytes()[..PLACE_BYTES]));
+        let after = draw.chance(200).then(|| Bytes::copy_from_slice(&draw.bytes()[..DOCUMENT_KEY_BYTES]));
         let wanted = Wanted::Range { scope: scope.clone(), prefix, after };
         if scope != Scope::Global && !is_same_zone {
             let answer = self.window(peer, wanted);
@@ -168,6 +177,7 @@ impl Repairs {
         check!(sent == expected, sent.len(), expected.len())
     }
 
+    /// Of more requests at once, the server answers only `serves_per_peer`.
     fn check_concurrent_requests(&mut self, peer: SessionId, serves_per_peer: usize) -> Checked {
         let documents: Vec<DocumentHeads> =
             self.written.iter().map(|document| (document.id.clone(), Vec::new())).collect();
@@ -226,15 +236,15 @@ impl Repairs {
         check!(count <= 1 || bytes <= most, bytes, most)?;
         let following = next.first().and_then(|document| document.changes.first()).map_or(most, Bytes::len);
         let names = NAME_BYTES * (window.len() + 1);
-        let whole = bytes + following + names + STORED_BYTES * (count + 1);
-        check!(whole > most, most, bytes, following)
+        let bytes_with_next = bytes + following + names + STORED_BYTES * (count + 1);
+        check!(bytes_with_next > most, most, bytes, following)
     }
 
     /// Every change on disk, after its document's storage key.
     fn stored(&self) -> Vec<(Bytes, Bytes)> {
         let image = &self.server.disk;
         let changes = image.iter().filter(|((table, _), _)| *table == Table::Changes);
-        changes.map(|((_, key), value)| (key.slice(..PLACE_BYTES), value.slice(2..))).collect()
+        changes.map(|((_, key), value)| (key.slice(..DOCUMENT_KEY_BYTES), value.slice(ROW_HEADER_BYTES..))).collect()
     }
 
     fn id_of(&self, chunk: &Bytes) -> Option<&DocumentId> {

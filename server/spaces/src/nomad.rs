@@ -121,6 +121,7 @@ impl Nomad {
         let mut jobs = self.jobs(PREFIX).await?;
         // A token without rights gets empty lists of all namespaces, as if every space had gone.
         self.check_token().await?;
+        // A job without a generation is no start: it only finds a node for a space's volumes.
         jobs.retain(|job| self.owns(job) && job.generation() > 0);
 
         let filter = encoded(&format!("JobID matches \"^{PREFIX}\""));
@@ -206,6 +207,8 @@ impl Nomad {
     /// Turns a job file into a job, and checks the values that the user has chosen.
     async fn resolve(&self, file: &JobFile) -> Result<Value, RuntimeError> {
         let job = file.fill(self.parse(file.text()).await?, "").map_err(RuntimeError::Scheduler)?;
+        // The *control* is the same file with fixed numbers in place of the user's. Comparing the two jobs shows
+        // whether a user's number selects the network or the image's registry.
         if let Some(text) = file.control_text(&job) {
             let control = self.parse(text).await.map_err(|error| {
                 RuntimeError::Scheduler(format!(
@@ -310,7 +313,7 @@ impl Nomad {
     }
 
     async fn allocation(&self, id: &str) -> Result<Option<Allocation>, RuntimeError> {
-        // A job without allocations goes by its own id.
+        // For a job that has no allocation, callers pass the job's id as that of the container.
         if id.starts_with(PREFIX) {
             return Ok(None);
         }
@@ -380,12 +383,14 @@ impl Containers for Nomad {
         })
     }
 
+    /// The ports that Nomad has assigned.
     fn published<'a>(&'a self, container_id: &'a str) -> Doing<'a, Vec<Published>> {
         Box::pin(async move {
             Ok(self.allocation(container_id).await?.map(|allocation| allocation.ports()).unwrap_or_default())
         })
     }
 
+    /// Why a space has ended, with the last lines of its log.
     fn remains<'a>(&'a self, container_id: &'a str) -> Doing<'a, Remains> {
         Box::pin(async move {
             let Some(allocation) = self.allocation(container_id).await? else {

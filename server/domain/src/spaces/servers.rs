@@ -1,6 +1,8 @@
 //! The local view of servers that can host spaces.
 //!
 //! It joins the membership with each server's *facts*: what that server has published about its container runtime.
+//!
+//! At its start, a server *searches* for a runtime. If it finds none, its facts give the reason in `missing`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use super::local::LocalServer;
 use crate::accounts::Directory;
 use crate::templates::Platform;
 
-/// Begins the text of `Missing::Nowhere`, in the facts of every release.
+/// How `missing` begins, in every release, if the search has found no socket at all.
 const NOWHERE: &str = "no container runtime was found";
 
 /// A server of the cluster, as this server sees it.
@@ -66,7 +68,7 @@ impl Servers {
         self.get(node_id).map_or(node_id, |member| &member.name)
     }
 
-    /// Replaces the server id with its name.
+    /// If the error names a server by its id, replaces that with the server's name.
     #[must_use]
     pub fn named(&self, mut error: Unplaceable) -> Unplaceable {
         if let Unplaceable::NotThisOne(server, _) = &mut error {
@@ -151,18 +153,20 @@ pub(super) fn is_runtime_absent(error: &str) -> bool {
     error.starts_with(NOWHERE)
 }
 
-/// Why a server may have a runtime that it cannot use yet, in the form of [`Unplaceable::RuntimeSilent`].
+/// Why a server may have a runtime that it cannot use yet, as a remark to append to a message.
 fn why_runtime_is_silent(local: &LocalServer, directory: &Directory, node_id: &str, name: &str) -> Option<String> {
-    match search_result(local, directory, node_id) {
+    match search_error(local, directory, node_id) {
         None => Some(format!(" ({name} is starting)")),
         Some(missing) if missing.is_empty() || is_runtime_absent(&missing) => None,
         Some(missing) => Some(format!(" ({name}: {missing})")),
     }
 }
 
-/// The error of a server's search for a runtime, which is empty if there was none. `None` until the result is known.
-fn search_result(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<String> {
+/// Why a server has found no runtime. The text is empty if it has one or hosts no spaces. `None` while it still
+/// searches.
+fn search_error(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<String> {
     if node_id != local.node_id() {
+        // Facts without a time of measurement do not count as published.
         let published = directory.spaces().server(node_id).filter(|facts| facts.at > 0)?;
         return Some(published.missing.clone());
     }

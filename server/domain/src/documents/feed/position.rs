@@ -2,6 +2,11 @@
 //!
 //! A [`Position`] is a sequence number of one server's updates. The *view* is a hash of the documents that the reader
 //! may see; under another view, the position is meaningless.
+//!
+//! A new feed first sends a *snapshot*: the existing documents, in the order of their sequence numbers. Suppose that it
+//! begins at 900, and the reader disconnects after the document with number 40. A plain position of 40 would ask for
+//! all deletes since then. If some are purged, the reader would have to start over. So the id has the position 900 and
+//! `within` 40: the reader needs the documents after 40, but only the deletes after 900.
 
 use std::fmt;
 
@@ -22,10 +27,10 @@ pub enum Since {
 pub struct EventId {
     /// The reader needs no delete up to here.
     pub(super) position: Position,
-    /// How far an unfinished snapshot has come, which began at `position`. It is set where the event's own sequence
-    /// number would be a bad position: before purged tombstones, which would force a reset, and in a feed with
-    /// conditions, which would send needless `leave` events.
+    /// The sequence number that an unfinished snapshot has reached. A feed with conditions sets it even if nothing is
+    /// purged, or a resumed reader would hear that documents which it never had no longer match.
     pub(super) within: Option<u64>,
+    /// `None` unless grants restrict the feed.
     pub(super) view: Tag,
 }
 

@@ -17,10 +17,13 @@ use crate::storage::names::FORMAT_VERSION;
 
 pub(in crate::storage) const COPY_NAMES: [&str; 2] = ["manifest-a", "manifest-b"];
 
-/// The keys of two newer fields. They are stored among the spares, where release 51b150e7 keeps them without using
-/// them.
+/// The keys of `reached` and `doubted_until`. Both are encoded like entries of `spares`, so that release 51b150e7,
+/// which lacks these fields, can still read the manifest.
 const REACHED_KEY: &[u8] = b"manifest/reached";
 const DOUBTED_KEY: &[u8] = b"manifest/doubted";
+
+/// The seed of the manifest's own checksums. It cannot be the salt, which is known only once the manifest is read.
+const SEED: u64 = 0;
 
 /// What a manifest records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,9 +36,9 @@ pub(super) struct Contents {
     pub(super) segments: BTreeMap<SegmentId, Option<u32>>,
     /// Copies of the rows that no peer can supply.
     pub(super) spares: BTreeMap<Bytes, Bytes>,
-    /// Commits were discarded, and the row that says so is not durable yet.
+    /// Recovery has discarded damaged commits. The flag stays set until a durable row tells the engine of that loss.
     pub(super) has_lost_commits: bool,
-    /// With `has_lost_commits`: the greatest sequence number among the records that the engine must doubt.
+    /// With `has_lost_commits`: the lost commits may have changed any document up to this index position.
     pub(super) doubted_until: Option<u64>,
     /// The segment and offset that the commits had reached at the last checkpoint, when the spares were copied. Without
     /// it, a segment that still takes commits could lose its end unnoticed.
@@ -46,7 +49,7 @@ pub(super) struct Contents {
 #[derive(Debug)]
 pub(super) struct Manifest {
     folder: Arc<dyn SegmentFolder>,
-    /// What the next save writes. A failed save may have written it in part, so it is never taken back.
+    /// What the next save writes. Never undo a change after a failed save, because one copy may already have it.
     pub(super) contents: Contents,
     /// What both copies are known to hold durably.
     saved: Option<Contents>,
@@ -82,7 +85,7 @@ impl Manifest {
             tracing::warn!("{name} is missing or does not verify: using the other copy");
         }
 
-        // After a failed sync, what was just read may exist only in the page cache.
+        // After a failed sync, what was just read may exist only in the page cache. So it counts as unsaved.
         Ok(Some(Self { folder, contents: newest.contents, saved: None, saves: newest.saves, next_copy: 1 - number }))
     }
 
@@ -94,7 +97,7 @@ impl Manifest {
 
         self.saved = None;
         self.saves += 1;
-        let frame = encode_frame(0, 0, &encode(self.saves, &self.contents));
+        let frame = encode_frame(SEED, 0, &encode(self.saves, &self.contents));
         for _ in COPY_NAMES {
             write_copy(&*self.folder, COPY_NAMES[self.next_copy], &frame)?;
             self.next_copy = 1 - self.next_copy;
@@ -120,7 +123,7 @@ impl Manifest {
 /// Returns `None` if the copy is missing or damaged.
 fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<ManifestCopy>, StorageError> {
     let Some(file) = folder.open(name).map_err(open_error)? else { return Ok(None) };
-    let mut window = Window::new(&*file, 0, u32::MAX)?;
+    let mut window = Window::new(&*file, SEED, u32::MAX)?;
     let Some((mut payload, _)) = window.frame(0)? else { return Ok(None) };
     match take_number(&mut payload) {
         Some(found) if found != FORMAT_VERSION => Err(StorageError::Version { found, known: FORMAT_VERSION }),
@@ -139,7 +142,7 @@ fn write_copy(folder: &dyn SegmentFolder, name: &str, frame: &[u8]) -> Result<()
     };
 
     file.write(0, frame).map_err(full_or_failed)?;
-    // An earlier copy of a leaf's state can name documents that the leaf must erase.
+    // Cut off the rest of a longer, older manifest. Its spares can name documents that a leaf must erase.
     if file.size_bytes().map_err(StorageError::Failed)? > frame.len() as u64 {
         file.truncate(frame.len() as u64).map_err(full_or_failed)?;
     }

@@ -1,4 +1,6 @@
 //! A folder in memory, for tests. It can lose power, fill up, fail a sync and lack descriptors.
+//!
+//! A test arms a fault with a countdown in the [`Volume`]. `Some(n)` lets `n` calls succeed and fails all later ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,12 +20,15 @@ pub(super) struct MemoryFolder(Arc<Mutex<Volume>>);
 /// The files of a [`MemoryFolder`], the faults that a test has armed, and counters of its I/O.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Volume {
+    /// All files that were ever created. A removed one stays, because its open handles can still read it.
     files: Vec<Content>,
+    /// The index in `files` of each name.
     names: BTreeMap<String, usize>,
+    /// `names` as of the last sync of the folder.
     durable_names: BTreeMap<String, usize>,
-    /// Changes that succeed before the process dies.
+    /// Calls that modify or sync the volume before the process dies.
     pub(super) fuse: Option<usize>,
-    /// Changes that succeed before the disk is full.
+    /// Writes and creations that succeed before the disk is full.
     pub(super) room: Option<usize>,
     /// The size of the disk. Files without a name take no space.
     pub(super) capacity_bytes: Option<usize>,
@@ -130,7 +135,7 @@ impl MemoryFolder {
     }
 
     /// Locks the volume for a change, or fails if the process has died.
-    fn change(&self) -> io::Result<MutexGuard<'_, Volume>> {
+    fn lock_if_alive(&self) -> io::Result<MutexGuard<'_, Volume>> {
         let mut volume = self.volume();
         if is_used_up(&mut volume.fuse) { Err(Errno::IO.into()) } else { Ok(volume) }
     }
@@ -157,7 +162,7 @@ impl SegmentFolder for MemoryFolder {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
         self.take_descriptor()?;
-        let mut volume = self.change()?;
+        let mut volume = self.lock_if_alive()?;
         if is_used_up(&mut volume.room) {
             return Err(Errno::NOSPC.into());
         }
@@ -168,11 +173,11 @@ impl SegmentFolder for MemoryFolder {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change()?.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
+        self.lock_if_alive()?.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut volume = self.change()?;
+        let mut volume = self.lock_if_alive()?;
         volume.syncs += 1;
         volume.durable_names = volume.names.clone();
         Ok(())
@@ -204,7 +209,7 @@ impl SegmentFile for MemoryFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut volume = self.folder.change()?;
+        let mut volume = self.folder.lock_if_alive()?;
         let offset = usize::try_from(offset).unwrap();
         let growth = (offset + data.len()).saturating_sub(volume.files[self.number].cached.len());
         if volume.free_bytes().is_some_and(|free_bytes| free_bytes < growth) {
@@ -212,7 +217,7 @@ impl SegmentFile for MemoryFile {
         }
 
         let is_full = is_used_up(&mut volume.room);
-        // Space can end anywhere, even within an overwrite.
+        // Space can end anywhere, even within an overwrite. The offset serves to vary how much is cut off.
         let data = if is_full { &data[..data.len() - 1 - offset % data.len()] } else { data };
 
         volume.written_bytes += data.len();
@@ -223,16 +228,17 @@ impl SegmentFile for MemoryFile {
     }
 
     fn truncate(&self, size_bytes: u64) -> io::Result<()> {
-        self.folder.change()?.files[self.number].cached.truncate(usize::try_from(size_bytes).unwrap());
+        self.folder.lock_if_alive()?.files[self.number].cached.truncate(usize::try_from(size_bytes).unwrap());
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut volume = self.folder.change()?;
+        let mut volume = self.folder.lock_if_alive()?;
         volume.syncs += 1;
         let has_failed = is_used_up(&mut volume.sync_fuse);
 
         let Content { cached, durable, dirty } = &mut volume.files[self.number];
+        // As on Linux, a failed sync forgets the dirty pages, so no later sync writes them.
         let unsynced = std::mem::take(dirty);
         if !has_failed {
             for (offset, data) in unsynced {

@@ -32,7 +32,7 @@ pub(crate) struct LeadingQuery<'a> {
     pub(crate) wanted: usize,
 }
 
-/// The keys that may match, from one position in the order up to another.
+/// The answer to a [`LeadingQuery`]: the keys that may match, from its cursor up to `first_omitted`.
 #[derive(Debug)]
 pub(crate) struct Leading {
     pub(crate) field: String,
@@ -70,9 +70,9 @@ impl Leading {
 
     /// Whether a document precedes the entries that were not taken. One of `keys` may have moved behind them since.
     pub(crate) fn covers(&self, document: Subject<'_>) -> bool {
-        let Some(left) = &self.first_omitted else { return true };
+        let Some(omitted) = &self.first_omitted else { return true };
         let group = bytes_of(&[self.field_number], &self.sorted_by.attribute.value_in(document));
-        compare(&self.sorted_by, &group, &left.group).then_with(|| document.key.as_bytes().cmp(&left.key)).is_lt()
+        compare(&self.sorted_by, &group, &omitted.group).then_with(|| document.key.as_bytes().cmp(&omitted.key)).is_lt()
     }
 }
 
@@ -95,19 +95,21 @@ impl Index {
 
         // A condition on the sorted field itself narrows the spans to walk.
         let requirements = filter.map(|filter| Requirements::new(filter, &self.fields)).unwrap_or_default().all;
-        let own = requirements.iter().find(|requirement| requirement.field == number && requirement.is_single_valued);
+        let on_sorted_field =
+            requirements.iter().find(|requirement| requirement.field == number && requirement.is_single_valued);
         let all = [single_values(number)];
-        let spans = spans_in_order(number, by, start.as_ref(), own.map_or(&all, |own| &own.spans));
+        let spans =
+            spans_in_order(number, by, start.as_ref(), on_sorted_field.map_or(&all, |requirement| &requirement.spans));
         let entries = spans.iter().flat_map(|span| EntriesByGroup::new(self, span, by));
 
         let mut keys = BTreeSet::new();
-        let mut counted = 0;
+        let mut keys_after_cursor = 0;
         let mut last_group = None;
         let mut first_omitted = None;
         for (passed, entry) in entries.enumerate() {
-            let group = group_in(entry);
+            let group = group_of_entry(entry);
             let key = key_of(entry);
-            if counted >= wanted && (can_split(order, group) || last_group != Some(group)) {
+            if keys_after_cursor >= wanted && (can_split(order, group) || last_group != Some(group)) {
                 first_omitted = Some(Position::new(order, group.to_vec(), key.as_bytes()));
                 break;
             }
@@ -119,11 +121,12 @@ impl Index {
             if readable.contains(key) && self.may_match(key, &requirements) {
                 // If the cursor's group is taken whole, any of its documents may belong to an earlier page.
                 let surely_follows = can_split(order, group) || start.as_ref().is_none_or(|start| start.group != group);
-                counted += usize::from(surely_follows);
+                keys_after_cursor += usize::from(surely_follows);
                 keys.insert(key.to_owned());
             }
         }
 
+        // The index could not read these documents, so any of them may come first.
         keys.extend(self.unknown_among(readable));
         Some(Leading { field: field.name.clone(), keys, field_number: number, sorted_by: by.clone(), first_omitted })
     }
@@ -138,7 +141,7 @@ impl Position {
     /// The position of a client's cursor. Returns `None` if the cursor is malformed.
     fn from_sort_key(order: &SortOrder, field_number: u8, cursor: &SortKey) -> Option<Self> {
         let (value, rest) = order.first_value(cursor)?;
-        Some(Self::new(order, group_of(field_number, value), rest))
+        Some(Self::new(order, group_of_sort_value(field_number, value), rest))
     }
 }
 
@@ -164,7 +167,7 @@ impl<'a> Iterator for EntriesByGroup<'a> {
 
         // The greatest remaining entry belongs to the next group.
         let last = self.lower.next_back()?;
-        let group = group_in(last);
+        let group = group_of_entry(last);
         let group_start = group.max(self.from);
         let group_end = self.to;
         self.to = group_start;
@@ -187,13 +190,13 @@ fn can_split(order: &SortOrder, group: &[u8]) -> bool {
     order.has_one_field() && group.len() < TEXT_BYTES_MAX + 3
 }
 
-fn group_in(entry: &[u8]) -> &[u8] {
+fn group_of_entry(entry: &[u8]) -> &[u8] {
     &entry[..entry.len() - key_of(entry).len()]
 }
 
 /// The group of a `value` from a sort key, which keeps more of a string than the index does. A string is one byte for
 /// its type, its text, and a zero.
-fn group_of(number: u8, mut value: Vec<u8>) -> Vec<u8> {
+fn group_of_sort_value(number: u8, mut value: Vec<u8>) -> Vec<u8> {
     if value.is_empty() {
         value.push(NULL_OR_MISSING);
     } else if value.len() > 1 + TEXT_BYTES_MAX {
@@ -206,6 +209,7 @@ fn group_of(number: u8, mut value: Vec<u8>) -> Vec<u8> {
 /// The `required` spans of a field's single values that follow `start`, in the order in which to walk them.
 fn spans_in_order(number: u8, by: &SortField, start: Option<&Position>, required: &[Span]) -> Vec<Span> {
     let mut rest_of_group = Vec::new();
+    // In the index, null sorts after all other single values. An order can put it at either end.
     let mut values = vec![(vec![number], vec![number, NULL_OR_MISSING])];
     let mut nulls = vec![starting_with(vec![number, NULL_OR_MISSING])];
 

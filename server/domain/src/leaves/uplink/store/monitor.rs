@@ -12,15 +12,16 @@ use crate::leaves::status::{Status, Warning};
 
 const COUNT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What only this run knows.
+/// What the leaf has observed since its start. It is kept only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     pub(crate) warnings: Vec<Warning>,
-    /// Unix milliseconds of the last pong.
+    /// When the server last answered a ping, in Unix milliseconds.
     pub(crate) last_contact: Option<i64>,
     /// When the leaf and its server last held the same documents.
     pub(crate) agreed_at: Option<Instant>,
-    /// Each side has the writes that the other had then.
+    /// The latest time of which both sides are known to have received all writes. Unlike `agreed_at`, it also advances
+    /// while one side keeps writing.
     pub(crate) confirmed_at: Option<Instant>,
 }
 
@@ -58,10 +59,12 @@ impl Monitor {
         self.verdicts.subscribe()
     }
 
+    /// Wakes the receivers of [`Monitor::verdicts`].
     pub(crate) fn note_verdict(&self) {
         self.verdicts.send_replace(());
     }
 
+    /// Changes the status, and wakes its watchers only if it differs.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
         self.status.send_if_modified(|status| {
             let before = status.clone();
@@ -93,10 +96,13 @@ impl Monitor {
         self.observed().last_contact.or(stored)
     }
 
+    /// Shows the leaf as offline, and saves the time of its last contact for the next start.
     pub(crate) async fn note_offline(&self) {
         if self.status.borrow().online {
             // The leaf is offline since its last contact, not since now: the machine may have slept for days.
             let since = self.last_contact();
+
+            // Only a connected server can tell whether another leaf runs on a copy of this data folder.
             self.set_warning(Warning::Copied, false);
             self.update(|status| {
                 status.online = false;
@@ -110,6 +116,7 @@ impl Monitor {
     /// Counts the unsent changes again after local updates, at most once in [`COUNT_PAUSE`].
     pub(crate) async fn follow_edits(&self) -> Result<(), Stopped> {
         loop {
+            // Subscribe before counting, so that no update is missed. A new subscription skips those already counted.
             let mut changes = self.handle.subscribe();
             self.count_waiting().await?;
             sleep(COUNT_PAUSE).await;

@@ -8,7 +8,13 @@
 //! | discard | to list a document's edits as a refused change, and then forget it |
 //! | erase | to remove the bytes of forgotten documents from the data files |
 //! | fetched | of a collection: all its documents have arrived, so the leaf answers requests for it |
+//! | held | of a collection: it may contain documents of the cluster |
+//! | replaced | of a document: it was discarded, and the cluster's version has yet to arrive |
+//! | last push | the latest change that the cluster has confirmed; a cluster that lacks it was restored |
 //! | in doubt | of the leaf: the cluster may have been restored from a backup, and have lost confirmed edits |
+//!
+//! Listing and forgetting are two commits. In between, the saved `last_source` names the document. After a crash there,
+//! the leaf withdraws the entry, because the document still has the edits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,10 +58,11 @@ pub(crate) struct Removal {
     state: Arc<SavedState>,
     monitor: Arc<Monitor>,
     refused: Arc<RefusedList>,
-    /// Held from listing edits until their document is removed. Applying them in between would write nothing.
+    /// Locked from listing edits until their document is removed. If a user applied the refused change in between, that
+    /// would write nothing, because the document still shows the edits.
     discarding: Mutex<()>,
     has_removed: Notify,
-    /// Rises before and after each batch of removals.
+    /// Rises before and after each removal, so that an erasure notices one that has overlapped it.
     removals: AtomicU64,
 }
 
@@ -201,7 +208,7 @@ impl Removal {
                 self.state
                     .save(|saved| {
                         saved.last_source = None;
-                        // The cluster will never have this push, and that says nothing about later restores.
+                        // The leaf cannot resend this change, so its absence must not count as a new restore.
                         saved.last_push.take_if(|push| is_whole && push.id == *id);
                     })
                     .await?;
@@ -224,7 +231,7 @@ impl Removal {
         reason: &Reason,
         preserve: Preserve,
     ) -> Result<RefusedEdit, AccountError> {
-        // Nobody has chosen to delete a document that has expired, and this is its last copy.
+        // If the cluster's document has expired, no user chose to delete it. The entry then keeps the whole value.
         let is_last_copy =
             matches!(reason, Reason::Deleted | Reason::NameReused) && self.reader.may_have_expired(stored).await?;
         let extent = if is_last_copy { Preserve::WholeValue } else { preserve };
@@ -331,6 +338,7 @@ fn may_have_edits_of(scan: Scan<'_>, stored: &StoredDocument, leaf: NodeId) -> b
         // An unreadable log may hide the last copy of an edit, unless it is that of a read-only system record.
         return !stored.id.collection().starts_with(OWN_COLLECTIONS);
     };
+    // If the leaf has edited the document, its own actor is the last in the list.
     held.actors.pop().is_some_and(|latest| Actor(latest).is_of_leaf(leaf, &stored.id))
 }
 

@@ -3,6 +3,12 @@
 //!
 //! Each server decides by what it knows. A *witness* is an earlier response of the same server which proves that it
 //! knew of a factor, a spent code or a block. A refusal breaks no law, so throttling and wrong clocks need no excuse.
+//!
+//! An *attempt* is one request of this workload with its response. Its *proof* is the recovery code or session that it
+//! presents. A *sign-on* is a login at the identity provider, whose *claims* name the user's roles and groups.
+//!
+//! An *excuse* is a reason why a law does not apply: a disk was lost, the edit may be late, or it is *listed*, which
+//! means that it waits for an operator as an unplaced or refused edit.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +59,7 @@ impl<'a> Case<'a> {
         let Attempt { step, answered: Some((_, 200 | 401 | 403)), .. } = self.attempt else { return };
         let is_refused = !self.attempt.is_accepted();
 
+        // The role of the user `STRICT` requires a factor from the start, so this case needs no witness.
         if step.action == Verb::LogIn && step.key == STRICT {
             // A new disk can receive the user before the role.
             let excuse = self.history.losses.iter().any(|loss| loss.node == step.node).then_some(LOST_DISK);
@@ -109,6 +116,7 @@ impl<'a> Case<'a> {
     /// A witness of a factor that no reset can have removed before `attempt` ended.
     fn factor_before(&self, attempt: &Attempt) -> Option<&'a Attempt> {
         self.witness(attempt, &|witness| {
+            // A reset is harmless if it comes after the attempt, or before the enrolment that is the witness.
             let spares_factor =
                 |reset: &Attempt| attempt.precedes(reset) || (witness.has_done(Verb::Enrol) && reset.precedes(witness));
             shows_factor(witness) && self.every(Verb::ResetFactor, &spares_factor)
@@ -135,26 +143,33 @@ impl<'a> Case<'a> {
     /// `index` is the attempt's index in the history.
     fn check_claims(&self, index: usize, verdicts: &mut Verdicts) {
         let Some((at, held)) = &self.attempt.memberships else { return };
-        let is_last = self.history.logins.last.contains(&index);
+        // `last` has the sign-ons at the end of the run, which replace the claims of all others.
+        let has_no_concurrent_login = self.history.logins.last.contains(&index);
 
         let mut allowed = claims(&self.attempt.step);
         let mut excused = BTreeSet::new();
         let mut excuse = None;
         for login in self.all.iter().filter(|login| login.step.action == Verb::SignOn && login.sent <= *at) {
             // A login replaces the claims of the earlier logins on its server. Any other login may be concurrent.
-            let is_replaced = is_last || (login.step.node == self.attempt.step.node && login.precedes(self.attempt));
+            let is_replaced =
+                has_no_concurrent_login || (login.step.node == self.attempt.step.node && login.precedes(self.attempt));
             if !is_replaced {
                 allowed.extend(claims(&login.step));
                 continue;
             }
 
-            let why = if is_last { self.is_listed().then_some(LISTED) } else { self.may_have_forgotten(login) };
+            let why = if has_no_concurrent_login {
+                self.is_listed().then_some(LISTED)
+            } else {
+                self.may_have_forgotten(login)
+            };
             if why.is_some() {
                 excused.extend(claims(&login.step));
                 excuse = why;
             }
         }
 
+        // The excuse counts only if it explains every extra role and group.
         let extra = held - &allowed;
         if !extra.is_subset(&excused) {
             excuse = None;
@@ -216,14 +231,15 @@ impl<'a> Case<'a> {
     /// Why the witness's server may no longer know what it knew then.
     fn may_have_forgotten(&self, witness: &Attempt) -> Excuse {
         let node = witness.step.node;
-        let hits = |fault: &Fault| !matches!(fault.kind, FaultKind::Partition { .. }) && fault.kind.nodes() == [node];
+        let is_fault_of_server =
+            |fault: &Fault| !matches!(fault.kind, FaultKind::Partition { .. }) && fault.kind.nodes() == [node];
         if self.history.has_lost_disk_since(node, witness.sent) {
             Some(LOST_DISK)
         } else if self.swarm.trims() {
             Some(LATE)
         } else {
             // A response does not promise that the server has stored the changes of other servers.
-            self.swarm.scenario.faults.iter().any(hits).then_some("the server had a fault")
+            self.swarm.scenario.faults.iter().any(is_fault_of_server).then_some("the server had a fault")
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A slow link and a frozen connection both let a large message time out. The transfer therefore begins with small
 //! messages, and doubles them only while they are fast. A slow link then keeps answering, and a frozen one stops.
+//!
+//! The results go into the probe: measurements into `seen`, and the details of a failure into `clues`.
 
 use std::time::Duration;
 
@@ -15,8 +17,8 @@ use crate::wire::Channel;
 /// How much a healthy path must carry in each direction.
 #[doc(hidden)]
 pub const SUSTAINED_BYTES: u64 = 128 << 10;
-/// How much a thorough check carries. With the longest hold, its messages must stay within the 256 requests that a
-/// responder answers on one stream.
+/// How much a thorough check carries. A responder answers 256 requests on one stream. These messages share them
+/// with the *hold*, the later test of how long the stream stays open.
 const THOROUGH_BYTES: u64 = 1 << 20;
 const MESSAGE_BYTES_MIN: u16 = 2 << 10;
 const MESSAGE_BYTES_MAX: u16 = 16 << 10;
@@ -24,27 +26,27 @@ const MESSAGE_BYTES_MAX: u16 = 16 << 10;
 const FAST: Duration = Duration::from_millis(500);
 /// The time limit of the transfer, without the round trips. A link that needs longer is far below the limit for
 /// bandwidth.
-const SENDING_MAX: Duration = Duration::from_secs(8);
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8);
 /// After this time, a thorough check is content with [`SUSTAINED_BYTES`].
-const THOROUGH_MAX: Duration = Duration::from_secs(5);
+const THOROUGH_TIME_MAX: Duration = Duration::from_secs(5);
 const BANDWIDTH_BYTES: u16 = 32 << 10;
 
 impl Probe<'_> {
     /// Runs the sustained transfer, and then the bandwidth test if it is needed. Returns `None` if the channel broke.
     pub(super) async fn sustain(&mut self, channel: &mut Channel) -> Option<()> {
         let started = Instant::now();
-        let mut sending = Duration::ZERO;
+        let mut transfer_time = Duration::ZERO;
         let mut carried = 0;
         let mut bytes = MESSAGE_BYTES_MIN;
 
         while self.needs_more_bytes(carried, started) {
             let took = self.carry(channel, bytes, bytes).await?;
             carried += u64::from(bytes);
-            sending += took;
+            transfer_time += took;
 
-            if sending > SENDING_MAX && carried < SUSTAINED_BYTES {
+            if transfer_time > TRANSFER_TIME_MAX && carried < SUSTAINED_BYTES {
                 // The link is too slow to finish. The time covers both directions, so the bytes count twice.
-                self.seen.bytes_per_s = Some(rate(2 * carried, sending));
+                self.seen.bytes_per_s = Some(rate(2 * carried, transfer_time));
                 self.seen.is_incomplete = true;
                 return Some(());
             }
@@ -53,7 +55,7 @@ impl Probe<'_> {
             }
         }
 
-        if self.prober.thorough || rate(carried, sending) < self.prober.limits.bytes_per_s {
+        if self.prober.thorough || rate(carried, transfer_time) < self.prober.limits.bytes_per_s {
             self.seen.bytes_per_s = Some(self.measure_upload_rate(channel).await?);
         }
         Some(())
@@ -63,7 +65,7 @@ impl Probe<'_> {
         if carried < SUSTAINED_BYTES {
             return true;
         }
-        self.prober.thorough && carried < THOROUGH_BYTES && started.elapsed() < THOROUGH_MAX
+        self.prober.thorough && carried < THOROUGH_BYTES && started.elapsed() < THOROUGH_TIME_MAX
     }
 
     /// Times three uploads, and returns bytes per second.
@@ -78,13 +80,14 @@ impl Probe<'_> {
         Some(rate(BANDWIDTH_BYTES.into(), times[1]))
     }
 
-    /// Like [`Self::exchange`], but records where and how the transfer has stopped if it fails.
+    /// Sends `bytes` and receives `reply_bytes`. Returns the time beyond one round trip, or records the failure.
     async fn carry(&mut self, channel: &mut Channel, bytes: u16, reply_bytes: u16) -> Option<Duration> {
         let after_bytes = channel.carried_bytes();
         match self.exchange(channel, bytes, reply_bytes).await {
             Ok(took) => Some(took),
             Err(how) => {
                 self.clues.stop = Some(Stop { after_bytes, how });
+                // `after_s` counts from the start of the hold, which has not begun.
                 self.seen.cut = Some(Cut { after_s: 0, when_idle: false });
                 None
             }

@@ -38,6 +38,11 @@
 //! | full state | both trees with the causal history; a document needs it only to merge |
 //! | view | the document as JSON, with the ids and conflicts of each value |
 //! | source | the snapshot and changes from which the flat form or the full state is built |
+//! | unbuilt | of a document: it has only its source, because nothing has needed a form yet |
+//! | calm | of a full state: it has had one head for long enough to return to the flat form |
+//! | joined | the reading of concurrent changes that all come from earlier releases, by the rules of those releases |
+//! | style | one way to write an edit as operations; if they exceed a change, the next style is tried |
+//! | seal, commit | to encode a local change; to seal it and apply it in memory |
 //! | cut | the point in the history up to which a snapshot reaches |
 //! | trial | applying untrusted changes, to find the invalid ones |
 //! | plan | the operations of an edit, computed ahead on another thread |
@@ -149,7 +154,7 @@ impl Document for AutomergeDocument {
             return Ok(());
         }
         catch_unwind(AssertUnwindSafe(|| self.apply_trusted(changes))).map_err(|_panic| Quarantine::Panic)??;
-        self.settle();
+        self.choose_rules_and_form();
         Ok(())
     }
 
@@ -180,7 +185,7 @@ impl Document for AutomergeDocument {
             self.built.track_heads();
             let TrialOutcome::Refused(hash, why) = outcome else { continue };
 
-            // The failure may be due to the history that the snapshot replaces.
+            // The change may need the history that the snapshot replaces. The error makes the caller retry without it.
             if self.built.source().has_snapshot() {
                 return Err(Quarantine::Apply);
             }
@@ -189,7 +194,7 @@ impl Document for AutomergeDocument {
             }
         }
 
-        self.settle();
+        self.choose_rules_and_form();
         Ok(Trial { document: self, refused })
     }
 
@@ -214,7 +219,7 @@ impl Document for AutomergeDocument {
             Edit::Delete => return self.delete(by),
             _ if self.is_plain_creation(by, edit) => self.create(by, edit, deleted)?,
             Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Increment { .. } => {
-                self.change(by, edit, deleted)?
+                self.commit_edit(by, edit, deleted)?
             }
         };
         Ok(authored.into_iter().collect())
@@ -254,7 +259,7 @@ impl Document for AutomergeDocument {
     }
 
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
-        // The indexes in the view are not those that the rules of an earlier release show.
+        // A correction names array elements by their indexes in the view, which a joined value does not share.
         if self.joined.is_some() {
             return None;
         }
@@ -381,7 +386,7 @@ impl AutomergeDocument {
     }
 
     /// Decides which rules and which form serve reads. Call it after applying the changes of others.
-    fn settle(&mut self) {
+    fn choose_rules_and_form(&mut self) {
         let Self { built, joined } = self;
         let join = || built.state().and_then(|(source, state)| legacy::joined(source, state)).map(Box::new);
         *joined = catch_unwind(AssertUnwindSafe(join)).unwrap_or_default();
@@ -402,7 +407,8 @@ impl AutomergeDocument {
 
             match source.apply(state, change) {
                 Ok(()) => {}
-                // An earlier release accepted some useless operations. After a snapshot, the cause may be the snapshot.
+                // An earlier release accepted some invalid operations, so a trusted change may have them. After a
+                // snapshot, however, they may be valid ones that need the replaced history.
                 Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
                 Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
             }
@@ -413,6 +419,7 @@ impl AutomergeDocument {
 
     /// Applies a change, or refuses it and leaves the value as it was. After an error, the document is unusable.
     fn apply_untrusted(&mut self, chunk: &Bytes, refused: &BTreeSet<ChangeHash>) -> Result<TrialOutcome, Quarantine> {
+        // After a refusal, each change takes the longer path, which looks for refused dependencies.
         if refused.is_empty() && self.built.apply_flat(chunk, None) {
             return Ok(TrialOutcome::Accepted);
         }
@@ -434,6 +441,7 @@ impl AutomergeDocument {
             Ok(Ok(())) => return Ok(TrialOutcome::Accepted),
             Ok(Err(Invalid::Header)) => return Ok(TrialOutcome::Refused(hash, Quarantine::Apply)),
             Ok(Err(Invalid::Operations(_))) => {
+                // The source has recorded the change in spite of the error.
                 source.pop();
                 Quarantine::Apply
             }
@@ -463,6 +471,7 @@ impl AutomergeDocument {
         reads_the_same.then_some((document, snapshot_bytes))
     }
 
+    /// Encodes the first change straight from its JSON, and leaves the document unbuilt.
     fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let creation = plan::creation(by, edit)?;
         if creation.is_empty() && !deleted {
@@ -514,14 +523,16 @@ impl AutomergeDocument {
     }
 
     /// Writes and commits an edit, in the first [`Style`] that fits into a change.
-    fn change(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+    fn commit_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let request = self.request(by, edit, receipt.as_ref(), deleted, author);
 
         let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
         let authored = loop {
-            let result = self.write(by, &request, style).and_then(|written| self.sign(by, written, receipt, deleted));
+            let result = self
+                .write(by, &request, style)
+                .and_then(|written| self.commit_with_note(by, written, receipt, deleted));
             match (result, style.next()) {
                 (Err(EditRefused::TooLarge), Some(next)) => style = next,
                 (authored, _) => break authored?,
@@ -536,7 +547,7 @@ impl AutomergeDocument {
     }
 
     /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
-    fn sign(
+    fn commit_with_note(
         &mut self,
         by: Signature<'_>,
         written: Written,
@@ -592,7 +603,7 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
 
     let (source, state) = whole.rebuilt(is_before).ok()?;
     let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
-    // A snapshot does not hold the guesses of an earlier release.
+    // A snapshot cannot hold a joined value.
     if !is_at_cut || legacy::joined(&source, &state).is_some() {
         return None;
     }

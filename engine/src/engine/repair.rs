@@ -21,6 +21,20 @@
 //!
 //! A *window* is one page of changes, and a *ticket* matches the replica's answer with the pull that waits for it.
 //! *Landmarks* are older changes of a document, by which a peer can find the history that both share.
+//!
+//! # What a node remembers
+//!
+//! The *root history* has the recent local roots. A root is *held* if it is there, so this node has all that it covers.
+//! For each scope of a peer, a `PeerScope` records these facts until the session ends:
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `theirs`, `streamed` | the peer's latest root, and the latest that came on the stream instead of in a datagram |
+//! | `announced` | the last root that a tick has sent to the peer; `None` before the first tick or pull |
+//! | `mismatches`, `threshold` | the mismatches in a row, and how many start a pull; a new session begins with enough |
+//! | `is_fetched` | this node has caught up with the peer at least once |
+//! | `deferred_since` | since when a pull has waited for the zone's head |
+//! | `answered` | the root that the peer has returned to `InEvent::Confirm`, and the time of that question |
 
 mod announce;
 mod head;
@@ -78,6 +92,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 /// A shorter repair is not shown as a catch-up.
 const CATCH_UP_AFTER: Duration = Duration::from_secs(1);
 
+/// What the engine tells repair, or asks of it.
 pub(super) enum InEvent<'a> {
     Started,
     /// Sets the bytes a second that repairs may fetch from other zones.
@@ -102,17 +117,20 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         roots: Vec<Root>,
     },
+    /// A peer's pull has sent a `Compare` or a `Want`.
     Request {
         peer: NodeId,
         session: SessionId,
         request: u32,
         body: RepairRequest,
     },
+    /// A peer has answered this node's `Compare`.
     Differences {
         peer: NodeId,
         request: u32,
         differences: Differences,
     },
+    /// A peer has answered this node's `Want`. `next` is the cursor of the following window, if there is one.
     Window {
         peer: NodeId,
         request: u32,
@@ -162,8 +180,19 @@ pub(super) enum InEvent<'a> {
 
 #[derive(Debug)]
 pub(super) enum OutEvent {
-    FullSyncEnded { peer: NodeId, scope: Scope, sync: FullSync, is_complete: bool },
-    CheckEnded { peer: NodeId, scope: Scope, check: u64, is_complete: bool },
+    FullSyncEnded {
+        peer: NodeId,
+        scope: Scope,
+        sync: FullSync,
+        is_complete: bool,
+    },
+    CheckEnded {
+        peer: NodeId,
+        scope: Scope,
+        check: u64,
+        is_complete: bool,
+    },
+    /// Open a session to this member of the local zone, which may spare a pull from a far peer.
     Connect(NodeId),
 }
 
@@ -180,7 +209,7 @@ pub(super) enum CatchUp {
 #[derive(Debug)]
 pub(super) struct Repair {
     peers: Peers,
-    head: HeadProgress,
+    zone_head: HeadProgress,
     history: RootHistory,
     pulls: Pulls,
     /// The earliest time at which the peers may be asked for their roots again.
@@ -188,7 +217,7 @@ pub(super) struct Repair {
     /// When to compare and announce roots next. `None` while there is nothing to do.
     tick: Option<Instant>,
     /// The time of the last tick.
-    compared_at: Instant,
+    last_tick_at: Instant,
     announcer: Announcer,
     random: Random,
     events: VecDeque<OutEvent>,
@@ -206,12 +235,12 @@ impl Repair {
     pub(super) fn new(node: NodeId, random: Random) -> Self {
         Self {
             peers: Peers::default(),
-            head: HeadProgress::default(),
+            zone_head: HeadProgress::default(),
             history: RootHistory::default(),
             pulls: Pulls::default(),
             confirm_after: Instant::ZERO,
             tick: None,
-            compared_at: Instant::default(),
+            last_tick_at: Instant::default(),
             announcer: Announcer::new(node),
             random,
             events: VecDeque::new(),
@@ -450,7 +479,7 @@ impl Repair {
     fn on_tick(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.forget_recent(now);
 
-        let previous_tick = std::mem::replace(&mut self.compared_at, now);
+        let previous_tick = std::mem::replace(&mut self.last_tick_at, now);
         let mut announcements = Announcements::new();
         let mut has_mismatch = false;
         for (peer, session) in self.announcer.in_turn(cx.sessions.peers().collect()) {
@@ -490,7 +519,8 @@ impl Repair {
     ) -> bool {
         let Some(state) = self.peers.entry(peer, scope) else { return false };
 
-        // Only now may the local history show that a datagram was overtaken.
+        // A root from a datagram may be older than the one from the stream. That shows only once this node has held
+        // both, which may have happened since the report.
         if let Some(theirs) = state.theirs {
             let latest = self.history.later(scope, theirs, state.streamed, now);
             if latest != theirs {
@@ -501,10 +531,10 @@ impl Repair {
         // While the scope changes, an old report may differ only by newer writes, so it does not count.
         let changed_at = self.history.changed_at(scope);
         let is_quiet = now.since(changed_at) >= ROOT_STABLE_AFTER * 2;
-        let since = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
-        planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let since = now);
+        let reports_count_from = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
+        planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let reports_count_from = now);
 
-        state.compare(|theirs| self.history.note_report(scope, peer, theirs, now).is_some(), since);
+        state.compare(|theirs| self.history.note_report(scope, peer, theirs, now).is_some(), reports_count_from);
         state.may_have_more()
     }
 
@@ -578,7 +608,7 @@ impl Repair {
         }
 
         let Some(state) = self.peers.get_mut(peer, &scope) else { return };
-        if self.head.defers(cx, peer, state, now) {
+        if self.zone_head.defers(cx, peer, state, now) {
             return;
         }
 
@@ -587,7 +617,7 @@ impl Repair {
         // The peer's next report no longer counts as the first of its session.
         state.announced.get_or_insert_default();
 
-        // An empty node fetches whole ranges, which need no names.
+        // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
         let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
         let first = if may_ask {
             hints::question(cx, &self.history, &scope, state, now)
@@ -642,10 +672,11 @@ impl Repair {
             return;
         }
 
-        // Under steady writes a full sync fetches little, and rounds should not wait for it.
+        // Only a large transfer waits for the zone's head. Once this node has caught up, a full sync fetches little,
+        // and waiting would delay the stability rounds.
         if let Some(state) = self.peers.get_mut(peer, scope) {
-            let may_be_bulk = !state.is_fetched || self.head.is_fetching(now);
-            if may_be_bulk && self.head.defers(cx, peer, state, now) {
+            let may_be_bulk = !state.is_fetched || self.zone_head.is_fetching(now);
+            if may_be_bulk && self.zone_head.defers(cx, peer, state, now) {
                 return;
             }
         }
@@ -655,7 +686,8 @@ impl Repair {
         self.drive_pulls(cx, now);
     }
 
-    /// Call after everything that can give a pull work or end it.
+    /// Lets the pulls send their next requests, and finishes those that are done. Call it after everything that can
+    /// give a pull work or end it.
     fn drive_pulls(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let needs_comparison = |pull: &Pull, hinted| {
             let state = self.peers.get_mut(pull.peer, &pull.scope);
@@ -700,6 +732,7 @@ impl Repair {
         }
     }
 
+    /// Handles one message of the hint protocol: an answer to this node's question, or a peer's question.
     fn on_hint(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -770,7 +803,7 @@ impl Repair {
                     && *scope == Scope::Global
                     && head::is_zone_head(cx, peer)
                 {
-                    self.head.on_busy(root, now);
+                    self.zone_head.on_busy(root, now);
                 }
                 (Hinted::Busy, Vec::new(), None)
             }

@@ -11,6 +11,9 @@
 //!
 //! An *index* counts from the start of the full log, so a cut does not change it. A *position* counts the entries in
 //! memory from 1, and the kept changes come first. Position 0 is the *genesis*, the implicit first change.
+//!
+//! In the example, `Log::dropped` is 1 and `Log::kept` is 2. So a2 and a3 have the positions 1 and 2, and a4 has
+//! position 3 and index 3. `position_of` converts an offset into `Log::entries`, by adding 1.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +40,8 @@ pub(super) struct Landmark {
     changes: u32,
     hash: ChangeHash,
 }
+
+const GENESIS_POSITION: u32 = 0;
 
 /// Distance of the first in-memory landmark from the end.
 const LANDMARKS_AFTER: usize = 16;
@@ -121,6 +126,8 @@ impl Kept {
         is_bound_to_node && self.last_op <= OPERATION_COUNTER_MAX && (1..=u64::from(changes_in_cut)).contains(&self.seq)
     }
 
+    /// The entry that stands for this change in a log. A cut holds only valid changes, and not their effect on the
+    /// deadline. The log fills in the dependencies.
     fn to_entry(&self, author: u32) -> LogEntry {
         LogEntry {
             hash: self.hash,
@@ -143,7 +150,7 @@ impl Log {
     /// because reads compare them.
     #[must_use]
     pub fn cut(&self, lag: usize) -> Option<Cut> {
-        // A cut cannot represent quarantined changes.
+        // The live heads leave out quarantined changes, which a cut cannot represent.
         if self.heads != self.live_heads {
             return None;
         }
@@ -161,6 +168,7 @@ impl Log {
         Some(self.cut_after(last, &self.heads_at(last)))
     }
 
+    /// The positions from which all selected changes descend.
     fn common_ancestors(&self, is_selected: impl Fn(u32) -> bool) -> PositionSet {
         // Only the earliest of the selected changes matter: the others inherit their ancestors.
         let mut earliest_deps: Vec<&[u32]> = Vec::new();
@@ -178,7 +186,7 @@ impl Log {
 
     /// The positions that a cut after `last` keeps, in the order of its `kept`.
     fn positions_to_keep(&self, last: u32, heads: &[u32]) -> Vec<u32> {
-        let mut last_of_author = vec![0; self.authors.len()];
+        let mut last_of_author = vec![GENESIS_POSITION; self.authors.len()];
         for (position, entry) in (1..=last).zip(&self.entries) {
             if let Some(last) = last_of_author.get_mut(entry.author as usize) {
                 *last = position;
@@ -195,6 +203,7 @@ impl Log {
         kept
     }
 
+    /// The cut that replaces the positions up to `last`, whose heads are `heads`.
     fn cut_after(&self, last: u32, heads: &[u32]) -> Cut {
         let kept = self.positions_to_keep(last, heads).into_iter().filter_map(|position| {
             let entry = self.entry(position)?;
@@ -224,7 +233,9 @@ impl Log {
             back *= LANDMARKS_GROWTH;
         }
 
-        landmarks.extend(self.cut_heads().into_iter().filter(|head| *head > 0).map(|head| *self.hash_at(head)));
+        landmarks.extend(
+            self.cut_heads().into_iter().filter(|head| *head != GENESIS_POSITION).map(|head| *self.hash_at(head)),
+        );
         landmarks.extend(self.landmarks.iter().map(|landmark| landmark.hash));
         landmarks
     }
@@ -252,7 +263,7 @@ impl Log {
         for kept in &cut.kept {
             // The first head depends on all non-heads. This suffices, since later changes descend from all heads.
             let is_first_head = kept.is_head && !log.heads.iter().any(|position| cut.is_head_at(*position));
-            let deps = if is_first_head { log.heads.clone() } else { vec![0] };
+            let deps = if is_first_head { log.heads.clone() } else { vec![GENESIS_POSITION] };
             let author = log.intern_author(&Actor(kept.actor.clone()));
             log.append_if_new(kept.to_entry(author), deps);
         }
@@ -290,6 +301,7 @@ impl Log {
         is_new
     }
 
+    /// Call it for each appended change. All changes after `last_concurrent` then descend from the whole cut.
     pub(super) fn track_concurrent(&mut self, position: u32, deps: &[u32]) {
         if self.is_cut() && !self.follows_cut(deps) {
             self.last_concurrent = position;
@@ -306,6 +318,7 @@ impl Log {
         self.cut_heads().iter().all(|head| ancestors.has(*head))
     }
 
+    /// Like [`Log::follows_cut`], for dependencies that are given by hash.
     pub(crate) fn descend_from_cut(&self, deps: &[ChangeHash]) -> bool {
         self.follows_cut(&self.positions(deps))
     }
@@ -329,7 +342,7 @@ impl Log {
 
     /// The position `head`, and all that descend from it.
     fn descendants(&self, head: u32) -> PositionSet {
-        let mut marked = vec![head == 0];
+        let mut marked = vec![head == GENESIS_POSITION];
         for position in 1..position_of(self.entries.len()) {
             let descends = self.deps_at(position).iter().any(|dep| marked.get(*dep as usize) == Some(&true));
             marked.push(descends || position == head);
@@ -371,13 +384,15 @@ impl Log {
         if !self.is_cut() || self.contains(&header.hash) {
             return true;
         }
-        // It may repeat a change before the cut, or equivocate with one.
+        // It may repeat a change before the cut, or be another change with the same actor and sequence number.
         if header.seq <= self.greatest_seq(&header.actor) {
             return false;
         }
 
         let deps = self.positions(&header.deps);
-        if deps.len() < header.deps.len() {
+        let has_unknown_dependency = deps.len() < header.deps.len();
+        if has_unknown_dependency {
+            // A change numbers its operations on from the greatest counter among its ancestors.
             let before = self.entries.get(..self.kept).unwrap_or_default();
             let last_op_of_cut = before.iter().map(|entry| entry.last_op).max().unwrap_or_default();
             return header.start_op.saturating_sub(1) > last_op_of_cut;
@@ -391,7 +406,7 @@ impl Log {
 
     /// The heads that the log had when `last` was its last position.
     fn heads_at(&self, last: u32) -> Vec<u32> {
-        let mut heads = vec![0];
+        let mut heads = vec![GENESIS_POSITION];
         for position in 1..=last {
             advance_heads(&mut heads, self.deps_at(position), position);
         }

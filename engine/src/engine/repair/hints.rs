@@ -6,7 +6,7 @@
 //! | Answer | When | The pull then |
 //! |---|---|---|
 //! | `Same` | the [settled roots](crate::replication::Settled) are equal, so only pushes on their way differ | ends |
-//! | `Busy` | the peer is catching up itself | ends, up to [`WAITS_MAX`] times in a row |
+//! | `Busy` | the peer is catching up itself | ends, up to [`BUSY_ANSWERS_MAX`] times in a row |
 //! | `News` | otherwise; it lists what has changed since the asker last had all of the peer's data | fetches that |
 //!
 //! News proves nothing: the asker may have been restored since, and the peer forgets positions when it restarts. Unless
@@ -14,6 +14,13 @@
 //!
 //! A *pull* is one repair of a scope from a peer. A *position* is a sequence number in the answering node's change
 //! feed.
+//!
+//! A *sum* is the digest of a range of documents, and the *root* is that of the whole scope. The *settled* root leaves
+//! out the latest changes. A pull is a *first* one until this node has caught up with the peer once in their session,
+//! which `PeerScope::is_fetched` records.
+//!
+//! The asker begins with [`question`], and its peer replies with [`answer`]. Once the asker has fetched the news,
+//! [`needs_comparison`] decides whether the pull goes on.
 
 use std::time::Duration;
 
@@ -32,8 +39,8 @@ use crate::wire::heads_bytes;
 use crate::wire::hint::{Answer, Positions};
 
 /// How many `Busy` answers in a row a pull accepts. They take about half a minute.
-const WAITS_MAX: u32 = 20;
-/// A scope that has not changed for this long has nothing on its way.
+const BUSY_ANSWERS_MAX: u32 = 20;
+/// A scope receives *steady* writes if it has changed within this time. Otherwise no push is on its way.
 const STEADY_FOR: Duration = Duration::from_secs(2);
 /// The updates that one page looks at. Some belong to the other scope.
 const PAGE_UPDATES: usize = 8_192;
@@ -53,7 +60,9 @@ pub(super) fn question(
     let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
     let settled = if is_steady { settled_root(cx, scope, now) } else { None };
 
-    let may_wait = (state.is_fetched || state.postponed_comparisons > 0) && state.postponed_comparisons < WAITS_MAX;
+    // `may_wait` allows the answer `Busy`. The opening question of a first pull must get a real answer.
+    let is_opening_question = !state.is_fetched && state.postponed_comparisons == 0;
+    let may_wait = !is_opening_question && state.postponed_comparisons < BUSY_ANSWERS_MAX;
     PullTask::Ask { settled, may_wait }
 }
 
@@ -66,7 +75,7 @@ fn settled_root(cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) ->
     Some(root)
 }
 
-/// The answer of a node that is not busy.
+/// The answer of a node that is not busy. The asker sends its `settled` root only under steady writes.
 pub(super) fn answer(
     cx: &Context<'_, impl Document>,
     history: &mut RootHistory,
@@ -126,6 +135,7 @@ pub(super) fn needs_comparison(
 ) -> bool {
     assert!(pull.is_done(), "roots can agree only after the pull has stored what it fetched");
 
+    // Look the peer's last root up again, which updates `has_nothing_new`.
     state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
     let has_caught_up = state.has_nothing_new || (hinted == Hinted::Same && state.is_fetched);
     if has_caught_up {
@@ -133,11 +143,12 @@ pub(super) fn needs_comparison(
         return false;
     }
 
-    // After news, the next pull can still find equal roots: of steady writes, or of a peer that fetches from this node.
+    // After news, one more pull may find equal roots without sums. That is likely if writes keep arriving or, in a
+    // first pull, if the peer has yet to fetch this node's own news.
     let may_agree_soon =
         if state.is_fetched { pull.has_fetched() } else { history.has_news_for(&pull.scope, pull.peer) };
     let may_postpone = match hinted {
-        Hinted::Busy => state.postponed_comparisons < WAITS_MAX,
+        Hinted::Busy => state.postponed_comparisons < BUSY_ANSWERS_MAX,
         Hinted::News => state.postponed_comparisons == 0 && may_agree_soon,
         Hinted::Same => false,
     };

@@ -15,6 +15,14 @@
 //! A *row* is one stored change, and its `order` is its index in the log. A *cut* is the point in the log up to which a
 //! snapshot reaches, and to *compact* is to take a new snapshot. A *waiter* is a queued request, whose costly part a
 //! job can *prepare*.
+//!
+//! An *image* is the document's flat form on disk. Three fields of the open document say how the next load begins:
+//!
+//! | Field | Set when | The load then |
+//! |---|---|---|
+//! | `wants_image` | there may be a snapshot or base, or the flat form declined a change | also reads the image |
+//! | `start_before` | a change needs history from before the current cut | takes an earlier snapshot |
+//! | `needs_whole_log` | a snapshot has not sufficed | ignores snapshots and the image |
 
 use bytes::Bytes;
 
@@ -36,7 +44,10 @@ use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::sometimes;
 use crate::stats::Stats;
 
-/// The rows do not match the record.
+/// A document's snapshots are stored in numbered slots, and this one holds the latest.
+const LATEST_SLOT: u8 = 0;
+
+/// The rows do not match the document's *record*, which summarises its log.
 #[derive(Debug)]
 pub(crate) struct CorruptLog;
 
@@ -82,14 +93,16 @@ impl<D: Document> Documents<D> {
         false
     }
 
+    /// Requests the snapshots and the image if the load can use them, and otherwise all changes at once.
     fn start_load(&mut self, store: &mut Store, key: DocKey) {
         sometimes!("loaded");
         let record = store.index().record(&key);
         let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
 
-        // Other documents look for an image only after the flat form has declined one of their changes.
-        open.wants_image |= may_have_snapshot || record.is_some_and(|record| record.base.changes > 0);
+        // The flat form needs an image to get past a snapshot or a base.
+        let has_base = record.is_some_and(|record| record.base.changes > 0);
+        open.wants_image |= may_have_snapshot || has_base;
 
         let looks_up_image = open.looks_up_image();
         let looks_up_snapshot = may_have_snapshot && !open.needs_whole_log;
@@ -103,6 +116,7 @@ impl<D: Document> Documents<D> {
             store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Snapshot(key))
         };
 
+        // An image that is looked up counts as absent until `on_snapshot_loaded` finds it.
         open.image = if looks_up_image { ImageLookup::Absent } else { ImageLookup::Skipped };
         open.begin_load(load);
     }
@@ -123,11 +137,15 @@ impl<D: Document> Documents<D> {
         }
 
         // A log in memory may have admitted changes that do not follow a later snapshot.
-        let before = open.log.as_ref().map(|log| log.start() + 1).or(open.start_before).unwrap_or(usize::MAX);
+        let cut_before = match &open.log {
+            Some(log) => log.start() + 1,
+            None => open.start_before.unwrap_or(usize::MAX),
+        };
         let fits = |snapshot: &Snapshot| {
             record.as_ref().is_some_and(|record| snapshot.is_usable::<D>(record))
-                && (snapshot.cut.changes() as usize) < before
+                && (snapshot.cut.changes() as usize) < cut_before
         };
+        // `outdated_snapshots` collects writes that are stored with the document's next change or snapshot.
         let mut usable = Vec::new();
         for entry in &entries {
             match Snapshot::read(&key, std::slice::from_ref(entry)).filter(fits) {
@@ -141,7 +159,7 @@ impl<D: Document> Documents<D> {
             && let Some(snapshot) = &snapshot
         {
             // The later snapshots are outdated, so this one becomes the latest.
-            open.outdated_snapshots.push(snapshot.write(&key, 0));
+            open.outdated_snapshots.push(snapshot.write(&key, LATEST_SLOT));
         }
 
         let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
@@ -180,9 +198,11 @@ impl<D: Document> Documents<D> {
             Some(snapshot) => Start::Snapshot(*snapshot),
             None => Start::Log(base.as_ref().map(|base| base.snapshot.clone())),
         };
+        // This is the log index after the last loaded row.
         let mut rows_end = changes.len();
         if let Some(snapshot) = start.snapshot() {
             rows_end += snapshot.cut.changes() as usize;
+            // No compaction is due before the log in memory has this many changes.
             open.changes_max = open.changes_max.max(self.compaction.changes_max_after(snapshot));
         }
 
@@ -208,6 +228,7 @@ impl<D: Document> Documents<D> {
         open.log = log;
         open.base = base.map(Box::new);
         open.record = record;
+        // An operator may be waiting to release or drop quarantined changes.
         self.apply_review(store, key, &mut changes, &headers);
         Ok(self.begin_build(store, &key, start, &changes, &headers, rows_end))
     }
@@ -250,7 +271,8 @@ impl<D: Document> Documents<D> {
             faults: store.faults(),
         };
 
-        // A small update runs on the engine's task, so it must not take the request along.
+        // A job on another thread also prepares the first waiter. A small one runs on the engine's task, which that
+        // preparation would block.
         if !update.is_small() {
             sometimes!("trial elsewhere");
             update.preparation = Preparation::for_first_waiter(store, open).map(Box::new);
@@ -280,7 +302,7 @@ impl<D: Document> Documents<D> {
         Some(chunks)
     }
 
-    /// Lends the content, which must be ready, to a job that applies the rest of the log.
+    /// Lends the content, which must be ready, to a job that applies the rest of the log, and compacts at `cut`.
     pub(super) fn begin_update(
         &mut self,
         store: &mut Store,

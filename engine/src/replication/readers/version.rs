@@ -3,6 +3,12 @@
 //!
 //! A read loads rows from the store, and then builds the value in a *job*, which may run on another thread. The
 //! *genesis* is the implicit change from which all others descend.
+//!
+//! | Step | Ends in |
+//! |---|---|
+//! | load the snapshot and the image, if the document may have any | [`Versions::on_snapshot_loaded`] |
+//! | load the changes after the snapshot | [`Versions::on_loaded`] |
+//! | run the job | [`Versions::on_built`], which answers or repeats the second step without the snapshot |
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,7 +35,8 @@ pub(crate) struct VersionRead {
     id: ReadId,
     key: DocKey,
     heads: Vec<ChangeHash>,
-    genesis: DocumentId,
+    /// The name from which the genesis is derived.
+    document: DocumentId,
     record: DocumentRecord,
     snapshot: Option<Snapshot>,
     image: Image,
@@ -44,6 +51,7 @@ impl VersionRead {
         self.key
     }
 
+    /// Whether the job is cheap enough for the engine's task: it has few bytes, and no change to verify.
     pub(crate) fn is_small(&self) -> bool {
         let snapshot = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.kept.len());
         let bytes = snapshot + self.image.0.len() + self.rows.iter().map(|(_, value)| value.len()).sum::<usize>();
@@ -56,30 +64,31 @@ impl VersionRead {
     }
 
     fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
-        let root = D::genesis_hash(&self.genesis);
+        let genesis = D::genesis_hash(&self.document);
         let stored =
-            StoredLog::read::<D>(rows, self.snapshot.as_ref(), &root, self.faults).ok_or(ReadError::Unreadable)?;
+            StoredLog::read::<D>(rows, self.snapshot.as_ref(), &genesis, self.faults).ok_or(ReadError::Unreadable)?;
         let log = stored.log.as_ref().ok_or(ReadError::Unreadable)?;
         self.check_heads(log)?;
 
-        // The version consists of the heads and their ancestors.
-        let later = log.lacking(&[&self.heads[..], &[root]].concat()).ok_or(ReadError::NoVersion)?;
-        let both = stored.changes.iter().cloned().zip(stored.headers.iter().cloned());
+        // The version consists of the heads and their ancestors, so exclude what a peer with these heads would lack.
+        let excluded = log.lacking(&[&self.heads[..], &[genesis]].concat()).ok_or(ReadError::NoVersion)?;
+        let loaded = stored.changes.iter().cloned().zip(stored.headers.iter().cloned());
         let (changes, headers): (Vec<_>, Vec<_>) =
-            both.filter(|(change, _)| later.binary_search(&change.order).is_err()).unzip();
+            loaded.filter(|(change, _)| excluded.binary_search(&change.order).is_err()).unzip();
         if changes.iter().map(|change| change.chunk.len()).sum::<usize>() > VERSION_BYTES_MAX {
             return Err(ReadError::VersionTooLong);
         }
 
+        // Those changes give the value, and their log tells whether the document was deleted.
         let start = self.snapshot.as_ref().or(stored.base_snapshot());
-        let earlier_log =
-            extend_log::<D>(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
+        let version_log =
+            extend_log::<D>(log_at(&genesis, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
         let chunks = Chunks::new(changes.iter(), self.record.verified);
-        let trial = chunks.load::<D>(&self.genesis, self.snapshot.as_ref(), stored.base_snapshot(), &self.image);
+        let trial = chunks.load::<D>(&self.document, self.snapshot.as_ref(), stored.base_snapshot(), &self.image);
         let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
         match trial.refused.first() {
             Some((_, why)) => Err(ReadError::NotApplied(*why)),
-            None => Ok(VersionView { value: trial.document.value(), deleted: earlier_log.is_deleted() }),
+            None => Ok(VersionView { value: trial.document.value(), deleted: version_log.is_deleted() }),
         }
     }
 
@@ -134,7 +143,7 @@ impl Versions {
             id,
             key,
             heads,
-            genesis: store.genesis(document),
+            document: store.genesis(document),
             record,
             snapshot: None,
             image: Image::default(),
@@ -143,9 +152,11 @@ impl Versions {
             faults: store.faults(),
         });
 
-        let query = if open.may_be_cut(&version.record) {
+        let may_have_snapshot = open.may_be_cut(&version.record);
+        let is_trimmed = version.record.base.changes > 0;
+        let query = if may_have_snapshot {
             Snapshot::query_with_image(&key)
-        } else if version.record.base.changes > 0 {
+        } else if is_trimmed {
             Image::query(&key)
         } else {
             return self.load_changes(store, version, None);

@@ -2,6 +2,14 @@
 //!
 //! A *log* is the list of a document's changes, and its *content* is the result of applying them. A *hidden* document
 //! is damaged, and clients cannot read it. A *plan* is the slow part of a large edit, computed on another thread.
+//!
+//! | Way | Entry point | Then |
+//! |---|---|---|
+//! | a peer's change | `admit` | `append`, unless the change is refused or must wait |
+//! | a client's edit | `perform_edit` | `make_checked_edit`, `make_edit` and `append` |
+//! | a replay | `replay_unplaced` | `make_edit` and `append`, for each step |
+//!
+//! To *stage* a document's record, the summary of its log, is to add it to the batch that is written next.
 
 use std::sync::Arc;
 
@@ -51,9 +59,9 @@ impl<D: Document> Replica<D> {
         replaces && self.recovery.healing.is_lost(key)
     }
 
-    /// Stores or refuses a peer's change, or a part of its base. Returns false if the change must wait for more of the
-    /// log.
+    /// Stores or refuses a peer's change. Returns false if the change must wait until more of the log is loaded.
     pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
+        // A peer's base arrives in parts, which travel like changes.
         if is_part(&incoming.chunk) {
             let (recovery, mut cx) = self.recovery();
             recovery.admit_part(&mut cx, key, &incoming, stats);
@@ -74,6 +82,7 @@ impl<D: Document> Replica<D> {
             return true;
         }
 
+        // The sender may have purged this document and created another with its name. The two must not merge.
         let may_reuse_name = late::may_reuse_name(&cx, &key, &incoming);
         match self.open.admit(&mut self.store, key, Arrival { header, incoming, may_reuse_name }, now, stats) {
             Admission::Handled => {}
@@ -147,11 +156,12 @@ impl<D: Document> Replica<D> {
                 let durable = DurableEdit { id, edited, document, replicas, timeout };
                 self.open.answer_when_durable(&mut self.store, &key, durable);
             }
+            // This error waits until the end of the damage is durable.
             Err(error) if ends_damage => self.store.then(Completion::Absent { id, error }),
             Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
         }
 
-        // A request that needed a plan is slow to free, too.
+        // A request that needed a plan is large, so another thread frees its memory.
         if let Some(plan) = plan {
             self.hand_off(key, Work::Drop(edit, Box::new(plan)));
         }
@@ -173,6 +183,7 @@ impl<D: Document> Replica<D> {
         self.make_edit(input, now, stats)
     }
 
+    /// Keeps the counter's value after an increment, for [`Replica::take_total`].
     fn keep_total(&mut self, key: &DocKey, id: EditId, edit: &Edit) {
         if let Edit::Increment { pointer, .. } = edit
             && let Some(total) = self.open.integer_at(key, pointer)
@@ -186,7 +197,9 @@ impl<D: Document> Replica<D> {
         self.totals.remove(&id)
     }
 
-    /// Signs an edit, applies it to the content, and appends its changes.
+    /// Turns an edit into changes, and appends them. Their `Signature` is the metadata that they record.
+    ///
+    /// The content usually holds the changes at once. A change that is slow to apply is left to a job.
     pub(super) fn make_edit(
         &mut self,
         input: EditInput<'_>,
@@ -216,8 +229,9 @@ impl<D: Document> Replica<D> {
             self.open.check_own(&key, &header, stats)?;
             self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
 
-            let ends_content = is_applied && changes.peek().is_none();
-            let source = if ends_content { source } else { ValueSource::Nowhere };
+            // The content shows the value after the last change only, and only if that is applied.
+            let content_matches = is_applied && changes.peek().is_none();
+            let source = if content_matches { source } else { ValueSource::Nowhere };
             let change = NewChange { header: &header, chunk: chunk.clone(), quarantine: None, origin: Origin::Here };
             edited.etag = self.append(key, change, source, now, stats);
 
@@ -229,8 +243,11 @@ impl<D: Document> Replica<D> {
         Ok(edited)
     }
 
-    /// The actor for a local edit: a leaf's own kind for a synced document. Otherwise a node that purges numbers its
-    /// actors, so that ranges can describe the purged ones, and any other node derives them by hashing.
+    /// Chooses the actor of a local edit. The first kind that applies wins:
+    ///
+    /// 1. A leaf has its own kind for the documents that it syncs.
+    /// 2. A node that purges numbers its actors, so that ranges can describe the purged ones.
+    /// 3. Any other node derives the actor by hashing.
     fn choose_actor(&mut self, key: &DocKey, document: &DocumentId) -> Actor {
         let author = self.store.author();
         leaf::actor(author, document, self.open.log(key))
@@ -242,8 +259,10 @@ impl<D: Document> Replica<D> {
     /// deadline.
     fn records_deadline_as_kept(&self, document: &DocumentId, renewal: Renewal) -> bool {
         planted!(self.store.faults(), PatchRemovesDeadline, return false);
-        let is_understood = self.records_kept_deadlines && !self.is_cluster_earlier;
-        is_understood && renewal.is_silent() && !is_system(document.collection())
+        // An earlier release would not show the editor of such a change.
+        let peers_understand = self.records_kept_deadlines && !self.is_cluster_earlier;
+        let leaves_deadline_alone = renewal.is_silent();
+        peers_understand && leaves_deadline_alone && !is_system(document.collection())
     }
 
     /// Replays an unplaced edit, or compares it with the document.

@@ -3,6 +3,10 @@
 //! Most methods delegate. *Rounds* prove which changes all members hold, and a *report* is a peer's progress in them. A
 //! *full sync* is a repair after which this node holds all that the peer held. A *newcomer* is a new or restored node
 //! before its first sync. A *witness* is a peer that can confirm doubtful documents.
+//!
+//! Two parts do the work: `retained` drops old history, and `recovery` replays late edits and heals damage. Both only
+//! queue work for a document, so a method then calls `advance` to process that document's queues. A *waiter* is one
+//! queued request. A *hold* makes a document's requests wait for a replay, for a limited time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,10 +41,12 @@ impl<D: Document> Replica<D> {
         self.retained.scope(scope)
     }
 
+    /// Whether this node, or a peer that it has synced with, has completed a round.
     pub(crate) fn is_established(&self) -> bool {
         self.retained.is_established()
     }
 
+    /// Why this node is a newcomer, if it is one.
     pub(crate) const fn newcomer(&self) -> Option<Newcomer> {
         self.retained.first_sync.newcomer()
     }
@@ -50,6 +56,7 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.begin(&mut self.store, is_new)
     }
 
+    /// Whether this newcomer has met a peer with other data, and has not synced with its peers since.
     pub(crate) const fn is_fetching(&self) -> bool {
         self.retained.first_sync.is_fetching()
     }
@@ -58,6 +65,7 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.set_fetching(&mut self.store, is_fetching);
     }
 
+    /// Makes a newcomer an ordinary member.
     pub(crate) fn end_first_sync(&mut self) {
         self.retained.first_sync.end(&mut self.store);
     }
@@ -79,14 +87,16 @@ impl<D: Document> Replica<D> {
 
     /// Enters the next round where possible. A node that is joining or healing may lack data, and stays in its round.
     pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
-        let is_settled = !is_joining && !self.is_healing();
-        self.retained.advance_rounds(&mut self.store, is_settled, now);
+        let may_advance = !is_joining && !self.is_healing();
+        self.retained.advance_rounds(&mut self.store, may_advance, now);
     }
 
+    /// Stores the progress of retention, such as the rounds.
     pub(crate) fn save_history(&mut self, now: Instant) {
         self.retained.save_history(&mut self.store, now);
     }
 
+    /// Whether [`Replica::sweep`] has more steps to take.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.retained.is_sweeping() && !self.store.is_failed() && !self.is_closed
     }
@@ -98,6 +108,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Drops the changes that have long waited for their dependencies, which may be trimmed or purged by now.
     pub(crate) fn expire_orphans(&mut self) {
         self.open.expire_orphans(&mut self.store);
     }
@@ -116,8 +127,10 @@ impl<D: Document> Replica<D> {
         self.retained.learn_purged(&self.store, scope, ranges, documents)
     }
 
-    /// Until the comparison ends, the peer's new documents are refused if their names exist here. Returns the sums of
-    /// the purged actors.
+    /// Begins to compare the purged actors with a peer's, and returns the digests to send to it.
+    ///
+    /// The peer may have purged a document and created it again, and the two must not merge. Until the comparison ends,
+    /// its new documents are therefore refused if their names exist here.
     pub(crate) fn begin_comparing_purged(
         &mut self,
         scope: &Scope,
@@ -143,11 +156,12 @@ impl<D: Document> Replica<D> {
 
 /// Late changes and damage.
 impl<D: Document> Replica<D> {
-    /// A peer has a higher base of the document.
+    /// Records that a peer's base of the document ranks above the local one, and so must replace it.
     pub(crate) fn note_outranked(&mut self, document: &DocumentId) {
         self.recovery.note_outranked(self.store.index().key(document));
     }
 
+    /// Whether repair must request the whole document, to get a peer's base.
     pub(crate) fn is_outranked(&self, document: &DocumentId) -> bool {
         self.recovery.is_outranked(&self.store, document)
     }
@@ -157,10 +171,12 @@ impl<D: Document> Replica<D> {
         self.recovery.unplaced.is_held(id) || self.store.is_replacing(&self.index().key(id))
     }
 
+    /// Whether this node has damage that it has not given up as lost.
     pub(crate) fn is_healing(&self) -> bool {
         self.recovery.healing.is_healing()
     }
 
+    /// Whether damage keeps any document from clients.
     pub(crate) fn hides_documents(&self) -> bool {
         self.recovery.healing.hides_documents()
     }
@@ -169,6 +185,7 @@ impl<D: Document> Replica<D> {
         self.recovery.healing.has_lost_commits(self.store.index(), scope)
     }
 
+    /// Whether the scope has doubtful documents, which a lost commit may have changed.
     pub(crate) fn has_doubts(&self, scope: &Scope) -> bool {
         self.recovery.healing.has_doubts(self.store.index(), scope)
     }
@@ -197,11 +214,12 @@ impl<D: Document> Replica<D> {
     pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced, now: Instant, stats: &mut Stats) {
         self.retained.on_synced(scope, synced);
 
-        let (reports, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
+        // Decide each damaged document, now that the peers have nothing more of it.
+        let (damaged, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
         if has_more {
             self.retained.want_sync(scope);
         }
-        for (key, damage) in reports {
+        for (key, damage) in damaged {
             let (recovery, mut cx) = self.recovery();
             if recovery.healing.conclude(&mut cx, key, damage) {
                 self.advance(key, now, stats);
@@ -307,7 +325,7 @@ impl<D: Document> Replica<D> {
         if self.store.is_failed() {
             return false;
         }
-        // The row of the rounds stores the last number, which must not be used again after a restart.
+        // This also stores the last number that an entry has had, so that a restart cannot reuse the dismissed one.
         self.save_history(now);
         let (recovery, mut cx) = self.recovery();
         if recovery.unplaced.dismiss(cx.store, number) {

@@ -10,6 +10,10 @@
 //! Here a `set` is the id of an operation that sets a value, and *twins* are concurrent insertions that count as one
 //! element. Where `docs/merging.md` allows several outcomes, [`Choices`] picks one; the model tries the others if a
 //! read disagrees.
+//!
+//! Concurrent values can *merge* into one, as two objects in one field do. An edit of the result is `within` all of
+//! them, but belongs to only one, its *home*. An *implicit counter* is one that an increment has begun in a missing
+//! field, with `Action::Begin`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,14 +30,15 @@ pub(super) struct Register {
     pub(super) key: Key,
     /// All operations that ever set it.
     pub(super) sets: Vec<Id>,
+    /// All operations that ever moved it, if it is an element.
     pub(super) moves: Vec<Id>,
-    /// Any of these may win.
+    /// The live values. A read may show any of them as the winner.
     pub(super) values: Vec<Node>,
     /// Values that cannot win: dead ones with lost edits, and integers beside a counter that began in a missing field.
     pub(super) lost: Vec<Node>,
     /// An element may be shown at any of these.
     pub(super) positions: Vec<Position>,
-    /// A name for the one at which it is shown.
+    /// Where it is shown: its only position, or else a `Position::Winner` that stands for the unknown choice.
     pub(super) position: Position,
 }
 
@@ -90,7 +95,9 @@ pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen:
     let mut roots = Vec::new();
     let mut inside = vec![Vec::new(); count];
     let mut overwriters = vec![Vec::new(); count];
-    for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1 && !operations.void.contains(id)) {
+    // An operation is void if a later step of its own JSON Patch has made it irrelevant.
+    let is_seen = |id: Id| seen >> operations[id].write & 1 == 1;
+    for id in (0..count).filter(|id| is_seen(*id) && !operations.void.contains(id)) {
         let operation = &operations[id];
         for parent in &operation.within {
             inside[*parent].push(id);
@@ -117,12 +124,14 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
+    /// Builds the top register from `sets`, each of which has created the document.
+    ///
     /// A deleted document with lost edits is revived, unless a document that is shown was created after its delete.
     fn document(&mut self, sets: Vec<Id>) -> Register {
         let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.overwriters[**set].is_empty());
         let candidates = [live, self.with_lost_edits(&dead, &[], |_| true)].concat();
         let is_newest = |set: &&Id| !candidates.iter().any(|other| self.overwriters[**set].contains(other));
-        let (mut shown, edited): (Vec<Id>, Vec<Id>) = candidates.iter().partition(is_newest);
+        let (mut shown, replaced_with_edits): (Vec<Id>, Vec<Id>) = candidates.iter().partition(is_newest);
         if shown.iter().any(|set| dead.contains(set)) {
             self.revive_concurrent_creations(&mut shown, &dead);
         }
@@ -131,9 +140,10 @@ impl Evaluator<'_> {
             return document;
         }
 
+        // The lost edits of a replaced document appear as conflicts in the fields of the shown one.
         let mut root = self.node(shown.clone(), &[]);
         for set in dead.into_iter().filter(|set| !shown.contains(set)) {
-            for old in self.edited_fields(set, &shown, edited.contains(&set)) {
+            for old in self.edited_fields(set, &shown, replaced_with_edits.contains(&set)) {
                 let at = root.registers.iter().position(|register| register.key == old.key).unwrap_or_else(|| {
                     root.registers.push(Register::empty(&root.sets, old.key));
                     root.registers.len() - 1
@@ -147,23 +157,27 @@ impl Evaluator<'_> {
     }
 
     /// The fields of a replaced document, with the values that hold lost edits.
-    fn edited_fields(&mut self, document: Id, shown: &[Id], is_edited: bool) -> Vec<Register> {
+    fn edited_fields(&mut self, document: Id, shown: &[Id], has_lost_edits: bool) -> Vec<Register> {
         // Whether an edit that only a delete or a deleted document saw is still a conflict is not specified.
         // So three sets of overwriters are allowed: the shown documents, all documents, or those and the deletes.
-        let mut options = [(); 3].map(|()| self.overwriters[document].clone()).to_vec();
-        options[0].retain(|overwriter| shown.contains(overwriter));
-        options[1].retain(|overwriter| self.operations.value(*overwriter).is_some());
+        let all = self.overwriters[document].clone();
+        let shown_documents: Vec<Id> = all.iter().copied().filter(|id| shown.contains(id)).collect();
+        let documents: Vec<Id> = all.iter().copied().filter(|id| self.operations.value(*id).is_some()).collect();
+        let mut options = vec![shown_documents, documents, all];
         options.retain(|overwriters| !overwriters.is_empty());
+
+        // Options that lose equally many edits count as one.
         let count_lost = |overwriters: &mut Vec<Id>| {
             self.inside[document].iter().map(|id| self.unseen(*id, overwriters, adds_data).len()).sum::<usize>()
         };
         options.dedup_by_key(count_lost);
-        if options.len() == 1 && !is_edited {
+        if options.len() == 1 && !has_lost_edits {
             return Vec::new();
         }
 
         let overwriters = options.swap_remove(self.choices.index(options.len()));
         let mut fields = self.node(vec![document], &overwriters).registers;
+        // No value of a replaced document can win. Each is lost, unless the overwriters saw all of it.
         for field in &mut fields {
             let live: BTreeSet<Id> = std::mem::take(&mut field.values).into_iter().flat_map(|node| node.sets).collect();
             let copies = live.into_iter().map(|set| self.node(vec![set], &overwriters));
@@ -177,13 +191,13 @@ impl Evaluator<'_> {
     fn node(&mut self, sets: Vec<Id>, outer: &[Id]) -> Node {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
         let mut by_key = BTreeMap::<Key, Vec<Id>>::new();
-        let mut sum = None;
+        let mut increments = None;
         for id in inside {
             if self.operations[id].action == Action::Touch || !self.is_under(id, &sets) {
                 continue;
             }
             if let Action::Increment(by) = self.operations[id].action {
-                sum = Some(sum.unwrap_or(0_i64).wrapping_add(by));
+                increments = Some(increments.unwrap_or(0_i64).wrapping_add(by));
             } else {
                 by_key.entry(self.operations[id].key.clone()).or_default().push(id);
             }
@@ -191,11 +205,14 @@ impl Evaluator<'_> {
         self.unite_twins(&mut by_key);
 
         let start = sets.iter().find_map(|set| self.operations.value(*set));
-        let content = match (start, sum) {
+        let content = match (start, increments) {
             (Some(Value::Object(_)), _) => Content::Object,
             (Some(Value::Array(_)), _) => Content::Array,
             (Some(scalar), None) => Content::Scalar(scalar.clone()),
-            _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
+            // A counter. An implicit one has no start, and counts from 0.
+            _ => {
+                Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(increments.unwrap_or(0)).into())
+            }
         };
 
         let registers =
@@ -254,6 +271,7 @@ impl Evaluator<'_> {
 
     /// An element is at one of its latest moves, or else where it was inserted. A removal may cancel the moves it saw.
     fn locate(&self, register: &mut Register, ids: &[Id]) {
+        // A move supersedes every insertion, and the moves that it saw.
         let is_superseded = |id: Id| {
             let mut moves = register.moves.iter().filter(|later| self.overwriters[**later].is_empty());
             moves.any(|later| !register.moves.contains(&id) || self.operations.saw(*later, id))
@@ -320,11 +338,12 @@ impl Evaluator<'_> {
         inside.any(|id| matches!(self.operations[*id].action, Action::Increment(_)))
     }
 
-    /// The whole of a deleted document may include concurrently created ones, although the editor had not seen them.
+    /// Adds any of the `dead` documents that merge with a revived `group`. The laws allow them to return too, although
+    /// the reviving edit had not seen them.
     fn revive_concurrent_creations(&mut self, group: &mut Vec<Id>, dead: &[Id]) {
         for set in dead {
-            let is_peer = !group.contains(set) && self.merge(&[&group[..], &[*set]].concat()).len() == 1;
-            if is_peer && !group.is_empty() && self.choices.either() {
+            let merges_with_group = !group.contains(set) && self.merge(&[&group[..], &[*set]].concat()).len() == 1;
+            if merges_with_group && !group.is_empty() && self.choices.either() {
                 group.push(*set);
             }
         }
@@ -348,11 +367,12 @@ impl Evaluator<'_> {
         own.into_iter().chain(below).collect()
     }
 
+    /// The overwriters of `sets`, together with the `outer` ones of their enclosing values.
     fn overwriters_of(&self, sets: &[Id], outer: &[Id]) -> Vec<Id> {
         outer.iter().chain(sets.iter().flat_map(|set| &self.overwriters[*set])).copied().collect()
     }
 
-    /// Whether an operation lies in one of these values.
+    /// Whether an operation lies in one of these values. If that depends on its home, this chooses and records one.
     fn is_under(&mut self, id: Id, sets: &[Id]) -> bool {
         if sets.contains(&id) {
             return true;
@@ -362,7 +382,8 @@ impl Evaluator<'_> {
         }
         let within = self.operations[id].within.clone();
         let under: Vec<bool> = within.iter().map(|parent| self.is_under(*parent, sets)).collect();
-        if !under.contains(&true) || !under.contains(&false) {
+        let depends_on_home = under.contains(&true) && under.contains(&false);
+        if !depends_on_home {
             return under.contains(&true);
         }
 

@@ -25,12 +25,15 @@ use crate::documents::automerge::rows::Literal;
 /// What a scalar other than a text adds to the size of a document.
 pub(super) const SCALAR_BYTES: usize = 8;
 
+/// The whole tree of a document. Its first slot is the top-level map.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Slots {
     slots: Vec<Slot>,
     ids: Ids,
-    /// The slot of each value and position of the plain tree, by its serial. The root stands for no slot.
+    /// The slot of each value and position of the plain tree, by its serial. An unused serial has the root, so a
+    /// lookup must check the slot that it finds.
     by_serial: Vec<SlotIndex>,
+    /// The lists of children of the opened containers.
     opened: Vec<Opened>,
     /// The field names and texts, those of removed slots included.
     text: String,
@@ -61,9 +64,9 @@ pub(super) struct IdPair {
 /// Where an element is.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct ElementPosition {
-    /// The position that holds its values.
+    /// The id of its insertion, by which a write to the element names it.
     pub(super) insertion: IdPair,
-    /// The merged position that shows it: the insertion, or the marker of a move.
+    /// Where reads show it in the merged list: at its insertion, or at the position that a move has created.
     pub(super) shown_at: Serial,
     pub(super) identity: Identity,
 }
@@ -88,13 +91,14 @@ struct Slot {
     is_live: bool,
 }
 
+/// How a container names one of its slots: by a key in `Slots::text`, or by a position.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Label {
     Field(SlotSpan),
     Element(ElementPosition),
 }
 
-/// A [`Literal`] with its contents.
+/// The stored form of a [`Literal`]. A text refers to its bytes, and a container to its children.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Stored {
     Null,
@@ -133,7 +137,7 @@ struct Opened {
     identities: Option<BTreeSet<Digest>>,
 }
 
-/// Borrows [`Members`].
+/// The children of a container: its `opened` list if it has one, or else its `range`.
 #[derive(Clone, Copy)]
 pub(super) struct ChildSlots<'a> {
     range: SlotSpan,
@@ -150,6 +154,7 @@ impl IdPair {
         Self { merged: serial, plain: serial }
     }
 
+    /// Whether the plain tree holds a copy under another id.
     pub(super) fn is_copied(self) -> bool {
         self.merged != self.plain
     }
@@ -191,8 +196,15 @@ impl Default for Slots {
             depth: 0,
             is_live: true,
         };
-        let (ids, by_serial, opened, text, size, opened_entries) = Default::default();
-        Self { slots: vec![root], ids, by_serial, opened, text, size, opened_entries }
+        Self {
+            slots: vec![root],
+            ids: Ids::default(),
+            by_serial: Vec::new(),
+            opened: Vec::new(),
+            text: String::new(),
+            size: Size::default(),
+            opened_entries: 0,
+        }
     }
 }
 
@@ -334,12 +346,16 @@ impl Slots {
         if fields.last().is_none_or(|last| self.key(last) < key) {
             return Err(fields.len());
         }
-        let (mut low, mut high) = (0_usize, fields.len());
-        while let Some(field) = fields.get(low.midpoint(high)).filter(|_| low < high) {
+
+        let mut low = 0_usize;
+        let mut high = fields.len();
+        while low < high {
+            let middle = low.midpoint(high);
+            let Some(field) = fields.get(middle) else { break };
             match self.key(field).cmp(key) {
-                std::cmp::Ordering::Less => low = low.midpoint(high) + 1,
-                std::cmp::Ordering::Greater => high = low.midpoint(high),
-                std::cmp::Ordering::Equal => return Ok(low.midpoint(high)),
+                std::cmp::Ordering::Less => low = middle + 1,
+                std::cmp::Ordering::Greater => high = middle,
+                std::cmp::Ordering::Equal => return Ok(middle),
             }
         }
         Err(low)
@@ -363,7 +379,7 @@ impl Slots {
         }
     }
 
-    /// `None` if the map has the field.
+    /// Adds a field. Returns `None` if the map has it already.
     #[inline]
     pub(super) fn add_field(
         &mut self,
@@ -380,7 +396,7 @@ impl Slots {
         self.add(map, at, label, value, literal)
     }
 
-    /// Call [`Slots::identify`] next, unless the list is new.
+    /// Inserts an element at the index `at`. Call [`Slots::identify`] next, unless the list is new.
     #[inline]
     pub(super) fn add_element(
         &mut self,
@@ -406,6 +422,8 @@ impl Slots {
         if slots.back() == Some(&element) {
             return Some(slots.len() - 1);
         }
+
+        // Search from the cursor to the end, and then from the start.
         let from = (*cursor).min(slots.len());
         let passed = slots.range(from..).chain(slots.range(..from)).position(|slot| *slot == element)?;
         *steps += passed;
@@ -421,38 +439,41 @@ impl Slots {
         Some(())
     }
 
-    /// `None` if another element has the identity, since the two would read as one.
+    /// Sets an element's identity. Returns `None` if another element has it, since the two would read as one.
     pub(super) fn identify(&mut self, element: SlotIndex, identity: Digest) -> Option<()> {
         let Label::Element(element_position) = &mut self.slots[element.0 as usize].label else { return None };
         element_position.identity = Identity::Known(identity);
         self.open(self.parent(element))?.identities.as_mut()?.insert(identity).then_some(())
     }
 
-    /// Replaces the value of a slot. `first` is the first operation of the current change. Returns `None` if that
+    /// Replaces the value of a slot. `change_start` is the current change's first operation. Returns `None` if that
     /// change has written into the old value, because such a write would be a conflict.
     pub(super) fn replace(
         &mut self,
         index: SlotIndex,
         value: IdPair,
         literal: Literal<'_>,
-        first: Serial,
+        change_start: Serial,
     ) -> Option<()> {
-        self.clear(index, first)?;
+        self.clear(index, change_start)?;
         let content = self.store(literal, self.slot(index).depth)?;
         *self.by_serial.get_mut(value.plain.0 as usize)? = index;
         let slot = &mut self.slots[index.0 as usize];
-        (slot.value, slot.content) = (value, content);
+        slot.value = value;
+        slot.content = content;
         Some(())
     }
 
     /// Removes a field or element. Fails like [`Slots::replace`].
-    pub(super) fn remove(&mut self, index: SlotIndex, first: Serial, steps: &mut usize) -> Option<()> {
+    pub(super) fn remove(&mut self, index: SlotIndex, change_start: Serial, steps: &mut usize) -> Option<()> {
         let parent = self.parent(index);
         let at = match self.slot(index).label {
             Label::Field(key) => self.search(parent, self.text(key)).ok()?,
             Label::Element(_) => self.index_in_list(index, steps)?,
         };
-        let identity = self.opened(parent).and_then(|list| list.identities.as_ref()).map(|_| self.identity(index));
+
+        let caches_identities = self.opened(parent).is_some_and(|list| list.identities.is_some());
+        let identity = caches_identities.then(|| self.identity(index));
         let opened = self.open(parent)?;
         opened.slots.remove(at)?;
         if let Some(identities) = &mut opened.identities
@@ -460,17 +481,19 @@ impl Slots {
         {
             identities.remove(&identity);
         }
-        self.drop_slot(index, first)
+        self.drop_slot(index, change_start)
     }
 
     /// Makes an integer or counter a counter with this total, whose id in the plain tree is `plain`.
     pub(super) fn set_counter(&mut self, index: SlotIndex, plain: Serial, total: i64) -> Option<()> {
         *self.by_serial.get_mut(plain.0 as usize)? = index;
         let slot = &mut self.slots[index.0 as usize];
-        (slot.value.plain, slot.content) = (plain, Stored::Counter(total));
+        slot.value.plain = plain;
+        slot.content = Stored::Counter(total);
         Some(())
     }
 
+    /// Appends a slot to the array, and makes it the child of `parent` at the index `at`.
     #[inline]
     fn add(
         &mut self,
@@ -502,9 +525,9 @@ impl Slots {
         Some(index)
     }
 
+    /// Converts a new value, and counts its bytes. Returns `None` for a container that is nested too deeply.
     #[inline]
     fn store(&mut self, literal: Literal<'_>, depth: u8) -> Option<Stored> {
-        let members = (usize::from(depth) < JSON_DEPTH_MAX).then_some(Members::Range(SlotSpan::EMPTY));
         self.size.bytes += bytes(literal);
         Some(match literal {
             Literal::Null => Stored::Null,
@@ -514,14 +537,16 @@ impl Slots {
             Literal::Float(number) => Stored::Float(number),
             Literal::Text(text) => Stored::Text(self.push_text(text)?),
             Literal::Counter(number) => Stored::Counter(number),
-            Literal::Map => Stored::Map(members?),
-            Literal::List => Stored::List(members?),
+            Literal::Map | Literal::List if usize::from(depth) >= JSON_DEPTH_MAX => return None,
+            Literal::Map => Stored::Map(Members::Range(SlotSpan::EMPTY)),
+            Literal::List => Stored::List(Members::Range(SlotSpan::EMPTY)),
         })
     }
 
     #[inline]
     fn push_text(&mut self, text: &str) -> Option<SlotSpan> {
-        let (end, len) = (u32::try_from(self.text.len() + text.len()).ok()?, u32::try_from(text.len()).ok()?);
+        let end = u32::try_from(self.text.len() + text.len()).ok()?;
+        let len = u32::try_from(text.len()).ok()?;
         self.text.push_str(text);
         Some(SlotSpan { start: end - len, len })
     }
@@ -545,33 +570,37 @@ impl Slots {
     }
 
     /// Drops the value of a slot, with its contents.
-    fn clear(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
-        let is_from_current_change = self.id_pair(index).plain >= first;
+    fn clear(&mut self, index: SlotIndex, change_start: Serial) -> Option<()> {
+        let is_from_current_change = self.id_pair(index).plain >= change_start;
         if is_from_current_change {
             return None;
         }
 
         self.size.bytes -= bytes(self.literal(index));
-        (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, first))
+        (0..self.children(index).len()).try_for_each(|at| self.drop_slot(self.children(index).get(at)?, change_start))
     }
 
-    fn drop_slot(&mut self, index: SlotIndex, first: Serial) -> Option<()> {
+    /// Marks a slot and its contents as removed. Its parent still lists it.
+    fn drop_slot(&mut self, index: SlotIndex, change_start: Serial) -> Option<()> {
         self.size = Size { nodes: self.size.nodes - 1, bytes: self.size.bytes - self.key(index).len() };
         self.slots[index.0 as usize].is_live = false;
-        self.clear(index, first)
+        self.clear(index, change_start)
     }
 }
 
 /// An array grows by this fraction. Doubling would leave half of a large document's memory unused after its first edit.
 const GROWTH_SHARE: usize = 8;
+/// An array also gains this many spare items, because that fraction of a short one is zero.
+const SPARE_ITEMS: usize = 4;
 
 #[inline]
 fn reserve<T>(items: &mut Vec<T>, more: usize) {
     if items.capacity() - items.len() < more {
-        items.reserve_exact(more + items.len() / GROWTH_SHARE + 4);
+        items.reserve_exact(more + items.len() / GROWTH_SHARE + SPARE_ITEMS);
     }
 }
 
+/// What a value adds to the size of a document, without its children.
 #[inline]
 const fn bytes(literal: Literal<'_>) -> usize {
     match literal {

@@ -1,4 +1,7 @@
 //! Clock offset estimates are within their error bound, also after a clock step.
+//!
+//! One server probes a scripted peer, whose answers carry its wall clock. Before some answers, one of the two clocks is
+//! *stepped*: set forward or back. After each answer, the check compares the server's estimate with the true offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,46 +14,54 @@ use crate::components::{Checked, check};
 use crate::draw::Draw;
 
 const PROBES: usize = 40;
-const ROUND_TRIP_MS: u64 = 400;
+const ROUND_TRIP_MAX_MS: u64 = 400;
 /// The error of two readings in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
-/// Clock steps are larger than any round trip.
+/// The share of probes before whose answer a clock is stepped.
 const STEP_PER_MILLE: u64 = 150;
-const STEP_MS: [u64; 2] = [2_000, 100_000_000];
+/// A step is larger than any round trip, so that the server can tell the two apart.
+const STEP_MIN_MS: u64 = 2_000;
+const STEP_MAX_MS: u64 = 100_000_000;
+/// What both wall clocks show at first.
+const WALL_START_MS: i64 = 1_000_000_000_000;
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let random = Random::new(&draw.bytes(), "membership");
     let mut server = Membership::new(Config::default(), record(100, 1, 0), random, Faults::default(), BEGIN);
     let member = Arc::new(record(200, 1, 0));
     connect(&mut server, &member);
+
+    // Each clock is given by its reading at `BEGIN`, which a step shifts.
     let wall_at =
         |start_ms: i64, now: Instant| Wall(start_ms + i64::try_from(now.since(BEGIN).as_millis()).unwrap_or(0));
-    let mut ours = 1_000_000_000_000_i64;
-    let mut theirs = 1_000_000_000_000_i64;
-    server.set_wall(wall_at(ours, BEGIN), BEGIN);
+    let mut our_start_ms = WALL_START_MS;
+    let mut their_start_ms = WALL_START_MS;
+    server.set_wall(wall_at(our_start_ms, BEGIN), BEGIN);
 
     for _ in 0..PROBES {
         let (asked, seq) = next_ping(&mut server)?;
         if draw.chance(STEP_PER_MILLE) {
-            let by = i64::try_from(draw.between(STEP_MS[0], STEP_MS[1])).unwrap_or(0);
-            let clock = if draw.chance(500) { &mut ours } else { &mut theirs };
-            *clock += if draw.chance(500) { by } else { -by };
-            server.set_wall(wall_at(ours, asked), asked);
+            let step_ms = i64::try_from(draw.between(STEP_MIN_MS, STEP_MAX_MS)).unwrap_or(0);
+            let clock = if draw.chance(500) { &mut our_start_ms } else { &mut their_start_ms };
+            *clock += if draw.chance(500) { step_ms } else { -step_ms };
+            server.set_wall(wall_at(our_start_ms, asked), asked);
         }
 
         // The peer reads its clock at any moment of the round trip.
-        let round_trip = draw.between(0, ROUND_TRIP_MS);
-        let answered = asked + Duration::from_millis(draw.between(0, round_trip + 1));
-        let now = asked + Duration::from_millis(round_trip);
+        let round_trip_ms = draw.between(0, ROUND_TRIP_MAX_MS);
+        let answered = asked + Duration::from_millis(draw.between(0, round_trip_ms + 1));
+        let now = asked + Duration::from_millis(round_trip_ms);
         let view = server.view_hash().to_le_bytes();
-        let answer = Message::Ack { seq, view, clock: Some(wall_at(theirs, answered)), updates: Vec::new() };
+        let answer = Message::Ack { seq, view, clock: Some(wall_at(their_start_ms, answered)), updates: Vec::new() };
         server.handle_message(member.node, Via::Datagram, answer, now);
 
-        let actual = server.member(&member.node).and_then(|member| member.clock).ok_or("no clock is shown")?;
-        let off = Duration::from_millis(actual.ahead_ms.abs_diff(theirs - ours));
-        check!(off <= actual.within, actual, theirs - ours)?;
-        let sharp = Duration::from_millis(round_trip) / 2 + ROUNDING;
-        check!(actual.within <= sharp, actual, sharp)?;
+        let estimate = server.member(&member.node).and_then(|member| member.clock).ok_or("no clock is shown")?;
+        let error = Duration::from_millis(estimate.ahead_ms.abs_diff(their_start_ms - our_start_ms));
+        check!(error <= estimate.within, estimate, their_start_ms - our_start_ms)?;
+
+        // The error bound must be at least as tight as this sample alone allows.
+        let sample_bound = Duration::from_millis(round_trip_ms) / 2 + ROUNDING;
+        check!(estimate.within <= sample_bound, estimate, sample_bound)?;
     }
     Ok(())
 }

@@ -1,4 +1,8 @@
 //! Changes with missing dependencies are buffered within limits and trigger a repair.
+//!
+//! Such a change is an *orphan*. The check draws a history, and withholds one change. A peer pushes the changes that do
+//! not depend on it, and then its descendants. The server must buffer those, ask for a repair, and end with the whole
+//! history. A push returns whether the server has acknowledged it. Chances are per mille.
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
@@ -27,30 +31,31 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         let hash = hash_of(chunk);
         hash != held_back && ancestors(&written.changes, &[hash]).contains(&held_back)
     };
-    let (mut waiting, mut known): (Vec<_>, Vec<_>) = written.chunks.iter().cloned().partition(builds_on_it);
-    known.retain(|chunk| hash_of(chunk) != held_back);
-    draw.shuffle(&mut waiting);
+    let (mut descendants, mut independent): (Vec<_>, Vec<_>) = written.chunks.iter().cloned().partition(builds_on_it);
+    independent.retain(|chunk| hash_of(chunk) != held_back);
+    draw.shuffle(&mut descendants);
 
     let usual = Limits::default();
-    let (orphans, orphan_bytes) = match draw.index(4) {
+    // Limit the number of orphans, or their bytes. In the last case, the latest orphans fill the limit exactly.
+    let (orphans_max, bytes_max) = match draw.index(4) {
         0 | 1 => (1 + draw.index(CHANGES), usual.orphan_bytes),
         2 => (usual.orphans, 100 + draw.index(2_000)),
-        _ => (usual.orphans, waiting.iter().rev().take(1 + draw.index(CHANGES)).map(Bytes::len).sum()),
+        _ => (usual.orphans, descendants.iter().rev().take(1 + draw.index(CHANGES)).map(Bytes::len).sum()),
     };
-    let mut server = TestNode::shuffled(draw, Limits { orphans, orphan_bytes, ..usual });
+    let mut server = TestNode::shuffled(draw, Limits { orphans: orphans_max, orphan_bytes: bytes_max, ..usual });
     let peer = server.connect(ZONE);
-    if !known.is_empty() {
-        check!(server.push(peer, &written.id, known))?;
+    if !independent.is_empty() {
+        check!(server.push(peer, &written.id, independent))?;
     }
-    if waiting.is_empty() {
+    if descendants.is_empty() {
         return Ok(());
     }
 
     // The server must keep the latest orphans that fit both limits.
     let mut count = 0;
     let mut bytes = 0;
-    for chunk in waiting.iter().rev() {
-        if count == orphans || bytes + chunk.len() > orphan_bytes {
+    for chunk in descendants.iter().rev() {
+        if count == orphans_max || bytes + chunk.len() > bytes_max {
             break;
         }
         count += 1;
@@ -58,18 +63,17 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     }
 
     server.frames.clear();
-    let early = waiting.clone();
-    check!(!server.push(peer, &written.id, waiting))?;
+    check!(!server.push(peer, &written.id, descendants.clone()))?;
     let kept = (server.depth("orphans"), server.depth("orphan_bytes"));
     let expected = (Some(count), Some(bytes));
     check!(kept == expected, kept, expected)?;
-    let given_up = server.engine.stats().drops.get("orphans without room").copied().unwrap_or(0);
-    let expected = (early.len() - count) as u64;
-    check!(given_up == expected, expected, given_up)?;
+    let dropped = server.engine.stats().drops.get("orphans without room").copied().unwrap_or(0);
+    let expected = (descendants.len() - count) as u64;
+    check!(dropped == expected, expected, dropped)?;
 
     // If the response is still incomplete, the server retries once.
     if draw.chance(500) {
-        answer_repair(&mut server, peer, &written.id, &early)?;
+        answer_repair(&mut server, peer, &written.id, &descendants)?;
         answer_repair(&mut server, peer, &written.id, &[])?;
         let repairs = server.depth("repairs");
         check!(repairs == Some(0), repairs)?;
@@ -78,9 +82,9 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         answer_repair(&mut server, peer, &written.id, &written.chunks)?;
     }
 
-    let known = server.engine.summary(&written.id).map_or(0, |summary| summary.changes as usize);
+    let stored = server.engine.summary(&written.id).map_or(0, |summary| summary.changes as usize);
     let all = written.chunks.len();
-    check!(known == all, known, all)?;
+    check!(stored == all, stored, all)?;
     let kept = (server.depth("orphans"), server.depth("orphan_bytes"));
     check!(kept == (Some(0), Some(0)), kept)
 }
@@ -104,9 +108,9 @@ fn check_repair_limit(draw: &mut Draw) -> Checked {
     for number in 0..2 * REPAIRS_MAX {
         let peer = server.connect(ZONE);
         let document = Generated::by_two(draw, &note(None, &format!("k{number}")), 4);
-        let is_late = |chunk: &&Bytes| ancestors(&document.changes, &[hash_of(chunk)]).len() > 1;
-        let late = document.chunks.iter().rfind(is_late).ok_or("no dependent change")?;
-        server.push(peer, &document.id, vec![late.clone()]);
+        let has_dependency = |chunk: &&Bytes| ancestors(&document.changes, &[hash_of(chunk)]).len() > 1;
+        let orphan = document.chunks.iter().rfind(has_dependency).ok_or("no dependent change")?;
+        server.push(peer, &document.id, vec![orphan.clone()]);
         let repairs = server.depth("repairs");
         let expected = (number + 1).min(REPAIRS_MAX);
         check!(repairs == Some(expected), repairs, number + 1, expected)?;

@@ -3,6 +3,8 @@
 //! A document's rows are its stored value, its *record* with its name and heads, and its changes. Its *place* is the
 //! key of its record. Every other row is a *single* row. An *entry* holds the rows of one document that were written
 //! together. A *run* is consecutive current rows of one entry, and its *extent* says where that entry is.
+//!
+//! A *group* is the numbered rows of one document, or one single row.
 
 use std::ops::Range;
 
@@ -23,7 +25,7 @@ type Row = (Bytes, Bytes);
 #[derive(Debug)]
 pub(super) struct RowReader<'a> {
     index: &'a Index,
-    /// Whether a scan returns a damaged record with an empty value.
+    /// Whether a scan returns the key of a damaged record with an empty value, instead of skipping it.
     pub(super) shows_damaged_records: bool,
     /// The rows that it has skipped.
     pub(super) damaged: Vec<Run>,
@@ -41,10 +43,10 @@ impl<'a> RowReader<'a> {
 
         let (place, row) = position_of(table, &query.start);
         let documents = index.documents_from(place, row).map(|run| run.part(&rows_in(table)));
-        let mut entries = self.collect(documents, query)?;
+        let mut found = self.read_runs(documents, query)?;
 
         let singles = index.singles_from(table, &query.start).take_while(|run| is_single_in(run, table));
-        let mut others = self.collect(singles, query)?;
+        let mut others = self.read_runs(singles, query)?;
         if let Some(unwritten) = &index.unwritten {
             for ((row_table, key), value) in unwritten.range((table, query.start.clone())..) {
                 if *row_table != table || is_past(key, query) {
@@ -56,17 +58,18 @@ impl<'a> RowReader<'a> {
 
         if !others.is_empty() {
             // After the reversal, an unwritten row precedes a stored one with the same key, and so replaces it.
-            entries.extend(others.into_iter().rev());
-            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
-            entries.dedup_by(|(later, _), (earlier, _)| later == earlier);
+            found.extend(others.into_iter().rev());
+            found.sort_by(|(one, _), (other, _)| one.cmp(other));
+            found.dedup_by(|(later, _), (earlier, _)| later == earlier);
         }
-        Ok(cut_to_size(entries, query.bytes_max))
+        Ok(cut_to_size(found, query.bytes_max))
     }
 
     /// Reads the rows of `runs` that are in the query's range, until it has some beyond the query's size.
-    fn collect(&mut self, runs: impl Iterator<Item = Run>, query: &Query) -> Result<Vec<Row>, StorageError> {
+    fn read_runs(&mut self, runs: impl Iterator<Item = Run>, query: &Query) -> Result<Vec<Row>, StorageError> {
+        // An empty end means that the range is unbounded.
         let last_document = (!query.end.is_empty()).then(|| position_of(query.table, &query.end).0);
-        let mut entries = Vec::new();
+        let mut found = Vec::new();
         let mut bytes = 0;
 
         for run in runs {
@@ -84,18 +87,18 @@ impl<'a> RowReader<'a> {
                 rows.push((wanted.start, Bytes::new()));
             }
 
-            // One row beyond the size tells the scan that it is incomplete.
+            // Take one more run after the size is reached. `cut_to_size` drops it, and so marks the scan incomplete.
             let is_beyond_size = bytes >= query.bytes_max.max(1) && !rows.is_empty();
             for (row, value) in rows {
                 let key = keys[(row - run.rows.start) as usize].clone();
                 bytes += key.len() + value.len();
-                entries.push((key, value));
+                found.push((key, value));
             }
             if is_beyond_size {
                 break;
             }
         }
-        Ok(entries)
+        Ok(found)
     }
 
     /// The intact rows of a run, by number.
@@ -136,7 +139,7 @@ impl<'a> RowReader<'a> {
             self.damaged.extend(runs.filter(has_record).map(|run| run.part(&rows_in(Table::Documents))));
         }
 
-        // Keys that are not places are single rows.
+        // A row of this table whose key is not a place belongs to no document, and is stored as a single row.
         let singles =
             index.singles_from(Table::Documents, &Bytes::new()).take_while(|run| is_single_in(run, Table::Documents));
         for run in singles.filter(|run| is_wanted(&run.extent)) {
@@ -174,20 +177,20 @@ pub(super) fn gaps(run: &Run, found: impl Iterator<Item = Range<u32>>) -> Vec<Ru
     gaps
 }
 
-/// Keeps the first entries until they reach `bytes_max`, and at least one.
-fn cut_to_size(mut entries: Vec<Row>, bytes_max: usize) -> Scan {
+/// Keeps the first rows until they reach `bytes_max`, and at least one.
+fn cut_to_size(mut found: Vec<Row>, bytes_max: usize) -> Scan {
     let mut bytes = 0;
     let mut kept: usize = 0;
     while bytes < bytes_max.max(1)
-        && let Some((key, value)) = entries.get(kept)
+        && let Some((key, value)) = found.get(kept)
     {
         bytes += key.len() + value.len();
         kept += 1;
     }
 
-    let complete = kept == entries.len();
-    entries.truncate(kept);
-    Scan { entries, complete }
+    let complete = kept == found.len();
+    found.truncate(kept);
+    Scan { entries: found, complete }
 }
 
 /// The rows of `run` that are in the query's range, if any. `keys` has the key of each row.

@@ -1,6 +1,13 @@
 //! An edit counts at most once, however often it was retried or replayed. A refused edit does not count.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
+//!
+//! Each mark in a final value gets one verdict: the promise *holds*, is *breached*, or has an *excuse*, which is a
+//! known case that it does not cover.
+//!
+//! All excuses concern PUTs. Such a client reads the document, and puts it back with one more element, so its body also
+//! has the marks of other edits. A retry sends the same body, perhaps to a server that lacks those edits and takes them
+//! as new.
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::swarm::history::{DocumentState, FinalState, History, Write};
@@ -53,13 +60,15 @@ impl VisibleEdit<'_> {
     /// Why the edit may count several times. Every excuse needs a retried PUT of the same document.
     fn excuse_for_repeat(&self, step: &Step) -> Excuse {
         let history = self.history;
+        // Only a PUT has a `body`.
         let retried_puts: Vec<&Write> =
             history.writes_to(step).filter(|write| write.body.is_some() && history.is_retry(write)).collect();
         if retried_puts.is_empty() {
             return None;
         }
 
-        // Only the first attempt of a PUT tells which elements of its body are not new.
+        // Only the first attempt of a PUT tells which elements of its body are not new. A fault may have destroyed
+        // that attempt, or it may be listed for an operator instead of merged.
         let is_attempt_of_put = |write: &Write| retried_puts.iter().any(|put| put.step.mark == write.step.mark);
         if history.writes_to(step).any(|write| is_attempt_of_put(write) && history.has_author_lost(write)) {
             return Some(LOST_DISK);
@@ -73,7 +82,8 @@ impl VisibleEdit<'_> {
             return None;
         }
 
-        // A server that lacks the array takes the whole body as new, and then the retry of the element too.
+        // A server that lacks the array takes the PUT's whole body as new, with this edit's element. The edit's own
+        // retry then adds that element a second time.
         if self.attempts.len() > 1 && self.times == 2 && self.state.has_conflicts() {
             return Some("a retried PUT had the element");
         }

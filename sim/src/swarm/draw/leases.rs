@@ -1,13 +1,38 @@
 //! The workload of *leases*: documents that expire unless a client renews them.
+//!
+//! | Use | Clients | Verb |
+//! |---|---|---|
+//! | registration | renew it a few times, and let it expire | `Renew`: a PUT with a time to live |
+//! | lasting lease | keep it alive beyond the run | `Extend`: a merge patch with a time to live |
+//! | rate limit | count in it, across its expiries | `Count`: an increment that starts an expired lease again |
+//!
+//! A *machine* is a server or a leaf. A lease's *home* is the machine that renews it.
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
 use crate::swarm::scenario::{LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
 
+/// The mean time between two new leases.
+const LEASE_EVERY_MS: u64 = 2_500;
+/// The mean time between two random requests for a lasting lease or a rate limit.
+const REQUEST_EVERY_MS: u64 = 400;
+const READ_EVERY_MS: usize = 700;
+const EXTEND_EVERY_MS: usize = 600;
+/// Other requests for a lasting lease begin this long after its creation.
+const REQUESTS_AFTER_MS: u64 = 500;
+/// The first patch of a registration follows its creation within this time.
+const FIRST_PATCH_WITHIN_MS: u64 = 20;
+/// Reads go on for this long after the latest possible deadline.
+const EXPIRY_MARGIN_MS: u64 = 2_000;
+const RENEWALS_MAX: u64 = 7;
+const PATCHED_RENEWALS_MAX: u64 = 2;
+/// The share of registrations whose renewals go to random machines instead of their home.
+const ROAMING_PER_MILLE: u64 = 400;
+
 /// Adds leases throughout the run. Each has a key of its own, so a reader cannot mistake the expiry of a previous lease
 /// for an early one.
 pub(super) fn add_leases(requests: &mut Requests<'_>) {
-    for (key, begins_ms) in requests.times(2_500).into_iter().enumerate() {
+    for (key, begins_ms) in requests.times(LEASE_EVERY_MS).into_iter().enumerate() {
         let lease = Lease { target: global(LEASES, key), begins_ms, ttl_s: requests.draw.between(2, 5) };
         match requests.draw.index(8) {
             0 => lease.add_rate_limit(requests),
@@ -37,14 +62,17 @@ struct Lease {
 impl Lease {
     /// Clients renew the lease a few times, and then let it expire.
     fn add_registration(&self, requests: &mut Requests<'_>) {
-        let ends_ms = self.add_renewals(requests, 7);
+        let ends_ms = self.add_renewals(requests, RENEWALS_MAX);
         self.add_reads(requests, ends_ms);
     }
 
     /// A short registration, which any machine patches right after its creation and once more later.
     fn add_patched_registration(&self, requests: &mut Requests<'_>) {
-        let ends_ms = self.add_renewals(requests, 2);
-        let times = vec![self.begins_ms + requests.draw.between(0, 20), requests.draw.between(self.begins_ms, ends_ms)];
+        let ends_ms = self.add_renewals(requests, PATCHED_RENEWALS_MAX);
+        let times = vec![
+            self.begins_ms + requests.draw.between(0, FIRST_PATCH_WITHIN_MS),
+            requests.draw.between(self.begins_ms, ends_ms),
+        ];
         requests.add_mix(&[Verb::Set, Verb::Increment], std::slice::from_ref(&self.target), times);
         self.add_reads(requests, ends_ms);
     }
@@ -52,7 +80,7 @@ impl Lease {
     /// Renews the lease after 30 to 80 % of its time to live. Returns when the next renewal would have been due.
     fn add_renewals(&self, requests: &mut Requests<'_>, renewals_max: u64) -> u64 {
         let home = requests.machine(&self.target);
-        let roams = requests.draw.chance(400);
+        let roams = requests.draw.chance(ROAMING_PER_MILLE);
 
         let mut at_ms = self.begins_ms;
         for _ in 0..requests.draw.between(1, renewals_max + 1) {
@@ -65,27 +93,28 @@ impl Lease {
 
     /// Reads the lease regularly, until it must have expired.
     fn add_reads(&self, requests: &mut Requests<'_>, renewals_end_ms: u64) {
-        let expired_ms = renewals_end_ms + self.ttl_s * 1_000 + 2_000;
-        let times = (self.begins_ms..expired_ms).step_by(700).collect();
+        let expired_ms = renewals_end_ms + self.ttl_s * 1_000 + EXPIRY_MARGIN_MS;
+        let times = (self.begins_ms..expired_ms).step_by(READ_EVERY_MS).collect();
         requests.add_mix(&[Verb::Read], std::slice::from_ref(&self.target), times);
     }
 
     /// One machine keeps the lease alive beyond the run, while all others edit it.
     fn add_lasting(&self, requests: &mut Requests<'_>, home: usize) {
         let ends_ms = requests.swarm.scenario.quiet_at_ms;
-        for at_ms in (self.begins_ms..ends_ms).step_by(600) {
+        for at_ms in (self.begins_ms..ends_ms).step_by(EXTEND_EVERY_MS) {
             requests.add(self.step(at_ms, home, Verb::Extend, self.ttl_s));
         }
         requests.add(self.step(ends_ms, home, Verb::Extend, LONG_TTL_S));
 
-        let times = requests.times_in(self.begins_ms + 500..ends_ms, 400);
+        let times = requests.times_in(self.begins_ms + REQUESTS_AFTER_MS..ends_ms, REQUEST_EVERY_MS);
+        // Half of the requests are reads. `Title` overwrites one field that all clients share.
         let verbs = [Verb::Set, Verb::Increment, Verb::Title, Verb::Read, Verb::Read, Verb::Read];
         requests.add_mix(&verbs, std::slice::from_ref(&self.target), times);
     }
 
     /// Clients count in the lease for three times its time to live, so that it expires and starts again.
     fn add_rate_limit(&self, requests: &mut Requests<'_>) {
-        for at_ms in requests.times_in(self.begins_ms..self.begins_ms + 3_000 * self.ttl_s, 400) {
+        for at_ms in requests.times_in(self.begins_ms..self.begins_ms + 3_000 * self.ttl_s, REQUEST_EVERY_MS) {
             let node = requests.machine(&self.target);
             requests.add(self.step(at_ms, node, Verb::Count, self.ttl_s));
         }

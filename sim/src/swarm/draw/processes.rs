@@ -2,6 +2,9 @@
 //!
 //! Each workload has its own documents: *ledgers* only grow; *shelves* have a schema and a quota. The step `stock`
 //! writes to a shelf.
+//!
+//! A `Swarm` is a scenario together with the settings of its servers and the *steps*, which are its clients' requests.
+//! A step's *mark* numbers its edit, so a retry has the same mark as the first attempt.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,8 @@ use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, SPACES, Settings, St
 /// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// Version 0.1.0 has no expiry, keys, tokens, queries or grants. It merges by other rules, and may have no leaves.
+    /// Version 0.1.0 has no expiry, idempotency keys, causal tokens, queries or grants. It merges by other rules, and may
+    /// have no leaves.
     First,
     /// Later versions lack `recreate`, `conflicts` and shares, and have bugs where late edits meet other features.
     Second,
@@ -22,11 +26,13 @@ impl Swarm {
     /// Removes what level 3 cannot control. With a `release`, some servers run that one.
     pub(crate) fn fitted_to_processes(mut self, release: Option<Release>) -> Self {
         let scenario = &mut self.scenario;
+        // Of the drawn limits, only those on retention remain.
         let Bounds { history_ms, force_leave_after_ms, .. } = scenario.bounds;
         scenario.bounds = Bounds { history_ms, force_leave_after_ms, ..Bounds::default() };
         // The real binary cannot speed up its membership timers.
         scenario.hasty = false;
 
+        // A process restarts at the same address.
         for fault in &mut scenario.faults {
             if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
                 *moves = false;
@@ -34,11 +40,15 @@ impl Swarm {
         }
         scenario.faults.retain(|fault| fault.kind.suits_processes());
 
+        // These settings override the engine's internals, which only a simulated server allows.
         self.settings.nodes_max = None;
         self.settings.slice_increments = None;
         self.settings.mixed_forms = false;
         self.settings.mixed_versions = false;
         self.settings.all_prepared = false;
+
+        // Level 3 also runs without `catch_up_kbps` and `retire_after`, and without the steps that inspect trimming,
+        // use single sign-on or manage spaces.
         self.settings.capped = false;
         self.settings.retires = false;
         self.steps
@@ -58,8 +68,9 @@ impl Swarm {
         servers.truncate(1 + draw.index(servers.len() - 1));
         self.settings.earlier = servers.into_iter().map(|node| self.scenario.nodes[node].name.clone()).collect();
 
-        // An earlier release blocks trimming, or replays late edits with its own bugs.
+        // Keep all history, because an earlier release blocks trimming, or replays late edits with its own bugs.
         self.scenario.bounds = Bounds::default();
+
         self.steps.retain(|step| {
             !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put | Verb::Share | Verb::Stock)
                 && step.view != View::Conflicts
@@ -81,16 +92,18 @@ impl Swarm {
         self.scenario.nodes.truncate(servers);
         self.scenario.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
 
+        // Concurrent first increments conflict in that release, so the counters are created beforehand.
         let earlier = std::mem::take(&mut self.settings.earlier);
         self.settings = Settings { earlier, counters_created: true, ..Settings::default() };
 
-        let mut marks = BTreeSet::new();
+        let mut attempted = BTreeSet::new();
         self.steps.retain(|step| {
             let is_plain =
                 matches!(step.action, Verb::Set | Verb::Increment | Verb::Append | Verb::Read | Verb::Follow);
-            let is_first_attempt = !step.action.is_write() || marks.insert((step.target(), step.mark));
+            let is_first_attempt = !step.action.is_write() || attempted.insert((step.target(), step.mark));
             is_plain && is_first_attempt && step.node < servers && step.collection == LEDGERS && step.view == View::All
         });
+        // The requests use the admin token, and carry no idempotency key, causal token or time to live.
         for step in &mut self.steps {
             *step = Step { keyed: false, after: None, ttl_s: None, by: Credential::Admin, user: 0, ..step.clone() };
         }

@@ -3,6 +3,14 @@
 //! A *stream* is a peer session. The [`Mesh`] chooses the *neighbours*, with which this node keeps one. A member lists
 //! its addresses best first, so a route is *better* if it uses an earlier address, or replaces a circuit. A member is
 //! *live* while it is alive or suspect.
+//!
+//! Each member has one `Timer::Connect`. It first says when to dial, and then when the attempt times out:
+//!
+//! ```text
+//! schedule_connect --> on_connect_due --> on_session_opened --> schedule_route_upgrade
+//!        ^                   |
+//!        '-------------------'  failure or timeout: back off, and take the next address
+//! ```
 
 use std::time::Duration;
 
@@ -63,6 +71,7 @@ impl Dialer {
         now: Instant,
     ) -> Option<NodeId> {
         let (node, boot) = self.attempts.end(address)?;
+        // A refusal says nothing about a process that has started since the attempt began.
         let is_same_boot = core.table.get(&node).is_some_and(|entry| entry.record().boot == boot);
         let refused = why == Closed::Refused && is_same_boot;
 
@@ -177,11 +186,13 @@ fn on_attempt_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bo
     link.refused = refused;
     let failures = usize::try_from(link.connect_failures).unwrap_or(usize::MAX);
     let has_tried_all_addresses = failures >= entry.record().addresses.len();
+    // A restored entry comes from this node's previous run, and nothing has confirmed it yet.
     let is_live = entry.is_live() && !entry.restored;
 
     mesh.clear_stream_request(&node);
     schedule_connect(core, mesh, node, DialTime::AfterBackoff, now);
     if is_live && has_tried_all_addresses && core.is_running() && mesh.is_neighbour(&node) {
+        // Ask for a circuit through a relay. The direct attempts continue.
         core.act(Action::Detour { peer: node });
     }
 

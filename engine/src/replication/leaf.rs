@@ -4,6 +4,14 @@
 //! push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
 //!
 //! Each transfer has a *ticket*, under which the outbox reports whether it has become durable.
+//!
+//! A leaf keeps an [`Unsent`] entry for each document with changes that the cluster has not confirmed:
+//!
+//! 1. `note_unsent` counts each local change.
+//! 2. `stored` describes the durable changes, which the leaf then sends.
+//! 3. `confirm` subtracts those once the cluster holds them, and removes the entry at zero.
+//!
+//! An entry changes in memory at once. `on_saved` makes that final, and `roll_back` undoes it if the disk refuses.
 
 pub(crate) mod export;
 
@@ -31,7 +39,7 @@ use crate::storage::Table;
 
 /// A leaf's actors of one document differ in a number, the *salt*. These bits of it count recreations, and the others
 /// identify the run.
-const RECREATIONS: u64 = 0xffff;
+const RECREATIONS_MASK: u64 = 0xffff;
 
 /// A change to one document that comes from outside the cluster's own protocols.
 #[derive(Debug)]
@@ -95,8 +103,10 @@ impl Leaf {
     pub(crate) fn stored(&self, store: &Store, open: &Documents<impl Document>, id: &DocumentId) -> StoredDocument {
         let key = store.index().key(id);
         let record = store.index().record(&key);
-        let staged = open.get(&key).and_then(|open| open.record()).map_or(0, |record| record.changes);
-        let in_flight = staged.saturating_sub(record.as_ref().map_or(0, |record| record.changes));
+
+        // Only durable changes can be sent, so the count leaves out those that are still being written.
+        let including_pending = open.get(&key).and_then(|open| open.record()).map_or(0, |record| record.changes);
+        let in_flight = including_pending.saturating_sub(record.as_ref().map_or(0, |record| record.changes));
         let unsent = self
             .unsent
             .get(id)
@@ -199,6 +209,7 @@ pub(crate) fn recreate(
     ticket: Ticket,
     creator: &Actor,
 ) {
+    // The rebuild treats every other actor as purged, which leaves the creator's changes to replay.
     let mut others: BTreeSet<Actor> = cx.open.log(&key).into_iter().flat_map(Log::actors).cloned().collect();
     if others.remove(creator) {
         recovery.start_rebuild(cx, key, Cause::Purged(others, Some(ticket)));
@@ -232,23 +243,26 @@ pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: Do
     cx.store.then(Completion::Ticket(ticket));
 }
 
-/// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen
-/// it.
+/// The actor for a leaf's edit of a synced document. `None` for any other edit.
+///
+/// A recreation gets a new actor. The purged actors then show whether the cluster has purged only the old document, or
+/// the new one too.
 pub(crate) fn actor(author: &LocalAuthor, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
     if !author.tracks(id.collection()) {
         return None;
     }
     let log = log?;
 
+    // This actor never writes. It only supplies a hash that differs for each run and generation.
     let hashed = Actor::new(author.node(), author.boot(), id, author.generation());
-    let run = u64::from_be_bytes(*hashed.0.last_chunk()?) & !RECREATIONS;
-    let last_salt = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
+    let run = u64::from_be_bytes(*hashed.0.last_chunk()?) & !RECREATIONS_MASK;
+    let last_salt = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS_MASK == run).max();
     let recreations = match last_salt {
         None => 0,
-        Some(salt) if log.is_deleted() => (salt & RECREATIONS) + 1,
-        Some(salt) => salt & RECREATIONS,
+        Some(salt) if log.is_deleted() => (salt & RECREATIONS_MASK) + 1,
+        Some(salt) => salt & RECREATIONS_MASK,
     };
-    Some(Actor::of_leaf(author.node(), id, run | recreations.min(RECREATIONS)))
+    Some(Actor::of_leaf(author.node(), id, run | recreations.min(RECREATIONS_MASK)))
 }
 
 #[cfg(test)]

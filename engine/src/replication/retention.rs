@@ -15,6 +15,13 @@
 //! A peer's *report* says which rounds the members have reached. This node *collects* it once it holds the peer's data,
 //! and the members in it become *sources*. A *purged actor* is an actor whose document was purged. *Uptime* is the
 //! running time of all of this node's runs.
+//!
+//! This part also tracks the full syncs that recovery needs before it can settle an unplaced edit or a damaged
+//! document:
+//!
+//! 1. `want_sync` gives the request the next number.
+//! 2. The engine reads that number with `sync_wanted`, and syncs with its peers.
+//! 3. `on_synced` returns the number. A request that was made meanwhile has a greater one, so it needs another sync.
 
 pub(crate) mod actors;
 mod expiry;
@@ -45,7 +52,7 @@ use crate::retention::{HistoryStatus, Retention};
 use crate::storage::Table;
 use crate::time::Instant;
 
-/// A force-left server can return, so it stays a source until there are this many.
+/// A retired server can return, so it stays a source until there are this many more sources than members.
 const RETIRED_SOURCES_MAX: usize = 256;
 /// The longest round while documents are being renewed. A renewal is a change, and must be trimmed soon.
 const RENEWING_ROUND: Duration = Duration::from_secs(10);
@@ -104,7 +111,8 @@ pub(crate) struct ScopeState {
 pub(crate) struct Synced {
     /// The [wanted sync](ScopeState::sync_wanted) when it began.
     pub(crate) wanted: u64,
-    /// One of the peers had fetched this node's data earlier, and had no doubts of its own.
+    /// One of the peers was a *witness*: it had fetched this node's data earlier, and had no doubts about its own. Only
+    /// a witness can confirm this node's doubtful documents.
     pub(crate) has_witness: bool,
 }
 
@@ -150,8 +158,9 @@ impl StoredRetained {
     pub(crate) fn open<D>(mut self, store: &mut Store, last_problem_number: Option<u64>) -> Retained<D> {
         self.timeline.has_reached(store.index().deadlines().last_start_ms());
         if let Some(jumped_ms) = &mut self.jumped_ms {
-            // After a jump, the clock counts again for the deadlines that a later run stores.
-            *jumped_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1).min(*jumped_ms);
+            // A jump in the last run has left `u64::MAX`. The deadlines that this run stores may trust the clock again.
+            let run_start_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1);
+            *jumped_ms = run_start_ms.min(*jumped_ms);
             store.trust_clock_from(*jumped_ms);
         }
 
@@ -290,8 +299,9 @@ impl<D: Document> Retained<D> {
     /// Collects a peer's report. This node must hold everything that the peer held when it sent that report.
     pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, from: NodeId, report: &Report, now: Instant) {
         let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
-        let has_more = rounds.collect(from, report, store.author().node(), self.timeline.clock_ms(now));
-        if !has_more || rounds.fetched().all(|node| sources.contains(&node)) {
+        let has_fetched_from_more_members =
+            rounds.collect(from, report, store.author().node(), self.timeline.clock_ms(now));
+        if !has_fetched_from_more_members || rounds.fetched().all(|node| sources.contains(&node)) {
             return;
         }
 
@@ -374,7 +384,7 @@ impl<D: Document> Retained<D> {
         self.marks.range(keys).next().map(|(key, _)| *key)
     }
 
-    /// The number for a new unplaced edit or damage report.
+    /// The number for a new unplaced edit or damage report. It is unrelated to the reports of peers.
     pub(crate) fn next_report_number(&mut self) -> u64 {
         self.last_problem_number += 1;
         self.last_problem_number

@@ -25,7 +25,8 @@
 //!
 //! A *slot* is one field or element. A *rival* is a value that has lost a conflict. A change's *note* says what its
 //! operations mean where Automerge cannot express that, such as a move. *Receipts* are the idempotency keys that the
-//! document remembers.
+//! document remembers. A change's *stamp* says what it has seen. A *life* of a document lasts from a creation to its
+//! delete, so concurrent creations can leave several.
 
 mod apply;
 mod draft;
@@ -90,11 +91,22 @@ impl Flat {
     pub(super) fn of(state: &FullState) -> Option<Self> {
         let FullState { history, receipts, replayed, .. } = state;
         let [head] = &history.head_stamps()[..] else { return None };
-        let is_plain = head.lives.len() == 1 && !head.is_delete && !state.may_lack_notes && state.unkeyed.is_none();
-        (is_plain && history.heads().len() == 1 && !state.repeats.has_unchecked()).then_some(())?;
-        // A peer's snapshot can claim anything.
+        if history.heads().len() != 1 || head.lives.len() != 1 || head.is_delete {
+            return None;
+        }
+
+        // The flat form has no place for these: a base of an earlier release, the increments that a replay is
+        // collecting, and the retries to check.
+        if state.may_lack_notes || state.unkeyed.is_some() || state.repeats.has_unchecked() {
+            return None;
+        }
+
+        // A peer's snapshot can claim anything, so verify that the head has seen every value and every change.
         let is_seen = |id: Id| id.counter <= head.progress.last_op && history.sees(&head.clock, id);
-        let slots = flatten::slots(state, is_seen).filter(|_| history.has_seen_all(head))?;
+        let slots = flatten::slots(state, is_seen)?;
+        if !history.has_seen_all(head) {
+            return None;
+        }
         Some(Self { history: history.clone(), slots, receipts: receipts.clone(), replayed: replayed.clone() })
     }
 
@@ -110,14 +122,24 @@ impl Flat {
         &self.replayed
     }
 
-    /// Applies an untrusted change. After `None`, only a full state can judge it, and this form is unusable.
+    /// Applies an untrusted change, and returns which rules it was written for.
+    ///
+    /// After `None`, only a full state can judge it, and this form is unusable.
     pub(super) fn apply(&mut self, header: &ChangeHeader, chunk: &[u8]) -> Option<Rules> {
         let [head] = self.history.heads() else { return None };
-        let change = Encoded::read(chunk).filter(|_| header.deps.contains(head))?;
+        let change = Encoded::read(chunk)?;
+        if !header.deps.contains(head) {
+            return None;
+        }
+
         let note = apply::note(&change)?;
         let (stamp, rules) = state::stamp(&self.history, header, note.as_ref())?;
+        if rules == Rules::Legacy {
+            return None;
+        }
+
         let note = note.map(|(_, note)| note);
-        (rules != Rules::Legacy).then(|| apply::change(&mut self.slots, &change, note.as_ref()))??;
+        apply::change(&mut self.slots, &change, note.as_ref())?;
         self.history.push(header.hash, &header.deps, stamp);
         if let Some((key, edit)) = note.and_then(|note| note.receipt).map(Receipt::hashes) {
             self.receipts.remember(key, edit);
@@ -129,10 +151,11 @@ impl Flat {
     pub(super) fn write(&self, request: &FlatEdit<'_>) -> Option<Result<Written, EditRefused>> {
         let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
         let Some(draft) = self.draft(edit, receipt, recreates) else {
-            // A failed `test` is an everyday answer, and the value suffices to find it.
+            // A JSON Patch often fails at a `test`. The value suffices to find that error, so it needs no full state.
             let (Edit::JsonPatch(patch), false) = (edit, recreates) else { return None };
             return json::json_patch(self.value(), patch).err().map(Err);
         };
+
         let (written, size) = write::document(self.root(), &draft, first, recreates)?;
         // A merge can pass the limit. Such a document may still change, as long as it does not grow.
         let room = if recreates { nodes_max } else { nodes_max.max(self.slots.size().nodes) };
@@ -163,10 +186,16 @@ impl Flat {
 
     /// Its JSON has at least this many bytes.
     pub(super) fn json_bytes_min(&self) -> usize {
+        /// One character, and a comma or bracket.
+        const NODE_BYTES_MIN: usize = 2;
+
+        // `size.bytes` charges a fixed size for a scalar, whose JSON may be shorter. Any node may be such a scalar.
         let size = self.slots.size();
-        (size.bytes + 2 * size.nodes).saturating_sub(slots::SCALAR_BYTES * size.nodes).max(2 * size.nodes)
+        let text_bytes_min = size.bytes.saturating_sub(slots::SCALAR_BYTES * size.nodes);
+        text_bytes_min + NODE_BYTES_MIN * size.nodes
     }
 
+    /// The approximate bytes in memory.
     pub(super) fn weight(&self) -> usize {
         const REPLAYED_BYTES: usize = 120;
         self.history.weight() + self.slots.weight() + self.receipts.weight() + self.replayed.len() * REPLAYED_BYTES
@@ -181,7 +210,7 @@ impl Flat {
     }
 }
 
-/// Whether the change is no replay, and none that only the rules of an earlier release explain.
+/// Whether the change overwrites nothing, or else has a valid note and is no replay. Any other needs a full state.
 pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
     Encoded::read(chunk).is_some_and(|change| apply::note(&change).is_some())
 }
@@ -190,9 +219,13 @@ pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
 pub(super) fn first_json(chunk: &[u8]) -> Option<Vec<u8>> {
     let change = Encoded::read(chunk)?;
     let is_first = (change.deps, change.seq, u64::from(change.first.counter)) == (1, SEQ, START_OP);
-    (is_first && !change.refers_to_others() && change.message != DELETE_MESSAGE).then_some(())?;
+    if !is_first || change.refers_to_others() || change.message == DELETE_MESSAGE {
+        return None;
+    }
+
+    let note = apply::note(&change)?.map(|(_, note)| note);
     let mut slots = Slots::default();
-    apply::change(&mut slots, &change, apply::note(&change)?.map(|(_, note)| note).as_ref())?;
+    apply::change(&mut slots, &change, note.as_ref())?;
     Some(read::json(&slots))
 }
 

@@ -44,12 +44,22 @@ pub(super) struct Joined {
 
 /// Reads the document with the guesses of 4847fd2. Returns `None` if the merged tree applies instead. May panic on
 /// hostile changes.
+///
+/// It steps back through the history three times. Each set contains the next:
+///
+/// | Set | The changes that | Purpose |
+/// |---|---|---|
+/// | `shared` | every head has seen | the others are concurrent, and decide whether to guess |
+/// | `common` | every change outside `shared` has seen | the guesses compare the others |
+/// | `earlier` | every change outside `common` has seen | they collapse into one state; the others are copied onto it |
 pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
     let heads = state.history.heads();
     if heads.len() < 2 || !source.changes().iter().any(|change| change.rules == Rules::Legacy) {
         return None;
     }
-    // Earlier releases also show a deleted document if a server that never saw it creates the key.
+
+    // Earlier releases show the values of a deleted document again if a server that never saw it creates the key. Those
+    // values must stay deleted, so the merged tree applies. A *life* lasts from a creation to its delete.
     if all_lives(&state.history.head_stamps()).len() != state.lives().len() {
         return None;
     }
@@ -109,6 +119,8 @@ pub(super) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
     false
 }
 
+/// Builds an Automerge document, and runs the guesses on it.
+///
 /// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
 fn join(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<Joined> {
     let last = base.last()?.hash();
@@ -155,6 +167,7 @@ impl<'a> Graph<'a> {
     /// The changes that every change outside `part` has seen. `part` must include its ancestors.
     fn seen_by_all_except(&self, part: &BTreeSet<&ChangeHash>) -> BTreeSet<&'a ChangeHash> {
         let is_outside = |hash: &ChangeHash| self.0.contains_key(hash) && !part.contains(hash);
+        // The other changes outside descend from these, and so have seen at least as much.
         let first = self.0.iter().filter(|(hash, deps)| is_outside(hash) && !deps.iter().any(is_outside));
         self.seen_by_all(first.map(|(_, deps)| *deps).collect::<BTreeSet<_>>().into_iter())
     }

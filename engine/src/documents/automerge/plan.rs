@@ -8,6 +8,8 @@
 //!
 //! An edit that the flat form declines needs the *full state*. That includes the *plain tree*, which is what earlier
 //! releases read. To show them a move, a change must also hold a *copy* of the moved value.
+//!
+//! To *write* an edit is to find its operations, and to *seal* them is to encode them as a change.
 
 use std::borrow::Cow;
 
@@ -37,7 +39,7 @@ const QUICK_FLAT_NODES_MAX: usize = 2_000;
 const QUICK_FULL_NODES_MAX: usize = 1_000;
 /// Applying this many operations to a full state takes about two milliseconds.
 const QUICK_OPS_MAX: usize = 200;
-/// A creation of this size is as quick to decode.
+/// Building a document from this many bytes of changes takes about as long.
 const QUICK_UNBUILT_BYTES_MAX: usize = 32 << 10;
 /// Copying this many bytes of text costs as much as one value.
 const BYTES_PER_NODE: usize = 128;
@@ -46,7 +48,7 @@ const BYTES_PER_NODE: usize = 128;
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Plan {
-    /// The edit's key with the hash of the edit, which need not be computed again.
+    /// The idempotency key. It includes the hash of the edit, so that the engine need not compute that again.
     key: Option<IdempotencyKey>,
     found: PlannedOperations,
 }
@@ -87,13 +89,14 @@ impl Plan {
 }
 
 impl AutomergeDocument {
+    /// Writes the edit in the first [`Style`] that fits into a change, or else in the last.
     pub(super) fn plan_for_any_author(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Plan {
         if self.is_plain_creation(by, edit) {
             return Plan { key: None, found: PlannedOperations::Creation(creation(by, edit).map(Cow::into_owned)) };
         }
 
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        // Whether the edit moves the deadline is decided later.
+        // An edit that only moves the deadline needs operations too. That is decided later, so assume that it does.
         let by = Signature { renews: true, ..by };
         let request = self.request(by, edit, receipt.as_ref(), deleted, ANY_AUTHOR);
 
@@ -112,14 +115,16 @@ impl AutomergeDocument {
         }
     }
 
-    /// Tries to encode many operations, so that the next style does not have to be written on the engine's task.
+    /// Whether the operations do not fit into one change. It seals a long list on trial, because the engine's task
+    /// would otherwise find that out, and have to write the next style itself.
     fn is_too_large(&mut self, by: Signature<'_>, written: &Result<Written, EditRefused>) -> bool {
         let Ok(written) = written else { return matches!(written, Err(EditRefused::TooLarge)) };
         let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
         written.len() > QUICK_OPS_MAX && self.seal(by, "", &written.encode_by(ANY_AUTHOR, false, None)).is_err()
     }
 
-    /// See [`Document::edit_unapplied`].
+    /// Seals a plan with many operations, without applying it. `None` leaves the edit to the usual path. See
+    /// [`Document::edit_unapplied`].
     pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
         let (_style, written) = self.planned(by)?;
         let written = written.as_ref().ok()?;
@@ -137,6 +142,7 @@ impl AutomergeDocument {
         self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
     }
 
+    /// Describes an edit whose operations follow the document's last one. Both forms of a document take this type.
     pub(super) fn request<'a>(
         &mut self,
         by: Signature<'_>,
@@ -210,6 +216,7 @@ impl AutomergeDocument {
         let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
         let mut root = if recreates { Object::default() } else { self.view() };
         let mut editing = Editing::default();
+        // While the rules of an earlier release apply, the client has read their result, so the edit starts from that.
         if !recreates && let Some(joined) = &self.joined {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
@@ -236,6 +243,8 @@ impl AutomergeDocument {
     }
 
     /// Whether an edit, or else a read of the whole document, is too slow for the engine's task.
+    ///
+    /// The edit comes with whether it recreates the document.
     pub(super) fn takes_long(&mut self, edit: Option<(&Edit, bool)>) -> bool {
         if self.is_unwritten() {
             return edit.is_some_and(|(edit, _)| is_large(edit));

@@ -4,6 +4,10 @@
 //! requests that need the document's value. A *job* is slow work that the driver runs on another thread.
 //!
 //! A damaged document is *hidden* from clients. To *salvage* it is to rebuild its log from the intact rows.
+//!
+//! A document is *quiet* while none of its writes, loads or jobs is in flight. A *compaction* replaces its older
+//! changes in memory with a snapshot. A *correction* is an edit that undoes the double effect of a retried request. A
+//! *review* is an operator's request to release or drop quarantined changes.
 
 use super::Replica;
 use super::job::Work;
@@ -109,6 +113,7 @@ impl<D: Document> Replica<D> {
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Unplaced(number) => self.replay_unplaced(key, number, now, stats),
+            // A causal token may wait for a change that was replayed, and only the content records that.
             Waiter::NoteReplays => {
                 self.open.note_replays(&key);
                 self.retained.flag_replays(&mut self.store, &self.open, key);
@@ -117,6 +122,7 @@ impl<D: Document> Replica<D> {
             Waiter::Correct => {
                 self.correct(key, now, stats);
             }
+            // The purge needs the actors of replayed changes from the content, and then goes on as a task.
             Waiter::Purge(sequence) => {
                 self.open.note_replays(&key);
                 let replayed = Some(self.open.replayed_of_tombstone(&key));
@@ -219,9 +225,10 @@ impl<D: Document> Replica<D> {
         let Self { store, open, retained, recovery, leaf, .. } = self;
         let cx = &mut RecoveryContext { store, open, retained };
         match task {
+            // The log is loaded now. If it lacks a change that a causal token awaits, look for its replay.
             Task::Check => {
-                if let Some(durable) = self.judge_awaited(key) {
-                    self.open.want_replays(key, durable);
+                if let Some(durable_changes) = self.judge_awaited(key) {
+                    self.open.want_replays(key, durable_changes);
                 }
             }
             Task::Purge { sequence, replayed } => {

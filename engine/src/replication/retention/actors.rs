@@ -7,7 +7,14 @@
 //! For example, a run creates five documents with the actors 100 to 104. After all but the third are purged, the set is
 //! `100..=101` and `103..=104`. Purging the third leaves one range.
 //!
-//! The set also carries two facts about an actor, as numbers that no actor has: see [`end_of`] and [`flag_of`].
+//! The set also replicates two other facts about an actor. Each has a *marker*: a number that is derived from the
+//! actor's, and that no actor has. A server states the fact by adding the marker to the set.
+//!
+//! | In the set | Means |
+//! |---|---|
+//! | [`number_of`] an actor | its document was purged |
+//! | [`end_of`] that number | those of its changes that the cluster lacks will never arrive |
+//! | [`flag_of`] that number | its document records replays, whose original actors a purge must look up |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -30,14 +37,14 @@ pub(crate) fn number_of(actor: &Actor) -> Option<u128> {
     Some((u128::from(node) << 64) | u128::from(suffix))
 }
 
-/// A number that no actor has. Once it is purged, the changes of `actor` that the cluster lacks will never arrive.
+/// The marker that tells causal tokens to stop waiting for changes of `actor`.
 ///
 /// Purging the actor itself would say so too, but would also remove every copy of its changes without listing them.
 pub(crate) const fn end_of(actor: u128) -> u128 {
     actor ^ (1 << 63)
 }
 
-/// Another number that no actor has. Once it is purged, the document of `actor` is known to record replays.
+/// The marker that says that the document of `actor` records replays of late edits.
 pub(crate) const fn flag_of(actor: u128) -> u128 {
     actor ^ u64::MAX as u128
 }
@@ -49,6 +56,7 @@ pub(super) struct OwnActors {
     /// Actors below this number are not used again.
     first: u64,
     next: u64,
+    /// The store raises its generation to retire all actors so far, as after it has discarded local changes.
     generation: u32,
 }
 
@@ -60,7 +68,8 @@ impl OwnActors {
         Self { node, first, next: first, generation: 0 }
     }
 
-    /// The latest actor of this run and generation that has written to the log.
+    /// The latest actor of this run and generation that has written to the log. A new `generation` first retires all
+    /// actors so far.
     pub(super) fn used_in(&mut self, log: &Log, generation: u32) -> Option<Actor> {
         if generation != self.generation {
             self.generation = generation;
@@ -167,6 +176,7 @@ impl PurgedActors {
         std::mem::take(&mut self.unsaved).into_iter().map(|first| (first, self.ranges.get(&first).copied())).collect()
     }
 
+    /// Marks the ranges that begin at `firsts` as unsaved, as after a refused write or a damaged row.
     pub(super) fn save_again(&mut self, firsts: impl IntoIterator<Item = u128>) {
         self.unsaved.extend(firsts);
     }

@@ -25,10 +25,17 @@ enum IdentifyingValue<'a> {
     Text(&'a str),
 }
 
-/// As [`align::sources`], each with whether the element is known to be unchanged. `Some(None)` if the arrays are equal.
+/// Finds where each new element comes from, like [`align::sources`].
+///
+/// | Result | Meaning |
+/// |---|---|
+/// | `None` | a new element exceeds a limit, so the flat form declines the edit |
+/// | `Some(None)` | the arrays are equal |
+/// | `Some(Some(sources))` | one source for each new element, with `true` if it is known to be unchanged |
 pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(ElementSource, bool)>>> {
-    let equal = list.children().zip(new).take_while(|(old, new)| old.equals(new, Equality::Text)).count();
-    let rest = || list.children().zip(new).skip(equal);
+    // Elements are paired by their JSON text. Arrays that differ only as `0.0` does from `-0.0` still count as equal.
+    let equal_prefix_len = list.children().zip(new).take_while(|(old, new)| old.equals(new, Equality::Text)).count();
+    let rest = || list.children().zip(new).skip(equal_prefix_len);
     if list.len() == new.len() && rest().all(|(old, new)| old.equals(new, Equality::Value)) {
         return Some(None);
     }
@@ -39,31 +46,37 @@ pub(super) fn sources(list: Subtree<'_>, new: &[Value]) -> Option<Option<Vec<(El
         &old | &repeats(new.iter().filter_map(Identifier::of))
     });
     let is_unique = |value: &Value| Identifier::of(value).is_some_and(|identifier| !repeated.contains(&identifier));
-    let pair = |(from, to): (usize, usize)| {
-        let (old, new) = (list.element(from)?, new.get(to)?);
+    let stays_if_same = |(from, to): (usize, usize)| {
+        let old = list.element(from)?;
+        let new = new.get(to)?;
         let is_equal = old.equals(new, Equality::Text);
-        let is_same = is_equal || Identifier::of_stored(old) == Identifier::of(new) && is_unique(new);
+        let is_same = is_equal || (Identifier::of_stored(old) == Identifier::of(new) && is_unique(new));
         is_same.then_some((ElementSource::Stays(from), is_equal))
     };
 
     // Pair the common start, and then the common end.
     let mut sources: Vec<(ElementSource, bool)> = Vec::with_capacity(new.len());
-    sources.extend((0..equal).map(|at| (ElementSource::Stays(at), true)));
-    sources.extend((equal..).map(|at| (at, at)).map_while(pair));
-    let head = sources.len();
-    let tail: Vec<_> = (head..list.len()).rev().zip((head..new.len()).rev()).map_while(pair).collect();
+    sources.extend((0..equal_prefix_len).map(|at| (ElementSource::Stays(at), true)));
+    sources.extend((equal_prefix_len..).map(|at| (at, at)).map_while(stays_if_same));
+    let prefix_len = sources.len();
+    let reversed_suffix: Vec<_> =
+        (prefix_len..list.len()).rev().zip((prefix_len..new.len()).rev()).map_while(stays_if_same).collect();
 
-    let (old, between) = (head..list.len() - tail.len(), &new[head..new.len() - tail.len()]);
-    if old.is_empty() || between.is_empty() {
-        sources.extend(between.iter().map(|_| (ElementSource::New, false)));
+    // Align what lies between them.
+    let old_middle = prefix_len..list.len() - reversed_suffix.len();
+    let new_middle = &new[prefix_len..new.len() - reversed_suffix.len()];
+    if old_middle.is_empty() || new_middle.is_empty() {
+        sources.extend(new_middle.iter().map(|_| (ElementSource::New, false)));
     } else {
         // The alignment writes the values as text, so their depth must be bounded.
-        between.iter().all(|value| json::check_part(value, 0).is_ok()).then_some(())?;
-        let old: Vec<Value> = old.filter_map(|at| list.element(at)).map(Subtree::value).collect();
-        let aligned = align::sources_in_part(&old, between, is_unique);
-        sources.extend(aligned.into_iter().map(|source| (source.after(head), false)));
+        if new_middle.iter().any(|value| json::check_part(value, 0).is_err()) {
+            return None;
+        }
+        let old_middle: Vec<Value> = old_middle.filter_map(|at| list.element(at)).map(Subtree::value).collect();
+        let aligned = align::sources_in_part(&old_middle, new_middle, is_unique);
+        sources.extend(aligned.into_iter().map(|source| (source.after(prefix_len), false)));
     }
-    sources.extend(tail.into_iter().rev());
+    sources.extend(reversed_suffix.into_iter().rev());
     Some(Some(sources))
 }
 

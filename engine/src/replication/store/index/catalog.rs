@@ -3,6 +3,10 @@
 //! A document's *key* is its [`DocKey`], which is a hash. Its *name* is the key that a client gives it within its
 //! collection. Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
 //! records.
+//!
+//! A key begins with the *scope tag*, eight bytes that all keys of one scope share. A collection is identified by a
+//! number. The [`Sorter`] reads a sort key as a series of 64-bit *words*, and its *groups* are the runs of entries with
+//! the same first word.
 
 use std::collections::BTreeMap;
 
@@ -28,18 +32,21 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    /// Sorting all records at once is several times faster than inserting each.
+    /// Builds all orders. Sorting all records at once is several times faster than inserting each.
     pub(super) fn new(mut records: DocumentRecords) -> Self {
         let mut sorter = Sorter::default();
         let mut superseded = sorter.sort(records.entries(), |_| true, |entry, index| words(&entry.key.0).nth(index));
         if !superseded.is_empty() {
-            // Some keys were pushed twice. A removal renumbers the last entry, so remove from the end, and sort again.
+            // Some keys have several records, of which only the last counts. A removal renumbers the last entry, so
+            // remove from the end, and sort again.
             superseded.sort_unstable();
             for number in superseded.iter().rev() {
                 records.swap_remove_superseded(*number);
             }
             return Self::new(records);
         }
+
+        // The sorter holds the result of its latest sort.
         let entries = records.entries();
         let by_key = sorter.groups().map(|(tag, numbers)| (tag, Order::from_sorted(numbers, entries))).collect();
 
@@ -65,7 +72,7 @@ impl Catalog {
     }
 
     pub(super) fn find(&self, key: &DocKey) -> Option<EntryNumber> {
-        self.by_key.get(&tag(key))?.get(key, self.records.entries())
+        self.by_key.get(&scope_tag(key))?.get(key, self.records.entries())
     }
 
     pub(super) fn get(&self, key: &DocKey) -> Option<&IndexEntry> {
@@ -74,7 +81,8 @@ impl Catalog {
 
     /// The entries of `start`'s scope whose keys are at least `start`, ascending.
     pub(super) fn keys_from(&self, start: DocKey) -> impl Iterator<Item = &IndexEntry> {
-        let numbers = self.by_key.get(&tag(&start)).map(|order| order.ascending_from(&start, self.records.entries()));
+        let numbers =
+            self.by_key.get(&scope_tag(&start)).map(|order| order.ascending_from(&start, self.records.entries()));
         numbers.into_iter().flatten().map(|number| self.entry(number))
     }
 
@@ -114,7 +122,7 @@ impl Catalog {
     pub(super) fn insert(&mut self, key: DocKey, record: &DocumentRecord) {
         let number = self.records.entries().len();
         self.records.push(key, record);
-        self.by_key.entry(tag(&key)).or_default().insert(number, self.records.entries());
+        self.by_key.entry(scope_tag(&key)).or_default().insert(number, self.records.entries());
         self.link_by_sequence(number);
         self.link_in_collection(number);
     }
@@ -147,14 +155,14 @@ impl Catalog {
         self.unlink_by_sequence(number);
         self.unlink_in_collection(number);
         let entries = self.records.entries();
-        remove_from(&mut self.by_key, tag(&entries[number].key), number, entries);
+        remove_from(&mut self.by_key, scope_tag(&entries[number].key), number, entries);
 
         // The last entry moves into the free slot, so its orders must learn its new number.
         let last = entries.len() - 1;
         if number != last {
             let IndexEntry { key, collection, deleted, .. } = &entries[last];
             self.by_sequence.renumber(last, number, entries);
-            self.by_key.entry(tag(key)).and_modify(|order| order.renumber(last, number, entries));
+            self.by_key.entry(scope_tag(key)).and_modify(|order| order.renumber(last, number, entries));
             if *deleted {
                 self.tombstones.entry(*collection).and_modify(|order| order.renumber(last, number, entries));
             } else {
@@ -206,7 +214,7 @@ impl Catalog {
 }
 
 /// The scope tag of a key, as a number.
-fn tag(key: &DocKey) -> u64 {
+fn scope_tag(key: &DocKey) -> u64 {
     words(&key.0).next().unwrap_or(0)
 }
 

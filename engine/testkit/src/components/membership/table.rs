@@ -1,4 +1,11 @@
 //! The member table follows from the updates received, and two tables agree after a sync. No timers fire.
+//!
+//! Two servers receive random gossip and force-leaves about members that exist only in that gossip. After each step, a
+//! server's table must equal a model. Then the two sync their tables, and finally one restarts.
+//!
+//! A member is *live* while it is alive or suspect, and *gone* once it has failed or left. An update is *expired* if
+//! its member has been gone for the whole retention. A server then *forgets* the member, and ignores further reports
+//! that this version of it is gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +19,12 @@ use knot_engine::{Address, Boot, Faults, Incarnation, Instant, NodeId, Random};
 use crate::components::{Checked, check};
 use crate::draw::Draw;
 
+/// Each node has a number, from which its id and record derive. The subjects of the gossip have those below this.
 const MEMBERS: usize = 9;
+/// The numbers of the two servers under test.
+const SERVERS: [usize; 2] = [100, 101];
+/// The lowest number of the nodes that send the gossip. They are in no table.
+const FIRST_SENDER: usize = 200;
 const STEPS: usize = 60;
 const ABOUT_SELF_PER_MILLE: u64 = 60;
 const EXPIRED_PER_MILLE: u64 = 80;
@@ -34,6 +46,7 @@ struct Entry {
 /// The state machine under test, beside the model of its table.
 struct Server {
     machine: Membership,
+    /// The incarnation that the model expects the server itself to have.
     incarnation: Incarnation,
     model: BTreeMap<NodeId, Entry>,
     forgotten: Vec<(NodeId, Version)>,
@@ -43,7 +56,7 @@ struct Server {
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut now = BEGIN;
-    let mut servers = [100, 101].map(|number| Server::new(draw, record(number, 1, 0), now));
+    let mut servers = SERVERS.map(|number| Server::new(draw, record(number, 1, 0), now));
     for _ in 0..STEPS {
         now = now + Duration::from_millis(draw.between(0, 4_000));
         let at = draw.index(2);
@@ -65,19 +78,19 @@ fn check_restart(draw: &mut Draw, servers: [Server; 2], now: Instant) -> Checked
     let known = sorted(first.machine.persistent());
     // The start counter includes starts that were skipped to refute gossip.
     let start = 1 + usize::try_from(first.incarnation.starts).unwrap_or(0);
-    let mut again = Server::new(draw, record(100, start, 0), now);
-    again.machine.restore(known.clone(), now);
-    let recalled = sorted(again.machine.persistent());
+    let mut restarted = Server::new(draw, record(SERVERS[0], start, 0), now);
+    restarted.machine.restore(known.clone(), now);
+    let recalled = sorted(restarted.machine.persistent());
     check!(recalled == known, known, recalled)?;
     for (record, status, _) in known {
-        let shown = again.machine.member(&record.node).map(|member| member.status);
-        let expected = if status <= Status::Suspect { Status::Suspect } else { status };
+        let shown = restarted.machine.member(&record.node).map(|member| member.status);
+        let expected = if is_live(status) { Status::Suspect } else { status };
         check!(shown == Some(expected), record.node, status, shown)?;
     }
 
-    other.machine.on_session_closed(id_of(&again), Closed::Reset, now);
-    exchange_messages([&mut again, &mut other], now);
-    let views = [&again, &other].map(|server| server.machine.view_hash());
+    other.machine.on_session_closed(id_of(&restarted), Closed::Reset, now);
+    exchange_messages([&mut restarted, &mut other], now);
+    let views = [&restarted, &other].map(|server| server.machine.view_hash());
     check!(views[0] == views[1])
 }
 
@@ -98,8 +111,9 @@ impl Server {
         Self { machine, incarnation, model: BTreeMap::new(), forgotten: Vec::new(), reported: BTreeMap::new() }
     }
 
+    /// Delivers random updates, as gossip or on a ping. The answer to a ping must show the hash of the updated table.
     fn gossip(&mut self, draw: &mut Draw, now: Instant) -> Checked {
-        let from = node(200 + draw.index(3));
+        let from = node(FIRST_SENDER + draw.index(3));
         let mut updates = Vec::new();
         for _ in 0..1 + draw.index(2) {
             let update = self.random_update(draw);
@@ -118,7 +132,7 @@ impl Server {
             matches!(action, Action::Send { to, message: Message::Ack { seq: of, view: shown, .. }, .. }
                 if *to == from && *of == seq && *shown == view)
         };
-        let actions = self.actions();
+        let actions = self.take_actions();
         check!(actions.iter().any(answers), actions)
     }
 
@@ -127,7 +141,7 @@ impl Server {
         let force = draw.chance(500);
         let expected = match self.model.get_mut(&subject) {
             None => Err(ForceLeaveError::Unknown),
-            Some(held) if held.status <= Status::Suspect && !force => Err(ForceLeaveError::Alive),
+            Some(held) if is_live(held.status) && !force => Err(ForceLeaveError::Alive),
             Some(held) => {
                 held.since = if held.status == Status::Left { held.since } else { now };
                 held.status = Status::Left;
@@ -157,15 +171,15 @@ impl Server {
         };
 
         // An expired update that supersedes an entry would need a timer to remove it, so avoid that case.
-        let is_news = |held: &Entry| held.version() != version(&record) || held.status <= Status::Suspect;
-        let is_news = self.model.get(&record.node).is_some_and(is_news);
+        let may_be_superseded = |held: &Entry| held.version() != version(&record) || is_live(held.status);
+        let may_supersede = self.model.get(&record.node).is_some_and(may_be_superseded);
         let age_s = match retention {
-            Some(retention) if !is_news && draw.chance(EXPIRED_PER_MILLE) => retention.as_secs(),
+            Some(retention) if !may_supersede && draw.chance(EXPIRED_PER_MILLE) => retention.as_secs(),
             Some(retention) => *draw.pick(&[0, 7, retention.as_secs() / 2]),
             None => 0,
         };
 
-        let accuser = draw.chance(500).then(|| node(200));
+        let accuser = draw.chance(500).then(|| node(FIRST_SENDER));
         let age_s = u32::try_from(age_s).unwrap_or(0);
         let standing = Standing { status, retired, refused: false, accuser, age_s };
         if draw.chance(700) {
@@ -216,12 +230,11 @@ impl Server {
         };
 
         // A later version wins. Within one version, the worse status wins.
-        let is_gone = standing.status > Status::Suspect;
         let is_expired = is_expired(standing);
         if let Some(held) = held {
             let old = held.version();
             let new = version(&record);
-            if is_expired && held.status > Status::Suspect && old == new {
+            if is_expired && is_gone(held.status) && old == new {
                 self.forget(update.node());
                 return;
             }
@@ -229,7 +242,7 @@ impl Server {
             if new < old || new == old && !is_worse {
                 return;
             }
-        } else if is_expired || is_gone && self.has_forgotten(update) {
+        } else if is_expired || (is_gone(standing.status) && self.has_forgotten(update)) {
             return;
         }
 
@@ -253,17 +266,19 @@ impl Server {
         !self.model.contains_key(&update.node()) && self.forgotten.iter().any(is_same)
     }
 
-    fn snapshot(&self, now: Instant) -> Vec<Update> {
-        let actual = |entry: &Entry| {
-            let is_gone = entry.status > Status::Suspect;
-            let age_s = if is_gone { u32::try_from(now.since(entry.since).as_secs()).unwrap_or(0) } else { 0 };
+    /// The whole model, as the updates that a sync would send.
+    fn model_as_updates(&self, now: Instant) -> Vec<Update> {
+        let as_update = |entry: &Entry| {
+            let age_s =
+                if is_gone(entry.status) { u32::try_from(now.since(entry.since).as_secs()).unwrap_or(0) } else { 0 };
             let standing = Standing { status: entry.status, retired: entry.retired, age_s, ..Standing::ALIVE };
             Update::Full { record: Arc::clone(&entry.record), standing }
         };
-        self.model.values().map(actual).collect()
+        self.model.values().map(as_update).collect()
     }
 
-    fn actions(&mut self) -> Vec<Action> {
+    /// Takes the machine's actions, and notes the statuses that they report.
+    fn take_actions(&mut self) -> Vec<Action> {
         let actions: Vec<Action> = std::iter::from_fn(|| self.machine.poll_action()).collect();
         for action in &actions {
             if let Action::Changed { node, to, .. } = action {
@@ -275,10 +290,13 @@ impl Server {
         actions
     }
 
+    /// Compares the table, the reported statuses and the counts by zone with the model.
     fn check(&mut self, now: Instant) -> Checked {
-        self.actions();
+        self.take_actions();
         let me = &self.machine.me().record;
         check!(me.incarnation == self.incarnation, me.incarnation, self.incarnation)?;
+
+        // The first member is the server itself.
         let members = self.machine.members().skip(1).map(|member| {
             let entry =
                 Entry { record: member.record, status: member.status, retired: !member.durable, since: member.since };
@@ -289,7 +307,7 @@ impl Server {
         let statuses: BTreeMap<NodeId, Status> = members.iter().map(|(node, entry)| (*node, entry.status)).collect();
         check!(self.reported == statuses, self.reported, statuses)?;
 
-        let live = |entry: &&Entry| entry.status <= Status::Suspect;
+        let live = |entry: &&Entry| is_live(entry.status);
         let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
         for entry in members.values().filter(live) {
             *zones.entry(&entry.record.zone).or_default() += 1;
@@ -299,11 +317,14 @@ impl Server {
     }
 }
 
+/// After a sync, both tables have the same hash, and each equals its model.
 fn check_sync(servers: &mut [Server; 2], now: Instant) -> Checked {
-    let actual = [servers[1].snapshot(now), servers[0].snapshot(now)];
-    for (at, updates) in actual.into_iter().enumerate() {
+    // In the model, each server applies the other's entries. A gone member that one has forgotten, the other forgets
+    // too.
+    let received = [servers[1].model_as_updates(now), servers[0].model_as_updates(now)];
+    for (at, updates) in received.into_iter().enumerate() {
         for update in updates {
-            if update.standing().status > Status::Suspect && servers[at].has_forgotten(&update) {
+            if is_gone(update.standing().status) && servers[at].has_forgotten(&update) {
                 servers[1 - at].forget(update.node());
             } else {
                 servers[at].apply_to_model(&update, now);
@@ -327,6 +348,7 @@ fn check_sync(servers: &mut [Server; 2], now: Instant) -> Checked {
             return Err(format!("after a sync, {node} is {:?}, expected {:?}", shown(node), expected(entry)));
         }
         check!(server.machine.is_alive(&id_of(peer)))?;
+        // The model has neither the server itself nor its peer.
         let known = server.machine.known();
         check!(known == server.model.len() + 2, known, server.model)?;
     }
@@ -342,7 +364,7 @@ fn exchange_messages(servers: [&mut Server; 2], now: Instant) {
     loop {
         let mut is_silent = true;
         for at in [0, 1] {
-            for action in servers[at].actions() {
+            for action in servers[at].take_actions() {
                 if let Action::Send { to, via: Via::Stream, message } = action
                     && to == ids[1 - at]
                 {
@@ -367,6 +389,14 @@ fn version(record: &Record) -> Version {
     (record.incarnation, record.boot)
 }
 
+fn is_live(status: Status) -> bool {
+    status <= Status::Suspect
+}
+
+fn is_gone(status: Status) -> bool {
+    !is_live(status)
+}
+
 fn is_expired(standing: &Standing) -> bool {
     let config = Config::default();
     let age = Duration::from_secs(u64::from(standing.age_s));
@@ -378,10 +408,11 @@ fn is_expired(standing: &Standing) -> bool {
 }
 
 fn node(number: usize) -> NodeId {
-    let [id @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *blake3::hash(&number.to_le_bytes()).as_bytes();
-    NodeId(id)
+    let hash = blake3::hash(&number.to_le_bytes());
+    NodeId(*hash.as_bytes().first_chunk().expect("a hash is longer than an id"))
 }
 
+/// Opens a session from `subject`, which introduces itself.
 pub(super) fn connect(server: &mut Membership, subject: &Arc<Record>) {
     server.on_session_opened(subject.node, Route::Accepted, BEGIN);
     server.handle_message(subject.node, Via::Stream, digest(subject), BEGIN);
@@ -391,6 +422,7 @@ pub(super) fn digest(subject: &Arc<Record>) -> Message {
     Message::SyncDigest { record: Arc::clone(subject), answer: false, buckets: vec![0; BUCKETS] }
 }
 
+/// The record of the node with this number, in its `start`th run.
 pub(super) fn record(number: usize, start: usize, refutations: u32) -> Record {
     let name = format!("n{number}");
     Record {

@@ -1,4 +1,11 @@
 //! Releasing and dropping quarantined changes, also on a full or failed disk.
+//!
+//! A *review* is an operator's request about such changes. A *release* validates them again, and frees those that pass.
+//! A *drop* leaves a change in quarantine, but stops counting it.
+//!
+//! The server holds a random history that includes invalid changes. The check quarantines further changes directly on
+//! its disk, as if an older version had *refused* them, so that a release has something to free. The model,
+//! `condemned`, derives from both kinds which changes must be in quarantine.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +25,9 @@ use crate::rules::{Why, condemned};
 
 const CHANGES: usize = 14;
 const REVIEWS: usize = 6;
-const WAITERS: usize = 3;
+/// A low limit on the requests that may wait for one document.
+const FEW_WAITERS: usize = 3;
+/// How long the engine refuses writes after a full disk.
 const FULL_BACKOFF: Duration = Duration::from_millis(250);
 const REFUSED_PER_MILLE: u64 = 300;
 const FULL_PER_MILLE: u64 = 200;
@@ -27,27 +36,30 @@ type Answer = Result<Vec<Reviewed>, ReviewError>;
 
 struct Reviews {
     server: TestNode,
+    /// The document under review.
     written: Generated,
     /// Changes that an older release supposedly could not apply.
     refused: BTreeSet<ChangeHash>,
     dropped: BTreeSet<ChangeHash>,
     /// Tampering with the disk leaves the quarantine counter stale until a review writes.
-    is_counted: bool,
+    is_counter_current: bool,
 }
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
-    let waiters = if draw.chance(300) { WAITERS } else { Limits::default().waiters };
+    let waiters = if draw.chance(300) { FEW_WAITERS } else { Limits::default().waiters };
     let mut server = TestNode::shuffled(draw, Limits { waiters, ..Limits::default() });
     let peer = server.connect(ZONE);
     let target = note(None, "k");
     let written = Generated::new(draw, &target, CHANGES);
     server.push(peer, &written.id, written.chunks.clone());
     let refused = refuse_some(&mut server, draw).into_iter().collect();
+
+    // This document has only valid changes, so the quarantine must never list it.
     let honest = Generated::by_two(draw, &note(None, "honest"), 2);
     let peer = server.connect(ZONE);
     server.push(peer, &honest.id, honest.chunks);
 
-    let mut reviews = Reviews { server, written, refused, dropped: BTreeSet::new(), is_counted: false };
+    let mut reviews = Reviews { server, written, refused, dropped: BTreeSet::new(), is_counter_current: false };
     for _ in 0..REVIEWS {
         let review = reviews.random_review(draw);
         reviews.check_review(draw, review)?;
@@ -60,11 +72,11 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         reviews.check()?;
     }
     for _ in 0..REVIEWS {
-        reviews.overtake(draw)?;
+        reviews.check_overlapping_reviews(draw)?;
     }
-    reviews.fill_up()?;
-    reviews.check_errors(waiters)?;
-    reviews.fail(draw)
+    reviews.check_backoff()?;
+    reviews.check_missing_and_busy(waiters)?;
+    reviews.check_storage_failure(draw)
 }
 
 /// Whether `review` applies to the change `hash`. A release without a hash applies to all changes.
@@ -105,6 +117,7 @@ impl Reviews {
         self.server.engine.review(&self.written.id, review, now)
     }
 
+    /// Runs the server until it is idle, and returns the only answer to each review.
     fn answers(&mut self, asked: &[ReadId]) -> Result<Vec<Answer>, String> {
         self.server.settle();
         let events: Vec<Event> = self.server.events.drain(..).collect();
@@ -124,8 +137,8 @@ impl Reviews {
     /// Applies `review` to the model and to the server, and compares the results.
     fn check_review(&mut self, draw: &mut Draw, review: Review) -> Checked {
         let before = condemned(&self.written.changes, |hash| self.refused.contains(hash));
-        let refused = self.refused.clone();
-        let dropped = self.dropped.clone();
+        let refused_before = self.refused.clone();
+        let dropped_before = self.dropped.clone();
         match review {
             Review::Release(_) => {
                 self.refused.retain(|hash| !is_named(review, hash));
@@ -143,11 +156,12 @@ impl Reviews {
         let sequence = self.server.engine.sequence();
         let asked = self.ask(review);
         let answer = self.answers(&[asked])?.remove(0);
-        let is_written = (&refused, &dropped) != (&self.refused, &self.dropped);
+        let is_written = (&refused_before, &dropped_before) != (&self.refused, &self.dropped);
 
         // On a full disk, only a review that writes nothing may succeed.
         if std::mem::take(&mut self.server.faults.full) {
             if answer == Err(ReviewError::DiskFull) {
+                // The disk has room again, but the backoff still refuses a retry.
                 let asked = self.ask(review);
                 let at_once = self.answers(&[asked])?.remove(0);
                 check!(at_once == answer, review, at_once)?;
@@ -155,13 +169,13 @@ impl Reviews {
             self.server.wait(FULL_BACKOFF);
             if answer == Err(ReviewError::DiskFull) {
                 // The review failed, so the model rolls back.
-                self.refused = refused;
-                self.dropped = dropped;
+                self.refused = refused_before;
+                self.dropped = dropped_before;
                 return Ok(());
             }
             check!(!is_written, review, answer)?;
         }
-        self.is_counted |= is_written;
+        self.is_counter_current |= is_written;
 
         // The answer lists the quarantined changes that the review named or freed.
         let looked_at =
@@ -195,7 +209,7 @@ impl Reviews {
         let condemned = condemned(&self.written.changes, |hash| self.refused.contains(hash));
         let counted = condemned.keys().filter(|hash| !self.dropped.contains(hash)).count() as u64;
         let actual = self.server.engine.quarantined_changes();
-        check!(actual == counted || !self.is_counted, actual, counted)?;
+        check!(actual == counted || !self.is_counter_current, actual, counted)?;
         let listed = self.server.engine.quarantined();
         let id = &self.written.id;
         let is_expected = |(listed, count): &(DocumentId, u32)| listed == id && u64::from(*count) == actual;
@@ -214,8 +228,9 @@ impl Reviews {
         Ok(())
     }
 
-    /// The first review hits a full disk and the second may overtake its trial. Memory must still match the disk.
-    fn overtake(&mut self, draw: &mut Draw) -> Checked {
+    /// Sends two releases at once, while the disk is full until the first has its answer. The document must then read
+    /// the same before and after a restart.
+    fn check_overlapping_reviews(&mut self, draw: &mut Draw) -> Checked {
         let mut refused = refuse_some(&mut self.server, draw);
         refused.retain(|hash| self.written.changes.contains_key(hash));
         self.server.faults.full = true;
@@ -223,10 +238,13 @@ impl Reviews {
         let [first, _] = [change, None].map(|change| self.ask(Review::Release(change)));
         while self.server.step() {
             let is_over = |event: &Event| matches!(event, Event::Reviewed(id, _) if *id == first);
-            self.server.faults.full &= !self.server.events.iter().any(is_over);
+            if self.server.events.iter().any(is_over) {
+                self.server.faults.full = false;
+            }
         }
         self.server.faults.full = false;
         self.server.wait(FULL_BACKOFF);
+
         let shown = self.server.read(&self.written.id);
         self.server.restart();
         let held = self.server.read(&self.written.id);
@@ -234,18 +252,20 @@ impl Reviews {
     }
 
     /// After `Full`, writes are refused for the whole backoff.
-    fn fill_up(&mut self) -> Checked {
+    fn check_backoff(&mut self) -> Checked {
         self.server.faults.full = true;
         let is_refused = self.edit_another()?;
         check!(is_refused)?;
         self.server.faults.full = false;
+
+        // Try a review and an edit in the last microsecond of the backoff, and again in the first after it.
         let moment = Duration::from_micros(1);
         self.server.wait(FULL_BACKOFF - moment);
-        for is_expected in [true, false] {
+        for is_backing_off in [true, false] {
             let asked = self.ask(Review::Release(None));
             let answer = self.answers(&[asked])?.remove(0);
             let is_refused = [answer == Err(ReviewError::DiskFull), self.edit_another()?];
-            check!(is_refused == [is_expected; 2], is_refused)?;
+            check!(is_refused == [is_backing_off; 2], is_refused)?;
             self.server.wait(moment);
         }
         Ok(())
@@ -269,25 +289,26 @@ impl Reviews {
         }
     }
 
-    fn check_errors(&mut self, waiters: usize) -> Checked {
+    /// A review fails for a missing document, for one of another zone, and beyond the limit of `waiters`.
+    fn check_missing_and_busy(&mut self, waiters: usize) -> Checked {
         let now = self.server.now;
         let asked = [ZONE, "us"].map(|zone| {
-            let nobodys = note(Some(zone), "missing");
-            self.server.engine.review(&nobodys, Review::Release(None), now)
+            let missing = note(Some(zone), "missing");
+            self.server.engine.review(&missing, Review::Release(None), now)
         });
         let answers = self.answers(&asked)?;
         let expected = [Err(ReviewError::NotFound), Err(ReviewError::NotHeldHere)];
         check!(answers == expected, answers)?;
 
-        let asked: Vec<ReadId> = (0..2 * WAITERS).map(|_| self.ask(Review::Release(None))).collect();
+        let asked: Vec<ReadId> = (0..2 * FEW_WAITERS).map(|_| self.ask(Review::Release(None))).collect();
         let answers = self.answers(&asked)?;
         let busy = answers.iter().filter(|answer| **answer == Err(ReviewError::Busy)).count();
-        let expected = (2 * WAITERS).saturating_sub(waiters);
+        let expected = (2 * FEW_WAITERS).saturating_sub(waiters);
         check!(busy == expected, busy, expected)
     }
 
     /// After a failed fsync, edits and reviews must report the failure.
-    fn fail(&mut self, draw: &mut Draw) -> Checked {
+    fn check_storage_failure(&mut self, draw: &mut Draw) -> Checked {
         self.server.faults.sync_fails = true;
         let now = self.server.now;
         let edit = EditRequest::new(self.written.id.clone(), Edit::Put(json!({ "k": draw.between(0, u64::MAX) })));
@@ -308,6 +329,7 @@ impl Reviews {
         let actual = self.server.history(&self.written.id).map(|history| history.len());
         check!(actual == Ok(self.written.chunks.len()), actual)?;
 
+        // If the first fsync of a run fails, not even the history can be read.
         self.server.begin_restart();
         self.server.faults.sync_fails = true;
         self.server.settle();

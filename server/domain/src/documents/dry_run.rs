@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use knot_api::ExactValue;
-use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl, apply_merge_patch};
+use knot_engine::documents::{
+    ACTOR_BYTES, Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl, apply_merge_patch,
+};
 use knot_engine::transfer::Scan;
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
 use knot_formats::size::check_document;
@@ -66,13 +68,14 @@ impl DryRun {
         let mut outcomes = Vec::new();
         while let Some(read) = reads.next().await {
             let (request, stored, continues, _permit) = read?;
-            let overwritten = match stored {
-                Err(ReadError::Unreadable) => overwritten_loss(handle, &request).await?,
+            // A damaged document fails a read, but some requests may replace it.
+            let remains = match stored {
+                Err(ReadError::Unreadable) => replaceable_remains(handle, &request).await?,
                 _ => None,
             };
             let moves_deadline = self.moves_deadline(handle, &request, &stored, ttl).await?;
 
-            let state = match overwritten {
+            let state = match remains {
                 Some(state) => Ok(state),
                 None => DocumentState::from_read(stored),
             };
@@ -108,11 +111,13 @@ impl DryRun {
             return Ok(false);
         }
 
-        // `Never` removes the stored deadline, unless an earlier record has done so.
+        // `Never` is a change only if there is a stored deadline to remove, and no earlier record has removed it.
         if matches!(ttl, Ttl::Never) && stored.is_ok() && !self.written.contains_key(&request.document) {
             let id = request.document.clone();
             return handle.query(move |engine, now| engine.expires_in(&id, now).is_some()).await;
         }
+
+        // These two always count as a change.
         Ok(matches!(ttl, Ttl::For(_) | Ttl::Forever))
     }
 
@@ -155,8 +160,8 @@ impl DocumentState {
     }
 }
 
-/// What is left of a document that has lost changes, if the engine lets this request replace it.
-async fn overwritten_loss(handle: &Handle, request: &EditRequest) -> Result<Option<DocumentState>, Stopped> {
+/// What is left of a damaged document that has lost changes, if the engine lets this request replace it.
+async fn replaceable_remains(handle: &Handle, request: &EditRequest) -> Result<Option<DocumentState>, Stopped> {
     let request = request.clone();
     let find = move |engine: &ServerEngine, _| engine.replaces_loss(&request).then(|| engine.stored(&request.document));
     let Some(stored) = handle.query(find).await? else { return Ok(None) };
@@ -193,9 +198,10 @@ fn apply(request: &EditRequest, before: &DocumentState, continues_creation: bool
 /// Whether the engine's own code creates a change for the request, in a new document with the value `held`.
 fn changes_scratch_copy(request: &EditRequest, held: Option<&Value>) -> Result<bool, EditError> {
     let mut scratch = AutomergeDocument::new(&request.document);
-    let actor = Actor(vec![0; 24].into());
+    let actor = Actor(vec![0; ACTOR_BYTES].into());
     if let Some(value) = held {
-        scratch.edit(&actor, &Edit::Put(value.clone()), true, Wall(0))?;
+        let starts_empty = true;
+        scratch.edit(&actor, &Edit::Put(value.clone()), starts_empty, Wall(0))?;
     }
     Ok(scratch.edit(&actor, &request.edit, held.is_none(), Wall(0))?.is_some())
 }

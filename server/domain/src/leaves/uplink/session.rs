@@ -13,6 +13,9 @@
 //!
 //! The leaf is *in doubt* from a sign that the cluster was restored from a backup until its next complete sync. A *run*
 //! is one start of a server; an unknown run may be a restored one.
+//!
+//! The status has two times, for `knot wait`. At `agreed_at`, both sides held the same documents. All writes from
+//! before `confirmed_at` have been exchanged, so that time advances even while new writes arrive.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -47,11 +50,14 @@ const CONTACT_SAVE_INTERVAL_MS: u64 = 60_000;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a busy session counts the unsent changes for the status.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+/// A backlog without progress for this long causes a warning, or ends the session if changes are unsent.
 const STALLED_AFTER: Duration = Duration::from_secs(90);
-/// These replace [`HEARTBEAT`] and the link's silence limit if the hub reports progress. The shorter limit begins with
-/// the first complete sync, so that a link that stalls for longer still gets every transfer through.
+/// Replaces [`HEARTBEAT`] if the hub reports the progress of transfers (`has_progress`).
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Replaces the link's longer limit with such a hub. It applies only after the first complete sync, so that a link that
+/// stalls for longer still gets every transfer through.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Beyond this many noted updates, the session checks all documents instead.
 const EDITED_MAX: usize = 8_192;
 /// The hub answers no comparison while the user has lost a right and the new grant is still on its way.
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
@@ -73,7 +79,7 @@ struct Comparison {
 pub(super) struct UplinkSession<'a> {
     store: &'a Store,
     connection: Connection,
-    /// The collections that the hello has named.
+    /// The collections that the first message of the session has named.
     selection: Selection,
     mirror: Mirror,
     resend: Resend,
@@ -121,6 +127,8 @@ impl<'a> UplinkSession<'a> {
         })
     }
 
+    /// Takes steps until the session ends. Between two steps, it passes on logins and reports, and sleeps if it is
+    /// idle.
     pub(super) async fn run(
         &mut self,
         server: &str,
@@ -146,6 +154,7 @@ impl<'a> UplinkSession<'a> {
                 biased;
                 Some(login) = logins.recv() => self.login(login).await?,
                 Ok(()) = reports.changed() => self.report(&mut reports).await?,
+                // No request is open, so a response is an error.
                 received = self.connection.receive() => if received?.is_some() {
                     return Err(unexpected());
                 },
@@ -185,7 +194,8 @@ impl<'a> UplinkSession<'a> {
             self.apply_grant().await?;
         }
         if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.has_unsent_changes() {
-            // A full disk may have refused the record of a confirmation. No event reports that.
+            // A change counts as unsent again if a full disk has refused to store its confirmation. No event reports
+            // that, so check all documents.
             self.edited = None;
         }
 
@@ -237,13 +247,13 @@ impl<'a> UplinkSession<'a> {
         if self.connection.is_grant_new {
             return Ok(true);
         }
-        let has_compared = self.compare().await?;
+        let has_compared_batch = self.compare().await?;
 
         if self.connection.is_grant_new {
             return Ok(true);
         }
-        let has_synced = self.backlog.advance(&mut self.connection).await?;
-        Ok(has_resent || has_compared || has_synced)
+        let has_transferred = self.backlog.advance(&mut self.connection).await?;
+        Ok(has_resent || has_compared_batch || has_transferred)
     }
 
     /// Pings if it is time, or if the hub waits for a request. Returns the time of a ping whose pong proves that all
@@ -486,8 +496,8 @@ impl<'a> UplinkSession<'a> {
         self.store.monitor.observed().last_contact = Some(now);
         self.store.monitor.set_warning(Warning::Copied, self.connection.is_copied);
 
-        // A pong says either that another leaf has this node key, or whether all members understand changes that keep
-        // a deadline. It has no room for both.
+        // `keeps_deadlines` says that all members understand changes that keep a deadline. A pong has no room for that
+        // if it reports another leaf with this node key (`is_copied`), so the stored value then stays.
         let keeps_deadlines = self.connection.keeps_deadlines;
         if !self.connection.is_copied && self.store.state.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
             self.store.state.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();

@@ -22,8 +22,9 @@ use crate::leaves::wire::{Creation, LastPush};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Saved {
-    /// The configured server that `servers` belong to.
+    /// The configured URL under which the leaf has learnt `servers`.
     pub(crate) origin: String,
+    /// The URLs of the cluster's servers.
     pub(crate) servers: Vec<String>,
     pub(crate) cluster: Option<ClusterId>,
     /// The digest of the token of the last session or sign-out.
@@ -51,7 +52,7 @@ pub(crate) struct Saved {
     /// Runs of servers that were in the cluster when it held all that the leaf held. A restore from a copy of the data
     /// folder leaves no trace but a new run.
     pub(crate) synced_runs: Vec<Boot>,
-    /// All members of the cluster understood a change that says it keeps the deadline.
+    /// Whether all members understand changes that keep a document's deadline. Earlier releases do not.
     pub(crate) keeps_deadlines: bool,
     /// An author of the API token's record, by which the cluster can tell a purged token from a lost one.
     pub(crate) token_actor: Option<Vec<u8>>,
@@ -59,21 +60,25 @@ pub(crate) struct Saved {
     pub(crate) last_push: Option<LastPush>,
     /// The highest number that a refused change has had.
     pub(crate) last_refused: u64,
-    /// Where the edits of the entry `last_refused` come from, as long as they may still be there.
+    /// Where the edits of the entry `last_refused` come from. The leaf first lists edits as refused, and then removes
+    /// them there. After a crash between the two, it finds them still in place, and withdraws the entry.
     pub(super) last_source: Option<Source>,
-    /// The [creations](crate::leaves::uplink::creations) that a pull may have dropped.
+    /// The unsent [creations](crate::leaves::uplink::creations) of documents that a pull may have dropped. The leaf
+    /// reports the dropped ones, so that an old copy of its folder cannot repeat them.
     pub(crate) creations: BTreeSet<Creation>,
 }
 
 /// What holds edits before they are listed as refused.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Source {
+    /// The unsent changes of a document with this etag.
     Document { id: DocumentId, etag: String },
+    /// The engine's unplaced edit with this number.
     Unplaced(u64),
 }
 
 impl Saved {
-    /// Whether a document that the leaf lacks was also absent from the cluster.
+    /// Whether the first sync of the collection is complete. Until then, a missing document may exist in the cluster.
     pub(crate) fn has_fetched(&self, collection: &str) -> bool {
         self.fetched.as_ref().is_some_and(|fetched| fetched.matches(collection))
             && !self.incomplete.contains(collection)

@@ -23,7 +23,8 @@ pub(super) struct ScenarioArgs {
 pub(super) fn perform(args: &ScenarioArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
     if args.json && selection.is_swarm() {
-        // The selected scenario is only the swarm's shrinkable form, so convert its file instead.
+        // A run of `knot-sim swarm` has settings and requests that `selection.scenario` cannot hold. Its TOML file has
+        // them all, so convert that.
         let file: toml::Table = selection.to_toml(&selection.scenario)?.parse().unwrap_or_default();
         print_json(&file)?;
     } else if args.json {

@@ -3,6 +3,17 @@
 //! `quiet` is the time since the last fault, start or stop. Once it exceeds the bound for an event, each *observer*
 //! must have the right entry for the *subject* of that event. `here` is the observer's process, and `there` is the
 //! subject's.
+//!
+//! The bounds come from [`Timing`]:
+//!
+//! | The subject has | Bound | Its entry must then be |
+//! |---|---|---|
+//! | started or moved | `start`, or the tighter `start_with_running_seed` | alive, with its current addresses |
+//! | left | `leave` | left |
+//! | died on a host that refuses connections | `refusal` | failed |
+//! | lost power | `silence` | failed |
+//!
+//! A *view* is one server's member table. A *seed* is here a server through which the others join.
 
 use std::time::Duration;
 
@@ -29,6 +40,7 @@ const MANY_DOWN: usize = 3;
 /// Identifies one server's state, as far as this check depends on it.
 #[derive(Debug, PartialEq, Eq)]
 struct ViewKey {
+    /// How often the server has started.
     start: u32,
     moved_at: Instant,
     view_hash: u64,
@@ -36,7 +48,7 @@ struct ViewKey {
 
 #[derive(Debug, Default)]
 pub(super) struct Propagation {
-    /// The state at the last complete check; lets unchanged states be skipped.
+    /// The state when the bounds had last passed with no entry overdue. The check is skipped while it stays the same.
     complete: Option<Vec<ViewKey>>,
 }
 
@@ -63,6 +75,7 @@ impl Propagation {
             stale = overdue(cluster, quiet.saturating_sub(timing.missed_gossip()), &timing);
         }
 
+        // Once a start and a power cut would both be known everywhere, all views must be equal.
         if stale.is_empty() && quiet >= timing.start() + timing.silence() {
             let views: Vec<(usize, u64)> = (0..cluster.nodes.len())
                 .filter_map(|node| Some((node, cluster.active(node)?.engine.view_hash())))
@@ -196,6 +209,8 @@ fn many_are_down<D: Document>(cluster: &Cluster<D>) -> bool {
     cluster.nodes.iter().filter(|node| node.running.is_none()).count() >= MANY_DOWN
 }
 
+/// Whether the subject has been down for so long that its entry must have expired.
+///
 /// A restart resets a server's expiry timer, so expiry is due only if some server has run since before the crash.
 fn is_due_to_be_forgotten<D: Document>(
     cluster: &Cluster<D>,
@@ -204,13 +219,14 @@ fn is_due_to_be_forgotten<D: Document>(
     timing: &Timing,
 ) -> bool {
     let retention = if end.left_gracefully { timing.config.left_retention } else { timing.config.failed_retention };
-    let noticed = timing.silence() + timing.spread() + AGE_STEP;
-    let reported = timing.start_with_running_seed() + timing.round();
-    let remembers = |node: usize| cluster.active(node).is_some_and(|here| here.since + SETTLED <= end.at);
+    let time_to_detect = timing.silence() + timing.spread() + AGE_STEP;
+    let time_to_inform_restarted = timing.start_with_running_seed() + timing.round();
+    let has_run_since_before_end =
+        |node: usize| cluster.active(node).is_some_and(|here| here.since + SETTLED <= end.at);
     !many_are_down(cluster)
-        && quiet >= reported
-        && cluster.now.since(end.at) >= retention + noticed + reported
-        && (0..cluster.nodes.len()).any(remembers)
+        && quiet >= time_to_inform_restarted
+        && cluster.now.since(end.at) >= retention + time_to_detect + time_to_inform_restarted
+        && (0..cluster.nodes.len()).any(has_run_since_before_end)
 }
 
 /// Whether some active seed had already run for [`SETTLED`] at the time `by`.

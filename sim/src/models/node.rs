@@ -2,6 +2,9 @@
 //!
 //! A [`Node`] is the machine, with its active faults. A [`Running`] is its current process, with the requests that it
 //! has not answered yet. `now` is the true time, and `local` is the time on the clock of the machine.
+//!
+//! An *image* is the rows of a disk. A *wake* is the event that fires the engine's timers. `Faults` are the engine's
+//! planted bugs, and unrelated to the faults of the machine.
 
 mod clock;
 
@@ -28,12 +31,17 @@ pub(crate) const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 /// The share of node ids placed in the first or last of the buckets by which servers compare member tables, to expose
 /// off-by-one errors.
 const EDGE_PER_MILLE: u64 = 200;
-/// Key numbers for those two buckets. Precomputed, because the search takes as long as a short run.
+/// For each of those two buckets, which draws of the random stream "edges" give a key in it: one for each of the first
+/// eight servers. They are precomputed, because the search takes as long as a short run.
 const EDGES: [[usize; 8]; 2] =
     [[33, 169, 255, 297, 349, 374, 444, 448], [464, 792, 821, 840, 1_029, 1_090, 1_127, 1_146]];
 
 /// The share of runs in which some servers behave like earlier releases.
 const MIXED_VERSIONS_PER_MILLE: u64 = 300;
+
+/// With early snapshots, a document gets one at this many changes in memory, and keeps only the latest few.
+const EARLY_SNAPSHOT_CHANGES: usize = 6;
+const EARLY_SNAPSHOT_KEPT_CHANGES: usize = 2;
 
 /// What a run's drivers do about stored values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,7 +227,7 @@ pub(crate) struct Node<D: Document> {
     /// Whether documents get a snapshot after only a few changes.
     compacts: bool,
     pub(crate) values: ValueUse,
-    /// In this run, some servers exchange no hints, like earlier releases.
+    /// In this run, some servers repair only by comparing sums, like earlier releases.
     mixes_versions: bool,
     /// When the disk was last restored or replaced.
     pub(crate) restored: Instant,
@@ -232,7 +240,9 @@ pub(crate) struct Node<D: Document> {
     starts: u32,
     /// Whether the last process shut down cleanly.
     clean: bool,
+    /// Draws the node key, also for each replacement of the machine.
     keys: Draw,
+    /// Draws the random seed of each process.
     draw: Draw,
 }
 
@@ -281,6 +291,8 @@ impl<D: Document> Node<D> {
     }
 
     /// Starts a process and returns the image that it read.
+    ///
+    /// It joins a cluster of `nodes` servers; with 0, it dials none.
     ///
     /// # Panics
     /// If one is running, or the engine rejects its own data.
@@ -334,7 +346,7 @@ impl<D: Document> Node<D> {
             engine.retain(retention, self.clock.read(now));
         }
         if self.compacts {
-            engine.compact_after(6, 2);
+            engine.compact_after(EARLY_SNAPSHOT_CHANGES, EARLY_SNAPSHOT_KEPT_CHANGES);
         }
         if self.values != ValueUse::Never {
             engine.keep_values();

@@ -90,7 +90,7 @@ impl Shape {
 /// Leaves time for the servers to join.
 pub(super) const FAULTS_BEGIN_MS: u64 = 3_000;
 const FAULTS_BEGIN_TINY_MS: u64 = 700;
-/// Roughly one probe cycle.
+/// The unit of time in plots: roughly one probe cycle.
 const UNIT_MS: u64 = 1_000;
 const UNIT_TINY_MS: u64 = 250;
 const PACE: Pace = Pace { gaps_ms: [600, 2_000, 6_000], reserve_ms: 1_000 };
@@ -160,6 +160,7 @@ fn without_events(seed: u64, shape: &Shape, quiet_at_ms: u64) -> Scenario {
         format: FORMAT,
         seed,
         document: shape.document,
+        // Encrypting datagrams slows a run down, and only the faults that corrupt them need it.
         sealed: shape.profile != Profile::Calm && Draw::new(seed, "sealed").chance(150),
         hasty: shape.needs_fast_timers(),
         administrators: false,
@@ -180,10 +181,13 @@ fn without_events(seed: u64, shape: &Shape, quiet_at_ms: u64) -> Scenario {
 }
 
 fn disk(seed: u64) -> DiskSpec {
-    let commit_max_us = *Draw::new(seed, "disk").pick(&[300, 2_000, 20_000]);
-    let is_fast = commit_max_us == 300;
+    const FAST_COMMIT_US: u64 = 300;
+    const UNLIMITED: usize = 0;
+
+    let commit_max_us = *Draw::new(seed, "disk").pick(&[FAST_COMMIT_US, 2_000, 20_000]);
+    let is_fast = commit_max_us == FAST_COMMIT_US;
     let commits_each_batch = is_fast && Draw::new(seed, "batches").chance(COMMITS_EACH_PER_MILLE);
-    DiskSpec { commit_min_us: 60, commit_max_us, batches_max: usize::from(commits_each_batch) }
+    DiskSpec { commit_min_us: 60, commit_max_us, batches_max: if commits_each_batch { 1 } else { UNLIMITED } }
 }
 
 /// The kind of bulk load that suits the run, or `None` if it must have none.
@@ -205,7 +209,8 @@ fn bulk_load(scenario: &Scenario, length: Option<Length>, plot: Option<Plot>) ->
     })
 }
 
-/// Draws [`Scenario::core`]. It is usually empty; otherwise it has server 0, which is a seed, and at least one more.
+/// Draws [`Scenario::core`]. It is usually empty; otherwise it has server 0, through which the others join, and at
+/// least one more.
 fn core(seed: u64, profile: Profile, count: usize) -> Vec<usize> {
     let mut draw = Draw::new(seed, "core");
     if profile == Profile::Calm || count < 4 || !draw.chance(150) {

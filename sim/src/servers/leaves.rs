@@ -1,6 +1,8 @@
-//! A preset of the swarm: three servers, and the leaves of three users who lose and regain rights.
+//! Runs `knot-sim leaves`: three servers, and the leaves of three users who lose and regain rights.
 //!
 //! The servers have a calm period in the middle, in which they must trim history while one leaf is away.
+//!
+//! `Preset::Leaves` draws the run from a seed. This module adds the choice of a planted bug.
 
 use knot_engine::Fault;
 
@@ -40,6 +42,8 @@ pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
 }
 
 impl Sabotage {
+    /// Where the bug is planted: in the engine, which calls it a `Fault`, or by the *swarm*, which is the code that
+    /// sets up the machines and plays their clients.
     pub(crate) fn planted(self) -> PresetBugs {
         match self {
             Self::RightsKept => PresetBugs::from_swarm(PlantedBug::RightsKept),

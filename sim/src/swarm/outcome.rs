@@ -1,4 +1,8 @@
-//! Judges a run at any level.
+//! Judges a finished run: passes the clients' [`History`] to the checkers, and adds their verdicts to the report.
+//!
+//! A [`Swarm`] is the input of the run. It is *plain* if it only wraps an ordinary scenario, whose operations have
+//! their own checker. A [`Promise`] is one guarantee. Each *case* in which it applies has held, is broken, or is
+//! *excused*, for example by a lost disk.
 //!
 //! The documents called *notes* hold secrets that rights protect. An edit is *listed* if a server reports it as
 //! unplaced, or a leaf as refused.
@@ -19,6 +23,7 @@ use crate::results::report::Report;
 pub(crate) struct Outcome {
     pub(crate) report: Report,
     pub(crate) cases: BTreeMap<Promise, Cases>,
+    /// The pairs of features that have applied to one document, which measure the coverage of a campaign.
     pub(crate) pairs: BTreeSet<Pair>,
     /// The number of unplaced and refused edits at the end.
     pub(crate) listed: usize,
@@ -38,11 +43,14 @@ impl Outcome {
             return Self { report, cases: verdicts.cases, pairs: BTreeSet::new(), listed: 0, notes: 0 };
         }
 
-        let end = history.settled();
-        report.settled_us = end.map(|end| end.at.as_micros().saturating_sub(swarm.scenario.quiet_at().as_micros()));
+        // There is a final state only if the cluster has converged after the faults.
+        let final_state = history.settled();
+        report.settled_us =
+            final_state.map(|end| end.at.as_micros().saturating_sub(swarm.scenario.quiet_at().as_micros()));
         count_steps(&mut report, history);
         timeline::add(&mut report.recording, swarm, history, lines);
 
+        // The cases of `Promise::Kept` are the acknowledged edits.
         let kept = verdicts.cases.get(&Promise::Kept).cloned().unwrap_or_default();
         let account = &mut report.account;
         account.kept = kept.held;
@@ -54,8 +62,8 @@ impl Outcome {
             report,
             cases: verdicts.cases,
             pairs: features::pairs(swarm, history),
-            listed: end.map_or(0, |end| end.listed.len()),
-            notes: end.map_or(0, |end| end.notes.len()),
+            listed: final_state.map_or(0, |end| end.listed.len()),
+            notes: final_state.map_or(0, |end| end.notes.len()),
         }
     }
 }

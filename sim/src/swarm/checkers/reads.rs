@@ -7,6 +7,10 @@
 //!
 //! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again. An edit is *listed*
 //! if a server reports it as unplaced, or a leaf as refused.
+//!
+//! A *lookup* is a read of a document together with the machine's listed edits. Each check ends in one of three
+//! verdicts: the promise *holds*, it is *breached*, or a named cause *excuses* the failure. `token_of` is the index of
+//! the write whose causal token a request has sent.
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, name};
 use crate::scenario::{Fault, FaultKind};
@@ -83,8 +87,8 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
     // Without a final state, nothing proves that the edit is not listed.
     let Some(end) = history.settled() else { return Some(LISTED) };
 
-    // A peer that has adopted a base since the agreement keeps the write as a pending edit, until its author replays
-    // it.
+    // `Promise::Status` applies once a machine has reported that it agreed with its peers. If it has adopted a base
+    // since then, it keeps the write as a pending edit, until the author replays it.
     let may_be_pending = promise == Promise::Status;
     let is_listed =
         lookup.listed.iter().flatten().any(|entry| (!entry.is_pending || may_be_pending) && entry.has(step));
@@ -115,7 +119,10 @@ fn is_replay_refused(swarm: &Swarm, step: &Step, lookup: &Lookup) -> bool {
     lookup.lists(step) && swarm.scenario.faults.iter().any(fills_disk)
 }
 
-/// An increment returns a total that has its digit, and a rate limit never fails because its last window has ended.
+/// Checks that the total in the answer to an increment includes that increment. Each mark adds to its own digit of the
+/// counter, so the total shows this.
+///
+/// `Verb::Count` is an increment that must start an expired document again, so it may never get 410 Gone.
 fn check_total(write: &Write, verdicts: &mut Verdicts) {
     let step = &write.step;
     let Some(reply) = &write.reply else { return };

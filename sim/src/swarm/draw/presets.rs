@@ -1,4 +1,15 @@
-//! Campaigns that dwell on one feature. Their request options are drawn as in any other.
+//! The *presets*: campaigns that dwell on one feature. Each turns a seed into a [`Swarm`], the whole input of one run.
+//!
+//! A preset creates the machines, adds faults that end by `quiet_at_ms`, and then adds the requests, or *steps*.
+//! Servers have the lowest numbers, and leaves follow. An *absence* keeps machines away from the cluster, and its
+//! [`Episode`] says when.
+//!
+//! | Call | Meaning |
+//! |---|---|
+//! | `requests.add`, `add_plain` | adds a step with random options, such as an idempotency key, or without any |
+//! | `requests.add_mix` | adds a step at each of the times, with a random verb, document and machine |
+//! | `requests.times(n)`, `times_in(period, n)` | draws times that are `n` ms apart on average |
+//! | `draw.chance(n)` | is true `n` times in a thousand |
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 //!
@@ -22,7 +33,11 @@ const SERVERS: usize = 3;
 const FIRST_LEAF: usize = SERVERS;
 /// In this period the servers have no faults, so they trim while the first leaf is offline.
 const CALM_MS: Range<u64> = 24_000..45_000;
+/// The leaves of the preset `away`.
+const AWAY_LEAVES: usize = 2;
 const ABSENCES: usize = 3;
+/// Stands for `quiet_at_ms` until the faults are drawn, from which it then follows.
+const QUIET_AT_UNKNOWN: u64 = 0;
 /// The time between two absences.
 const RECOVERY_MS: u64 = 9_000;
 /// How long the leaf of the preset `expiry` is offline: longer than a document with a deadline keeps its history.
@@ -70,7 +85,8 @@ pub(super) fn grants(seed: u64) -> Swarm {
 
 /// The preset `away`: three servers and two leaves, with one absence after another.
 pub(super) fn away(seed: u64) -> Swarm {
-    let mut swarm = machines(seed, Topology { servers: SERVERS, leaves: 2, zones: &["gb"] }, 0);
+    let mut swarm =
+        machines(seed, Topology { servers: SERVERS, leaves: AWAY_LEAVES, zones: &["gb"] }, QUIET_AT_UNKNOWN);
     shorten_retention(&mut swarm, &mut Draw::new(seed, "retention"));
 
     let mut at_ms = SET_UP_MS + 4_000;
@@ -129,7 +145,7 @@ fn add_episode_requests(
         }
     }
 
-    // Clients delete those jobs before the machine returns with them again.
+    // After a return, clients delete those jobs. The machine then restores the same disk, and returns with them again.
     for period_ms in returned {
         let times = requests.times_in(period_ms.start + 2_000..period_ms.start + 4_000, 50);
         requests.add_mix(&[Verb::Delete], jobs, times);
@@ -153,7 +169,7 @@ fn add_recreated_job(requests: &mut Requests<'_>, backup: &Step, job: &Target) {
 #[must_use]
 pub fn absences(seed: u64) -> Vec<Absence> {
     let draw = &mut Draw::new(seed, "absences");
-    (0..ABSENCES).map(|_| absences::absence(draw, SERVERS, SERVERS + 2)).collect()
+    (0..ABSENCES).map(|_| absences::absence(draw, SERVERS, SERVERS + AWAY_LEAVES)).collect()
 }
 
 /// The preset `expiry`: leases, while one server after another has a fault. Some seeds have more servers than a mesh,
@@ -174,6 +190,7 @@ pub(super) fn expiry(seed: u64) -> Swarm {
 
     let mut requests = Requests::new(&swarm);
     leases::add_leases(&mut requests);
+    // Servers 0 and 1 each keep one lease alive throughout the run.
     leases::add_lasting(&mut requests, 0);
     leases::add_lasting(&mut requests, 1);
     for leaf in swarm.leaves() {
@@ -218,7 +235,7 @@ pub(super) fn retries(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "retries");
     let servers = *draw.pick(&[2, 3, 3]);
     let leaves = *draw.pick(&[0, 0, 1]);
-    let mut swarm = machines(seed, Topology { servers, leaves, zones: &["gb"] }, 0);
+    let mut swarm = machines(seed, Topology { servers, leaves, zones: &["gb"] }, QUIET_AT_UNKNOWN);
 
     let at_ms = SET_UP_MS + 2_000;
     let outlasts_retention = seed % 2 == 1;
@@ -255,10 +272,12 @@ fn with_leaves(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "leaves");
     let mut swarm = machines(seed, Topology { servers: SERVERS, leaves: 3, zones: &["gb", "gb", "us"] }, 55_000);
     swarm.settings.other_users = 2;
-    if seed % 4 != 3 {
+    let has_short_retention = seed % 4 != 3;
+    if has_short_retention {
         shorten_retention(&mut swarm, draw);
     }
     if draw.chance(300) {
+        // The leaves get a lossy link with a latency of 150 ms.
         let link = |zone| LinkSpec { loss_per_mille: 20, ..LinkSpec::new(LEAF_ZONE, zone, 150_000) };
         swarm.scenario.network.links = ["gb", "us"].map(link).into();
     }
@@ -279,7 +298,8 @@ fn with_leaves(seed: u64) -> Swarm {
 /// Draws a fault of one server within the period. Only a fault before [`CALM_MS`] can restore an old disk.
 fn server_fault(draw: &mut Draw, swarm: &Swarm, period_ms: Range<u64>) -> Fault {
     let node = draw.index(SERVERS);
-    let kinds = if period_ms.start < CALM_MS.start { 4 } else { 3 };
+    let may_restore = period_ms.start < CALM_MS.start;
+    let kinds = if may_restore { 4 } else { 3 };
     let kind = match draw.index(kinds) {
         0 => FaultKind::Crash { node, power: draw.chance(500), moves: false },
         1 => FaultKind::Stop { node, moves: false },
@@ -313,7 +333,7 @@ fn add_leaf_faults(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm, node
 fn leaf_fault(draw: &mut Draw, swarm: &Swarm, node: usize) -> Vec<FaultKind> {
     match draw.index(8) {
         0 | 1 => vec![isolation(swarm, node)],
-        // Sleep: connections die silently, and the wall clock jumps ahead at the end. turmoil cannot stop timers.
+        // Sleep: connections die silently, and the wall clock jumps ahead at the end. The simulator cannot stop timers.
         2 => vec![isolation(swarm, node), FaultKind::HalfOpen { node }, FaultKind::Clock { node, offset_s: -3_600 }],
         3 => vec![FaultKind::Reset { node }],
         4 => vec![FaultKind::Crash { node, power: true, moves: true }],

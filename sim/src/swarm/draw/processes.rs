@@ -15,8 +15,8 @@ use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, SPACES, Settings, St
 /// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
-    /// Version 0.1.0 has no expiry, idempotency keys, causal tokens, queries or grants. It merges by other rules, and may
-    /// have no leaves.
+    /// Version 0.1.0 has no expiry, idempotency keys, causal tokens, queries or grants. It merges by other rules, and
+    /// may have no leaves.
     First,
     /// Later versions lack `recreate`, `conflicts` and shares, and have bugs where late edits meet other features.
     Second,

@@ -58,7 +58,9 @@ impl From<SyntaxError> for ApiError {
 pub(super) fn describe(error: &RequestError) -> ErrorParts {
     let (status, error, hint) = match error {
         RequestError::Json(error) => return parts(StatusCode::BAD_REQUEST, error.to_string(), error.hint.clone()),
-        RequestError::Import(Problem { error, hint }) => return (StatusCode::BAD_REQUEST, error.clone(), hint.clone()),
+        RequestError::Import(Problem { error, hint }) => {
+            return ErrorParts { status: StatusCode::BAD_REQUEST, message: error.clone(), hint: hint.clone() };
+        }
         RequestError::UriTooLong => (
             StatusCode::URI_TOO_LONG,
             format!("the path and query exceed {URI_BYTES_MAX} bytes"),

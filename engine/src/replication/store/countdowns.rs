@@ -1,17 +1,20 @@
-//! What a record knows about the lifetimes of its heads. `docs/decisions/expiry.md` states the laws.
+//! Derives when a document expires from its heads. `docs/decisions/expiry.md` states the laws.
 //!
 //! A change can record a *lifetime*, which is a time to live. A node that stores the change starts a *countdown* for it
 //! in its own uptime. A document's *deadline* is the end of the last countdown of its *live heads*: the heads of
 //! its log without the quarantined changes.
 //!
-//! An edit that only keeps a deadline is *overruled* by a concurrent change that has set or removed it. The other edits
-//! are *standing*, and only their countdowns count.
+//! A patch without a TTL repeats the deadline that its author knew. A concurrent change that has set or removed the
+//! deadline *overrules* such an edit. The other edits are *standing*, and only their countdowns count.
 //!
-//! For example, A sets a TTL of an hour, while B patches the document and so keeps its old deadline, a minute away.
-//! After the merge, B's edit is overruled, and the document has an hour.
+//! An edit also wins against a concurrent delete, and so revives the document. The delete stays a head, and can then
+//! carry the deadline of its branch. For example, B patches a document that has a minute left:
 //!
-//! A countdown's *origin* is the change that set the deadline; later changes that keep the deadline share it. An edit
-//! *overrides* a concurrent delete, and so *revives* the document.
+//! | Meanwhile, A | After the merge, the document has |
+//! |---|---|
+//! | patches it too | the same minute |
+//! | sets a TTL of an hour | that hour, because B's patch is overruled |
+//! | sets that TTL, and a client deletes the document | a new hour, counted for the delete |
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +26,8 @@ use crate::time::Wall;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Countdown {
     change: ChangeHash,
-    /// Names the change that has set the deadline, as [`Lifetime::keeps`] does.
+    /// The start of the hash of the change that has set the deadline. Changes that repeat the deadline name it in
+    /// [`Lifetime::keeps`], and so share an origin.
     origin: u64,
     /// This node's uptime when it stored the first change of that origin. The author wrote it no later.
     started_ms: u64,
@@ -50,7 +54,7 @@ pub(crate) struct Deadline {
     pub(crate) due_ms: u64,
     /// The deadline by the members' clocks. `None` unless every countdown has such an end.
     pub(crate) ends: Option<Wall>,
-    /// The longest time to live that was requested.
+    /// The longest time to live that was requested: the greatest `full_ms` of the countdowns.
     pub(crate) ttl_ms: u64,
     /// The origin of the countdowns. If they have several, their sum serves as the id of the combined deadline.
     pub(crate) origin: u64,
@@ -161,16 +165,17 @@ impl CountdownSelection<'_> {
             if let Some(countdown) = self.countdown_of(head) {
                 countdowns.push(countdown);
             } else if let Some(left_s) = self.log.continued_s(head) {
-                // The edit lost its countdown while it was overruled. It stands again, and still removes no deadline.
+                // The edit repeats a deadline that had `left_s` to go. An earlier selection dropped its countdown as
+                // overruled, but none of the current heads overrules it.
                 lapsed.push((head, left_s));
             } else {
                 untimed.push(*head);
             }
         }
 
-        // If no edit has a countdown, use those of the overridden deletes. Failing that, restart the lapsed ones.
+        // If no edit has a countdown, use those of concurrent deletes. Failing that, restart the lapsed ones.
         if countdowns.is_empty() && !self.edits.is_empty() {
-            countdowns.extend(self.deletes.iter().filter_map(|delete| self.countdown_of_overridden(delete)));
+            countdowns.extend(self.deletes.iter().filter_map(|delete| self.countdown_from_delete(delete)));
         }
         if countdowns.is_empty() {
             countdowns.extend(lapsed.into_iter().filter_map(|(head, left_s)| self.restart(head, left_s)));
@@ -213,9 +218,11 @@ impl CountdownSelection<'_> {
         self.known.iter().chain(self.new)
     }
 
-    /// The countdown that a revived document gets from a delete. An expiry counts as a countdown that has ended. A
-    /// deadline that a client has deleted starts again.
-    fn countdown_of_overridden(&self, delete: &ChangeHash) -> Option<Countdown> {
+    /// The countdown that a revived document gets from the delete that has lost.
+    ///
+    /// After an expiry, it has already ended: an edit without a TTL is no renewal, so the document must expire again.
+    /// After a client's delete, a TTL that the edit has not seen starts again.
+    fn countdown_from_delete(&self, delete: &ChangeHash) -> Option<Countdown> {
         if self.log.is_expiry(delete) {
             return Some(Countdown::new(*delete, Lifetime::ENDED, 0));
         }

@@ -6,12 +6,20 @@
 //! for example, is a delete and a copy for Automerge. Its note says that the copy is only a copy, and that its position
 //! is the element's new position.
 //!
-//! The note is a string that the last but one operation sets and the last one deletes.
+//! A document thus has two trees of values. The *plain* tree ignores notes, as Automerge does. The *merged* tree follows
+//! them, and serves reads. A *role* says what one operation does in the merged tree. Moving `x` to the end of `[x, y]`
+//! writes this:
 //!
-//! Those two use the *scratch field*, the top-level field with the empty name. A *role* is what the note says about one
-//! operation. *Merged* values are those that a reader of notes sees. An operation's *predecessors* are the values that
-//! it overwrites in Automerge. A *marker* is the new list position of a moved element, and insertions with one
-//! *identity* read as one element.
+//! | Operation in the plain tree | The note | Effect in the merged tree |
+//! |---|---|---|
+//! | insert `x` after `y` | the roles `Copy` and `Move` | The original `x` gets a new position. |
+//! | delete the first `x` | `ignores_preds` | None. |
+//!
+//! Each list element has a hash as its *identity*. If two servers insert the same identity, the merged tree shows one
+//! element, which then has several insertions.
+//!
+//! The note is a string that the last but one operation sets and the last one deletes. Both use the *scratch field*,
+//! the top-level field with the empty name.
 
 use data_encoding::BASE64_NOPAD;
 use serde::de::DeserializeOwned;
@@ -35,7 +43,8 @@ const COMPRESSION_MAX: usize = 255;
 pub(super) struct Note {
     /// The document was deleted, and the change creates it again.
     pub(super) recreates: bool,
-    /// Predecessors are not overwritten, unless they are in `overwrites`.
+    /// An operation's *predecessors* are the values that it overwrites in the plain tree. If this is set, they stay in
+    /// the merged tree, unless they are in `overwrites`.
     pub(super) ignores_preds: bool,
     /// The merged values that the change overwrites, besides the predecessors of its operations.
     pub(super) overwrites: Vec<Id>,
@@ -50,21 +59,24 @@ pub(super) struct Note {
 /// An operation means what it means in Automerge, unless it has one of the first three roles.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum OpRole {
-    /// The value belongs to this target.
+    /// The merged tree stores the value at this target. For example, the operation writes into the copy of a moved
+    /// object, and this target lies in the original.
     Put(Target),
-    /// The value only shows these values to Automerge readers, the winner first.
+    /// The value exists only in the plain tree, where it stands for these merged values, the winner first.
     Copy(Vec<Id>),
     /// The operation adds to this merged counter.
     Increment { counter: Id, by: i64 },
-    /// The operation's id becomes a marker at `to` for the element with these insertions.
+    /// Moves the element that `insertions` have created to `to`. The operation's id names the new position, which
+    /// replaces those of the earlier moves in `supersedes`.
     Move { insertions: Vec<Id>, supersedes: Vec<Id>, to: Target },
-    /// The inserted position only shows this position to Automerge readers.
+    /// Like `Copy`, for a list position: the inserted one stands for this position of the merged tree.
     Shows(Id),
-    /// The element's identity is [`Digest::following`], with this attempt.
+    /// The inserted element's identity is the hash of its left neighbour's identity, its value and this number: see
+    /// [`Digest::following`]. The author raises the number until the identity is unique in the list.
     Follows(u32),
     /// The inserted element has this identity.
     Identity(Digest),
-    /// The value overwrites itself, so it is listed as a conflict but never wins or unites.
+    /// The value is only listed as the loser of a conflict. This preserves a conflict that an earlier release found.
     Loses,
 }
 
@@ -117,6 +129,7 @@ impl Note {
         ]
     }
 
+    /// The ids of all operations that the note names.
     pub(super) fn references(&self) -> impl Iterator<Item = Id> {
         self.overwrites.iter().copied().chain(self.roles.iter().flat_map(|(_, role)| role.references()))
     }

@@ -1,8 +1,11 @@
 //! Keeps this node's place in the spanning tree of each scope, and tells its neighbours.
 //!
 //! A *report* tells a peer how far the members have come in the stability rounds. In a large cluster, reports cannot
-//! list every member. They carry *tallies*, which sum up many members, up a [tree](super::tree) to the member at its
-//! *top* and down again. A *branch* is the part of a report that concerns the tree, and differs for each receiver.
+//! list every member. They carry *tallies* instead: the sum of some members' ids, with the lowest round among them.
+//! Tallies add up along a [tree](super::tree) to the member at its *top*, which sends the total down again.
+//!
+//! A *branch* is the part of a report that differs for each receiver. It holds the sender's route to the top, with the
+//! tally of its subtree for its parent, or the total for a child.
 
 use std::time::Duration;
 
@@ -60,7 +63,9 @@ impl Trees {
         }
     }
 
-    /// Chooses this node's parent, and returns the peers whose branch differs from the last that they were sent.
+    /// Chooses this node's parent and, at the top, records the round that all members have reached.
+    ///
+    /// Returns the peers whose branch differs from the last that they were sent.
     pub(super) fn update(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -72,10 +77,13 @@ impl Trees {
         let Some(state) = cx.replica.scope_state(scope) else { return Vec::new() };
 
         tree.retain(|peer| cx.sessions.of(peer).is_some());
+
+        // An earlier release sends no tallies. The tree spreads that news, so that the members go back to lists.
         let borders_earlier_release = peers.iter().any(|(_, session)| !knows_trees(cx, *session));
         tree.choose_parent(cx.node, state.rounds(), borders_earlier_release);
 
-        // Only at the top is this the tally of all members. Elsewhere the replica ignores it.
+        // The top has no parent to send it the total, so each node reports its own subtree to itself. The replica
+        // accepts that tally only if it covers all members, which it does only at the top.
         let own = Report { all: Some(tree.subtree(cx.node, state.rounds())), ..Report::default() };
         cx.replica.collect(scope, cx.node, &own, now);
 
@@ -127,6 +135,9 @@ impl Trees {
     }
 
     /// Sends one report to `peers`. Each peer that takes part in the tree also gets its branch.
+    ///
+    /// `root` is the digest of the scope's documents, and `purged` that of its purged actors. `list` has the rounds
+    /// that are reported member by member.
     pub(super) fn send_with_branches(
         &mut self,
         cx: &mut Context<'_, impl Document>,

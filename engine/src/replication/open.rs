@@ -13,24 +13,35 @@
 //!     `----------' |                                       | the content is wanted
 //!   rows replaced  |         trial, compaction or request  v
 //!                  `-- Ready --------------------------> InJob
-//!   evicted, or no       ^                                 |
-//!   longer true          `----------- verdict -------------'
+//!   evicted or           ^                                 |
+//!   dropped              `----------- verdict -------------'
 //! ```
 //!
 //! A *job* is work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the job
 //! that first applies a peer's changes, and so verifies them.
 //!
 //! A new document goes from `Absent` straight to `Ready`. Content is dropped, also while it is in a job, if a change in
-//! it is quarantined in favour of a rival, or the disk refuses its batch. A [`Task`] starts only while the document is
-//! quiet: `Absent` or `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
+//! it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
 //!
-//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests. A queued
-//! request is a *waiter*. An operator's review of quarantined changes overtakes incoming changes, and so does a request
-//! that has waited for two trials. The task that ends healing waits for incoming changes. [`Documents::next_step`] says
-//! which may go on.
+//! A [`Task`] starts only while the document is *quiet*: `Absent` or `Ready`, with all its writes durable. Only a task
+//! that rebuilds the stored rows then enters `Rewriting`.
 //!
-//! A *task* is maintenance of the stored log, such as a trim or a purge. An *orphan* is a change whose dependencies
-//! have not arrived. *Compaction* replaces old changes in memory with a snapshot.
+//! Three [`queue`]s wait on a document, in this order of priority:
+//!
+//! | Queue | Holds | Exception to the order |
+//! |---|---|---|
+//! | tasks | maintenance of the stored log, such as a trim | the task that ends healing waits for incoming changes |
+//! | incoming | changes from peers | |
+//! | waiters | requests | an operator's *review* of the quarantine overtakes incoming changes |
+//!
+//! A waiter also overtakes incoming changes once it has waited for two trials, which `trials_awaited` counts.
+//!
+//! The replica advances a document in a loop. [`Documents::begin_step`] says whether anything waits,
+//! [`Documents::next_step`] chooses the queue, and [`Documents::next_request`] readies the content for a waiter.
+//! [`Documents::settle`] follows the last step.
+//!
+//! An *orphan* is a change whose dependencies have not arrived. *Compaction* replaces old changes in memory
+//! with a snapshot.
 
 pub(crate) mod admit;
 pub(crate) mod append;
@@ -304,7 +315,8 @@ impl<D: Document> Documents<D> {
         assert!(open.is_ready() && open.unapplied.is_empty(), "a request sees only current content");
 
         if open.needs_preparation(store) {
-            // Incoming changes must wait for the job, or they would outdate its result.
+            // Incoming changes must wait for the job, or they would outdate its result. At this count, `next_step`
+            // admits none.
             open.trials_awaited = TRIALS_AWAITED_MAX;
             let update = self.compact_if_due(store, key).or_else(|| self.begin_update(store, &key, None));
             return update.map_or(RequestStep::Blocked, RequestStep::Trial);

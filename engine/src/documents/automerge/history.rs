@@ -3,12 +3,13 @@
 //! A vector clock for every change would cost changes times authors. Most changes have seen everything that was applied
 //! before them, so a [`VectorClock`] stores its index in the order of application and only the exceptions.
 //!
-//! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
-//! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
-//! deleted life, while a concurrent creation does not.
-//!
 //! For example, a1, b1 and a2 are applied in this order, and a2 has not seen b1. The clock of a2 has the index 3, and
 //! one exception: none of b's changes.
+//!
+//! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
+//! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
+//! deleted life, while a concurrent creation does not. If a deletes the document while b edits it, b's head
+//! still continues the first life. If b instead deletes it and creates it again, only the second life shows.
 //!
 //! A *stamp* is a change's clock with its lives. The *cut* is the point up to which a snapshot replaces the changes,
 //! and the *genesis* is the implicit first change. Edits of an earlier release have no *note*, the record of what their
@@ -26,7 +27,8 @@ use crate::identity::ChangeHash;
 /// The causal order of the applied changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct History {
-    /// `None` for a change before the cut that later changes name only beside one of its descendants.
+    /// The stamp of each known change. A change before the cut needs none if every later change that depends on it also
+    /// depends on one of its descendants, whose stamp covers it.
     #[serde(with = "indexed")]
     stamps: BTreeMap<ChangeHash, Option<Arc<Stamp>>>,
     authors: BTreeMap<Author, Authorship>,
@@ -35,18 +37,19 @@ pub(super) struct History {
     heads: Vec<ChangeHash>,
     /// The number of changes since the cut, which is also the index of the latest.
     applied: u32,
+    /// The greatest operation counter of all applied changes.
     last_op: u32,
 }
 
 /// The applied changes of one author.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Authorship {
-    /// The index of each change, and the progress that it made.
+    /// The index of each change, and the prefix that ends with it.
     changes: Vec<(u32, AuthorPrefix)>,
     latest: ChangeHash,
 }
 
-/// A prefix of one author's changes.
+/// A prefix of one author's changes, named by the sequence number and the last operation counter of its last change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct AuthorPrefix {
     pub(super) seq: u64,
@@ -66,6 +69,7 @@ pub(super) struct VectorClock {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) author: Author,
+    /// The author's changes up to and including this one.
     pub(super) progress: AuthorPrefix,
     /// The change and its ancestors.
     pub(super) clock: VectorClock,
@@ -108,7 +112,7 @@ impl History {
         for kept in cut.kept() {
             let progress = AuthorPrefix { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
             let author = author(&kept.actor)?;
-            if history.latest(&author) < progress {
+            if history.applied_prefix(&author) < progress {
                 history.authors.insert(author, Authorship { changes: vec![(0, progress)], latest: kept.hash });
             }
             history.stamps.insert(kept.hash, None);
@@ -153,7 +157,7 @@ impl History {
 
     /// The sequence number of each author's last change.
     pub(super) fn last_changes(&self) -> impl Iterator<Item = (Author, u64)> {
-        self.authors.keys().map(|author| (*author, self.latest(author).seq))
+        self.authors.keys().map(|author| (*author, self.applied_prefix(author).seq))
     }
 
     /// The greatest operation counter of these changes and their ancestors.
@@ -165,7 +169,7 @@ impl History {
     pub(super) fn next(&self, author: &Author) -> (u64, Vec<ChangeHash>) {
         let own = self.authors.get(author).map(|authorship| authorship.latest);
         let deps: BTreeSet<ChangeHash> = self.heads.iter().copied().chain(own).collect();
-        (self.latest(author).seq + 1, deps.into_iter().collect())
+        (self.applied_prefix(author).seq + 1, deps.into_iter().collect())
     }
 
     /// The dependencies that no other dependency has seen. `None` if one is unknown.
@@ -191,8 +195,9 @@ impl History {
         // The change can lack only what all parents lack, so the authors that the latest one may lack suffice.
         if let Some(latest) = parents.iter().map(|parent| &parent.clock).max_by_key(|clock| clock.index) {
             for author in self.unseen_authors(latest) {
-                let seen = parents.iter().map(|parent| self.progress(&parent.clock, author)).max().unwrap_or_default();
-                if seen.seq < self.latest(author).seq {
+                let seen =
+                    parents.iter().map(|parent| self.seen_prefix(&parent.clock, author)).max().unwrap_or_default();
+                if seen.seq < self.applied_prefix(author).seq {
                     behind.insert(*author, seen);
                 }
             }
@@ -202,7 +207,7 @@ impl History {
 
     /// Whether a change with this clock and sequence number continues its author's changes.
     pub(super) fn is_next(&self, clock: &VectorClock, author: &Author, seq: u64) -> bool {
-        self.latest(author).seq + 1 == seq && !clock.behind.contains_key(author)
+        self.applied_prefix(author).seq + 1 == seq && !clock.behind.contains_key(author)
     }
 
     /// Records an applied change. The stamp's clock must come from [`History::clock_after`].
@@ -227,7 +232,7 @@ impl History {
     /// Whether the clock includes an applied operation.
     pub(super) fn sees(&self, clock: &VectorClock, id: Id) -> bool {
         // A snapshot of an earlier release holds operations whose author has no change.
-        !self.authors.contains_key(&id.author) || self.progress(clock, &id.author).last_op >= id.counter
+        !self.authors.contains_key(&id.author) || self.seen_prefix(clock, &id.author).last_op >= id.counter
     }
 
     /// Whether every applied change is this one or its ancestor.
@@ -250,13 +255,13 @@ impl History {
 
     /// Whether `other` is the same change as `one`, or an ancestor of it.
     fn covers(&self, one: &Stamp, other: &Stamp) -> bool {
-        self.progress(&one.clock, &other.author).seq >= other.progress.seq
+        self.seen_prefix(&one.clock, &other.author).seq >= other.progress.seq
     }
 
     /// Whether `life` was created after a delete of `earlier`.
     pub(super) fn replaces(&self, life: &Life, earlier: &Life) -> bool {
         let is_recreation = life.root.counter > 0 && life.root > earlier.root;
-        is_recreation && self.progress(&life.clock, &earlier.root.author).seq >= earlier.seq
+        is_recreation && self.seen_prefix(&life.clock, &earlier.root.author).seq >= earlier.seq
     }
 
     pub(super) fn head_stamps(&self) -> Vec<Arc<Stamp>> {
@@ -281,10 +286,11 @@ impl History {
 
     /// The same set of changes once all applied ones have index 0: each author that it lacks becomes an exception.
     fn clock_at_cut(&self, clock: &VectorClock) -> VectorClock {
-        let behind = self.unseen_authors(clock).map(|author| (*author, self.progress(clock, author))).collect();
+        let behind = self.unseen_authors(clock).map(|author| (*author, self.seen_prefix(clock, author))).collect();
         VectorClock { index: 0, behind }
     }
 
+    /// An estimate of the memory in use, in bytes.
     pub(super) fn weight(&self) -> usize {
         const CHANGE_BYTES: usize = 240;
         const AUTHOR_BYTES: usize = 200;
@@ -302,7 +308,7 @@ impl History {
     }
 
     /// How many of the author's changes the clock includes.
-    fn progress(&self, clock: &VectorClock, author: &Author) -> AuthorPrefix {
+    fn seen_prefix(&self, clock: &VectorClock, author: &Author) -> AuthorPrefix {
         if let Some(progress) = clock.behind.get(author) {
             return *progress;
         }
@@ -312,7 +318,7 @@ impl History {
         changes[..seen].last().map(|(_, progress)| *progress).unwrap_or_default()
     }
 
-    fn latest(&self, author: &Author) -> AuthorPrefix {
+    fn applied_prefix(&self, author: &Author) -> AuthorPrefix {
         let latest = self.authors.get(author).and_then(|authorship| authorship.changes.last());
         latest.map(|(_, progress)| *progress).unwrap_or_default()
     }

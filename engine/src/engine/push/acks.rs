@@ -1,8 +1,11 @@
-//! Edits awaiting acknowledgements from peers.
+//! Holds back the answer to an edit until as many peers hold it as the client has asked for.
+//!
+//! Edits that were pushed together form a *group*. Their push consists of *frames*, each with a number, `seq`. An edit
+//! leaves its group with an answer once enough peers count, or at its deadline. The group ends with its last edit.
 //!
 //! A peer counts once it has acknowledged every frame of a push on the session that carried it. Other acknowledgements
-//! may refer to a previous run. A peer also counts if it reports an equal root by stream, which covers lost sessions
-//! and edits that changed nothing.
+//! may refer to a previous run. A peer also counts if it reports an equal root on a peer session, which covers lost
+//! sessions and edits that changed nothing.
 //!
 //! An equal root proves only that the peer holds what this node holds now. If the cluster refuses an edit as late, this
 //! node drops it too. So roots do not count for a document while it awaits a replay, nor once it has unplaced edits.
@@ -21,7 +24,7 @@ use crate::time::Instant;
 #[derive(Debug)]
 struct Group {
     scope: Scope,
-    frames: BTreeMap<u64, Sent>,
+    frames: BTreeMap<u64, Sessions>,
     /// Acknowledged frames per peer.
     held: BTreeMap<NodeId, BTreeSet<u64>>,
     waiting: Vec<PendingEdit>,
@@ -42,7 +45,7 @@ struct PendingEdit {
 }
 
 /// The sessions that carried a frame.
-type Sent = BTreeSet<SessionId>;
+type Sessions = BTreeSet<SessionId>;
 
 #[derive(Debug)]
 pub(super) struct PendingAcks {
@@ -62,104 +65,112 @@ impl PendingAcks {
         Self { frames: BTreeMap::new(), groups: BTreeMap::new(), deadlines: BTreeSet::new(), count: 0, faults }
     }
 
-    pub(super) fn add(&mut self, scope: &Scope, frames: BTreeMap<u64, Sent>, edits: Vec<DurableEdit>, now: Instant) {
+    /// Starts a group for `edits`, which were pushed in `frames`.
+    pub(super) fn add(
+        &mut self,
+        scope: &Scope,
+        frames: BTreeMap<u64, Sessions>,
+        edits: Vec<DurableEdit>,
+        now: Instant,
+    ) {
         let Some((&group, _)) = frames.first_key_value() else { return };
         self.frames.extend(frames.keys().map(|seq| (*seq, group)));
         assert!(!edits.is_empty(), "only the answer to its last edit removes a group");
         self.count += edits.len();
 
         let waiting: Vec<PendingEdit> = edits.into_iter().map(|edit| PendingEdit::new(edit, now)).collect();
-        self.deadlines.extend(waiting.iter().map(|wait| (wait.deadline, group)));
+        self.deadlines.extend(waiting.iter().map(|edit| (edit.deadline, group)));
         let replaced =
             self.groups.insert(group, Group { scope: scope.clone(), frames, held: BTreeMap::new(), waiting });
         assert!(replaced.is_none(), "the number of a frame never repeats");
     }
 
-    /// Records peers that already hold a new frame.
+    /// Counts `holders` as having acknowledged `seq`, which must be the only frame of its group.
     pub(super) fn add_holders(&mut self, seq: u64, holders: Vec<NodeId>) {
-        if let Some(group) = self.frames.get(&seq).and_then(|number| self.groups.get_mut(number)) {
+        if let Some(group) = self.frames.get(&seq).and_then(|group_id| self.groups.get_mut(group_id)) {
             group.held.extend(holders.into_iter().map(|peer| (peer, BTreeSet::from([seq]))));
         }
     }
 
     /// Records that another session carried the frame.
     pub(super) fn sent(&mut self, seq: u64, session: SessionId) {
-        let group = self.frames.get(&seq).and_then(|number| self.groups.get_mut(number));
+        let group = self.frames.get(&seq).and_then(|group_id| self.groups.get_mut(group_id));
         if let Some(sent) = group.and_then(|group| group.frames.get_mut(&seq)) {
             sent.insert(session);
         }
     }
 
     /// Handles an acknowledgement and returns the completed edits.
-    pub(super) fn handle_ack(&mut self, seq: u64, session: SessionId, by: NodeId) -> Vec<(EditId, Edited)> {
-        let Some(&number) = self.frames.get(&seq) else { return Vec::new() };
-        let Some(group) = self.groups.get_mut(&number) else { return Vec::new() };
+    pub(super) fn handle_ack(&mut self, seq: u64, session: SessionId, peer: NodeId) -> Vec<(EditId, Edited)> {
+        let Some(&group_id) = self.frames.get(&seq) else { return Vec::new() };
+        let Some(group) = self.groups.get_mut(&group_id) else { return Vec::new() };
         if !group.frames.get(&seq).is_some_and(|sent| sent.contains(&session)) {
             return Vec::new();
         }
-        group.held.entry(by).or_default().insert(seq);
-        self.complete_acknowledged(number)
+        group.held.entry(peer).or_default().insert(seq);
+        self.complete_acknowledged(group_id)
     }
 
     /// Handles an equal root and returns the completed edits.
     pub(super) fn handle_equal_root(
         &mut self,
         scope: &Scope,
-        by: NodeId,
+        peer: NodeId,
         awaiting_replay: &BTreeSet<&DocumentId>,
     ) -> Vec<(EditId, Edited)> {
         let mut advanced = Vec::new();
-        for (number, group) in &mut self.groups {
-            if group.scope == *scope && group.count_equal_root(by, awaiting_replay) {
-                advanced.push(*number);
+        for (group_id, group) in &mut self.groups {
+            if group.scope == *scope && group.count_equal_root(peer, awaiting_replay) {
+                advanced.push(*group_id);
             }
         }
         sometimes!("held by who is in step", !advanced.is_empty());
 
         let mut answers = Vec::new();
-        for number in advanced {
-            answers.extend(self.complete_acknowledged(number));
+        for group_id in advanced {
+            answers.extend(self.complete_acknowledged(group_id));
         }
         answers
     }
 
+    /// Call when edits of the document were listed as unplaced. Further equal roots do not count for its waiting edits.
     pub(super) fn handle_unplaced(&mut self, document: &DocumentId) {
-        for wait in self.groups.values_mut().flat_map(|group| &mut group.waiting) {
-            wait.may_be_unplaced |= wait.document == *document;
+        for edit in self.groups.values_mut().flat_map(|group| &mut group.waiting) {
+            edit.may_be_unplaced |= edit.document == *document;
         }
     }
 
     /// Completes the edits of a group that enough peers hold.
-    fn complete_acknowledged(&mut self, number: u64) -> Vec<(EditId, Edited)> {
-        let Some(group) = self.groups.get_mut(&number) else { return Vec::new() };
+    fn complete_acknowledged(&mut self, group_id: u64) -> Vec<(EditId, Edited)> {
+        let Some(group) = self.groups.get_mut(&group_id) else { return Vec::new() };
         let acknowledged = group.acknowledged();
-        let itself = 0;
-        planted!(self.faults, CountsItself, let itself = 1);
-        let held_by = |wait: &PendingEdit| wait.held_by(&acknowledged) + itself;
+        let wrongly_counted = 0;
+        planted!(self.faults, CountsItself, let wrongly_counted = 1);
+        let held_by = |edit: &PendingEdit| edit.held_by(&acknowledged) + wrongly_counted;
 
-        let (met, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
-            group.waiting.drain(..).partition(|wait| wait.needed <= held_by(wait));
-        sometimes!("wait met", !met.is_empty());
-        sometimes!("wait met for some", !met.is_empty() && !waiting.is_empty());
+        let (replicated, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
+            group.waiting.drain(..).partition(|edit| edit.needed <= held_by(edit));
+        sometimes!("wait met", !replicated.is_empty());
+        sometimes!("wait met for some", !replicated.is_empty() && !waiting.is_empty());
         group.waiting = waiting;
-        self.answer(number, met, held_by)
+        self.answer(group_id, replicated, held_by)
     }
 
     /// Completes the edits whose deadline has passed, with the holders that they have so far.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<(EditId, Edited)> {
         let mut answers = Vec::new();
-        while let Some((deadline, number)) = self.deadlines.first().copied()
+        while let Some((deadline, group_id)) = self.deadlines.first().copied()
             && deadline <= now
         {
             self.deadlines.pop_first();
-            let Some(group) = self.groups.get_mut(&number) else { continue };
+            let Some(group) = self.groups.get_mut(&group_id) else { continue };
             let acknowledged = group.acknowledged();
 
-            let (late, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
-                group.waiting.drain(..).partition(|wait| wait.deadline <= now);
-            sometimes!("wait timed out", !late.is_empty());
+            let (timed_out, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
+                group.waiting.drain(..).partition(|edit| edit.deadline <= now);
+            sometimes!("wait timed out", !timed_out.is_empty());
             group.waiting = waiting;
-            answers.extend(self.answer(number, late, |wait| wait.held_by(&acknowledged)));
+            answers.extend(self.answer(group_id, timed_out, |edit| edit.held_by(&acknowledged)));
         }
         answers
     }
@@ -167,35 +178,35 @@ impl PendingAcks {
     /// Builds the answers to edits that were taken out of a group, and removes the group once it is empty.
     fn answer(
         &mut self,
-        number: u64,
-        waits: Vec<PendingEdit>,
-        count: impl Fn(&PendingEdit) -> usize,
+        group_id: u64,
+        edits: Vec<PendingEdit>,
+        count_holders: impl Fn(&PendingEdit) -> usize,
     ) -> Vec<(EditId, Edited)> {
-        self.count -= waits.len();
-        for wait in &waits {
-            self.deadlines.remove(&(wait.deadline, number));
+        self.count -= edits.len();
+        for edit in &edits {
+            self.deadlines.remove(&(edit.deadline, group_id));
         }
 
-        let Some(group) = self.groups.get(&number) else { return Vec::new() };
+        let Some(group) = self.groups.get(&group_id) else { return Vec::new() };
         if group.waiting.is_empty() {
             for frame in group.frames.keys() {
                 self.frames.remove(frame);
             }
-            self.groups.remove(&number);
+            self.groups.remove(&group_id);
             assert!(self.groups.is_empty() == (self.count == 0), "each group has a waiting edit");
             assert!(self.groups.is_empty() == self.frames.is_empty(), "frames leave with their group");
         } else {
             let remaining = group.waiting.as_slice();
             planted!(self.faults, SharedDeadlineLost, let remaining = &[]);
             // A remaining edit may share a deadline that was just removed.
-            self.deadlines.extend(remaining.iter().map(|wait| (wait.deadline, number)));
+            self.deadlines.extend(remaining.iter().map(|edit| (edit.deadline, group_id)));
         }
 
-        let answer = |wait: PendingEdit| {
-            let held_by = count(&wait);
-            (wait.id, Edited { held_by, replicated: held_by >= wait.needed, ..wait.edited })
+        let answer = |edit: PendingEdit| {
+            let held_by = count_holders(&edit);
+            (edit.id, Edited { held_by, replicated: held_by >= edit.needed, ..edit.edited })
         };
-        waits.into_iter().map(answer).collect()
+        edits.into_iter().map(answer).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -215,10 +226,10 @@ impl Group {
         }
 
         let mut has_gained = false;
-        for wait in &mut self.waiting {
-            let is_covered = !wait.may_be_unplaced && !awaiting_replay.contains(&wait.document);
+        for edit in &mut self.waiting {
+            let is_covered = !edit.may_be_unplaced && !awaiting_replay.contains(&edit.document);
             if is_covered {
-                has_gained |= wait.equal.insert(peer);
+                has_gained |= edit.equal.insert(peer);
             }
         }
         has_gained

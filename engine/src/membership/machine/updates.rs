@@ -13,6 +13,15 @@
 //!
 //! An update's *standing* is the status that it claims, with its accuser and age. A *brief* update leaves the record
 //! out. To *install* a state is to write it into the table, and to *contest* a failure is to probe the member first.
+//!
+//! The file has four parts, in this order:
+//!
+//! | Starts at | Handles |
+//! |---|---|
+//! | `on_peer_update` | a claim about another member: ignore, contest or install it |
+//! | `on_own_update` | a claim about this node: outbid (*refute*) or disown it, or yield to a duplicate process |
+//! | `on_gossip_due` | sending queued updates to a few members |
+//! | `compare_view` | a sync: A sends its hashes, B the buckets that differ, and A its own side of those |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +48,7 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 /// The least time between two syncs with one member.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Consecutive differing views that trigger a sync.
-const DIFFERS_MIN: u8 = 3;
+const DIFFERING_VIEWS_MIN: u8 = 3;
 
 impl Membership {
     pub(super) fn apply_all(&mut self, from: NodeId, updates: Vec<Update>, now: Instant) {
@@ -80,7 +89,7 @@ impl Membership {
         let held = entry.version();
         let claimed = state.version();
 
-        // A restart resets the retention timers, so the sender may know better that this one has run out.
+        // A restart resets the retention timers, so trust a sender that says that the member is due for reaping.
         if self.is_past_retention(&standing) && !entry.is_live() && claimed == held {
             sometimes!("told to forget");
             if state.retired {
@@ -160,7 +169,8 @@ impl Membership {
                 let is_newer = known.is_none_or(|entry| entry.version() < claimed);
                 if is_newer && let Some(entry) = self.core.table.get_mut(&from) {
                     sometimes!("news of a stranger");
-                    entry.link_mut().differing_views = DIFFERS_MIN;
+                    // Make the next differing view from the sender start a sync.
+                    entry.link_mut().differing_views = DIFFERING_VIEWS_MIN;
                     self.mesh.request_sync();
                 }
                 None
@@ -188,6 +198,7 @@ impl Membership {
     fn send_reaped(&mut self, to: NodeId, state: &MemberState, standing: Standing) {
         let retired = self.departures.get(&state.record.node).is_none();
         let status = if retired { Status::Left } else { standing.status };
+        // The greatest age is past any retention, so the receiver reaps the member.
         let standing = Standing { status, age_s: u32::MAX, retired, ..standing };
         self.send_on_both_transports(to, vec![to_update(&state.record, standing, Detail::Brief)]);
     }
@@ -229,11 +240,11 @@ impl Membership {
             return;
         }
 
-        let is_alive = self.core.me.record_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
-        planted!(self.core.faults, DoubleIgnored, let is_alive = false);
-        let yields = is_alive && boot > self.core.me.record.boot;
-        planted!(self.core.faults, FencedAtOnce, let yields = true);
-        if yields {
+        let is_duplicate_running = self.core.me.record_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
+        planted!(self.core.faults, DoubleIgnored, let is_duplicate_running = false);
+        let must_fence = is_duplicate_running && boot > self.core.me.record.boot;
+        planted!(self.core.faults, FencedAtOnce, let must_fence = true);
+        if must_fence {
             sometimes!("fenced");
             self.core.phase = Phase::Fenced;
             self.core.timers.clear();
@@ -406,7 +417,7 @@ impl Membership {
         link.differing_views = if differs { link.differing_views.saturating_add(1) } else { 0 };
 
         let has_just_synced = link.synced_at.is_some_and(|synced| now.since(synced) < SYNC_INTERVAL);
-        if link.differing_views >= DIFFERS_MIN && link.opened_at.is_some() && !has_just_synced && running {
+        if link.differing_views >= DIFFERING_VIEWS_MIN && link.opened_at.is_some() && !has_just_synced && running {
             sometimes!("views differ");
             self.send_digest(from, true, now);
         }
@@ -472,7 +483,8 @@ impl Membership {
             return;
         }
 
-        // A refutation may have overtaken this message.
+        // The member is behind the table. Challenge it: send it the held version to outbid. Repeat that if it may only
+        // seem behind, because its own refutation has overtaken this message.
         let may_be_overtaken =
             held.incarnation.starts == claimed.incarnation.starts && held.incarnation.refutations < u32::MAX;
         let was_challenged = entry.link().challenged == Some(held);
@@ -484,6 +496,7 @@ impl Membership {
             return;
         }
 
+        // The member has not outbid the challenge, so it disowns the held version.
         self.core.stats.disowned += 1;
         self.install(MemberState { record, status: Status::Alive, retired: false }, Standing::ALIVE, now);
         if let Some(entry) = self.core.table.get_mut(&from) {

@@ -3,6 +3,11 @@
 //! A token *covers* a state of a document by naming its etag and its *dots*: the actor and sequence number of each
 //! head. A replica *holds* that state if it has the same etag, or else every dot. Only the log knows the dots, so both
 //! questions may start a load, and the caller then asks again.
+//!
+//! 1. [`Replica::cover`] issues a token, and [`Replica::holds`] checks one. Without the log, each enters its question
+//!    in [`AwaitedDots`], starts the load and returns false.
+//! 2. Once the log is in memory, [`Replica::judge_awaited`] stores the answers.
+//! 3. The repeated call uses a stored answer if the document's index position, `record.sequence`, is still the same.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +29,8 @@ const SEARCHED_CHANGES_MAX: usize = 64;
 /// At this many awaited entries, all are forgotten. The tokens that still wait add theirs again.
 const AWAITED_MAX: usize = 16_384;
 
-/// The dots that tokens wait for. Each is judged as soon as its log has loaded, because a busy cache evicts the log
-/// before the token's next look.
+/// The dots that tokens wait for. Each is looked up as soon as its log has loaded, because a busy cache evicts the log
+/// before the caller asks again.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedDots {
     /// For tokens that are being checked: each document, actor and sequence number that one waits for. Once the dot is
@@ -46,7 +51,7 @@ enum Covered {
 }
 
 impl AwaitedDots {
-    fn add_heads(&mut self, key: DocKey) {
+    fn await_heads(&mut self, key: DocKey) {
         if self.heads.len() >= AWAITED_MAX {
             self.heads.clear();
         }
@@ -57,7 +62,7 @@ impl AwaitedDots {
         self.heads.get(&key).is_some_and(Option::is_none)
     }
 
-    fn note_heads(&mut self, key: DocKey, position: u64, dots: Vec<Dot>) {
+    fn record_heads(&mut self, key: DocKey, position: u64, dots: Vec<Dot>) {
         self.heads.insert(key, Some((position, dots)));
     }
 
@@ -65,7 +70,7 @@ impl AwaitedDots {
         self.heads.get(&key)?.as_ref().filter(|(at, _)| *at == position).map(|(_, dots)| dots.clone())
     }
 
-    fn add(&mut self, key: DocKey, dots: &[Dot]) {
+    fn await_dots(&mut self, key: DocKey, dots: &[Dot]) {
         if self.sought.len() >= AWAITED_MAX {
             self.sought.clear();
         }
@@ -79,7 +84,7 @@ impl AwaitedDots {
         dots.map(|(&(_, actor, seq), _)| Dot { actor, seq }).collect()
     }
 
-    fn note_held(&mut self, key: DocKey, dot: &Dot, position: u64) {
+    fn record_held(&mut self, key: DocKey, dot: &Dot, position: u64) {
         self.sought.insert((key, dot.actor, dot.seq), Some(position));
     }
 
@@ -105,7 +110,7 @@ impl<D: Document> Replica<D> {
             Covered::Nothing => return true,
             Covered::State(etag, dots) => (etag, dots),
             Covered::NeedsLog => {
-                self.awaited.add_heads(key);
+                self.awaited.await_heads(key);
                 self.load_log(key, now, stats);
                 return false;
             }
@@ -128,7 +133,7 @@ impl<D: Document> Replica<D> {
         let record = if self.index().is_hidden(&key) { None } else { self.index().record(&key) };
         let log = self.cached_log(&key);
 
-        // One change takes less room than the heads that concurrent edits have added since.
+        // Prefer the edit's own dot. It makes a smaller token than the heads that concurrent edits have added since.
         if let Some(edited) = edited {
             if let Some(record) = &record
                 && let Some(log) = log
@@ -180,7 +185,7 @@ impl<D: Document> Replica<D> {
         let mut holds_all = true;
         for dot in &state.dots {
             let Some(is_held) = self.holds_dot(&key, dot) else {
-                self.awaited.add(key, &state.dots);
+                self.awaited.await_dots(key, &state.dots);
                 self.load_log(key, now, stats);
                 return false;
             };
@@ -191,7 +196,7 @@ impl<D: Document> Replica<D> {
         }
 
         // A change that the log lacks may have been replayed, which only the content records.
-        self.awaited.add(key, &state.dots);
+        self.awaited.await_dots(key, &state.dots);
         if self.open.want_replays(key, record.changes as usize) {
             self.advance(key, now, stats);
         }
@@ -206,7 +211,7 @@ impl<D: Document> Replica<D> {
             && let Some(log) = self.cached_log(&key)
             && let Some(heads) = dots_of(log, &record.heads)
         {
-            self.awaited.note_heads(key, record.sequence, heads);
+            self.awaited.record_heads(key, record.sequence, heads);
         }
 
         let dots = self.awaited.sought_in(key);
@@ -214,38 +219,39 @@ impl<D: Document> Replica<D> {
             return None;
         }
         let record = self.index().record(&key)?;
-        let mut misses = false;
+        let mut is_any_missing = false;
         for dot in dots {
             if self.holds_dot(&key, &dot)? {
-                self.awaited.note_held(key, &dot, record.sequence);
+                self.awaited.record_held(key, &dot, record.sequence);
             } else {
-                misses = true;
+                is_any_missing = true;
             }
         }
-        misses.then_some(record.changes as usize)
+        is_any_missing.then_some(record.changes as usize)
     }
 
     /// Whether the change is durable here, was replayed, or is purged. `None` without the log.
     fn holds_dot(&self, key: &DocKey, dot: &Dot) -> Option<bool> {
         let log = self.cached_log(key)?;
-        // A log with a purged actor predates the delete. The check that loads it also drops it.
+        // A log with a purged actor predates the delete. Treat it as not loaded: `Task::Check` will drop it.
         if self.retained.has_purged_actor(&self.open, key) {
             return None;
         }
 
         let record = self.index().record(key)?;
-        let durable = record.changes as usize;
+        let durable_changes = record.changes as usize;
         let is_author = |actor: &Actor| number_of(actor) == Some(u128::from_be_bytes(dot.actor));
-        let is_durable = log.actors().any(|actor| is_author(actor) && log.has_before(actor, dot.seq, durable));
+        let is_durable = log.actors().any(|actor| is_author(actor) && log.has_before(actor, dot.seq, durable_changes));
         if is_durable || self.is_dot_purged(record.id.scope(), dot) {
             return Some(true);
         }
 
-        let replayed = self.open.replayed(key, durable);
+        let replayed = self.open.replayed(key, durable_changes);
         Some(replayed.iter().any(|(actor, last_seq)| is_author(actor) && dot.seq <= *last_seq))
     }
 
-    /// Whether the dot's actor or its [end](end_of) is purged. The change will then never arrive.
+    /// Whether the change will never arrive: the purged actors include its actor, or the [marker](end_of) that tells
+    /// tokens to stop waiting for that actor.
     fn is_dot_purged(&self, scope: &Scope, dot: &Dot) -> bool {
         let actor = u128::from_be_bytes(dot.actor);
         [actor, end_of(actor)].into_iter().any(|number| self.retained.is_number_purged(scope, number) == Some(true))

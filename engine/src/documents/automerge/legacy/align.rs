@@ -3,6 +3,10 @@
 //!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
+//!
+//! A *pair* is an old index with its new index. Each pass searches only the *gaps* between the pairs of the pass
+//! before. From `["a", {id: 1, n: 1}, "b"]` to `["a", "x", {id: 1, n: 2}, "c"]`, equality gives (0, 0), the `id` gives
+//! (1, 2), and position gives (2, 3). `"x"` has no pair, so it was inserted.
 
 use std::collections::BTreeMap;
 
@@ -20,18 +24,19 @@ const IDENTIFYING_FIELDS: [&str; 3] = ["id", "key", "name"];
 pub(super) fn pairs(old: &[Value], new: &[Value]) -> Vec<Pair> {
     let [old_numbers, new_numbers] = numbered([old, new].map(|values| values.iter().map(Value::to_string)));
     let equal = common_subsequence(&old_numbers, &new_numbers);
-    let [old_run, new_run] = [old, new].map(|elements| Subarray { start: 0, elements });
+    let [whole_old, whole_new] = [old, new].map(|elements| Subarray { start: 0, elements });
 
     let mut pairs = Vec::with_capacity(equal.len());
-    let mut from = 0;
-    let mut to = 0;
+    let mut old_gap_start = 0;
+    let mut new_gap_start = 0;
+    // The ends of the arrays close the last gap, and are no pair themselves.
     for (i, j) in equal.into_iter().chain([(old.len(), new.len())]) {
-        pair_modified(old_run.part(from, i), new_run.part(to, j), &mut pairs);
+        pair_by_identity(whole_old.part(old_gap_start, i), whole_new.part(new_gap_start, j), &mut pairs);
         if i < old.len() {
             pairs.push((i, j));
         }
-        from = i + 1;
-        to = j + 1;
+        old_gap_start = i + 1;
+        new_gap_start = j + 1;
     }
     pairs
 }
@@ -52,7 +57,7 @@ impl Subarray<'_> {
         Self { start: self.start + from, elements: self.elements.get(from..to).unwrap_or_default() }
     }
 
-    /// Maps each identity that occurs once to its index in this run.
+    /// Maps each identity that occurs once to its index in this subarray.
     fn identities(&self) -> BTreeMap<String, usize> {
         let mut indexes: BTreeMap<String, Option<usize>> = BTreeMap::new();
         for (index, element) in self.elements.iter().enumerate() {
@@ -65,7 +70,7 @@ impl Subarray<'_> {
 }
 
 /// Pairs the elements with the same identity, and then similar ones in the gaps between them.
-fn pair_modified(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
+fn pair_by_identity(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.is_empty() || new.elements.is_empty() {
         return;
     }
@@ -75,19 +80,20 @@ fn pair_modified(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
         old.identities().into_iter().filter_map(|(identity, i)| Some((i, *identities.get(&identity)?))).collect();
     same.sort_unstable();
 
-    let mut from = 0;
-    let mut to = 0;
+    let mut old_gap_start = 0;
+    let mut new_gap_start = 0;
     for (i, j) in ascending(&same).into_iter().chain([(old.elements.len(), new.elements.len())]) {
-        pair_similar(old.part(from, i), new.part(to, j), pairs);
+        pair_similar(old.part(old_gap_start, i), new.part(new_gap_start, j), pairs);
         if i < old.elements.len() {
             pairs.push((old.start + i, new.start + j));
         }
-        from = i + 1;
-        to = j + 1;
+        old_gap_start = i + 1;
+        new_gap_start = j + 1;
     }
 }
 
-/// Pairs runs of equal length by position. Otherwise pairs each object with the next that shares most of its fields.
+/// Pairs gaps of equal length by position, except dissimilar objects that both have an identity.
+/// Otherwise pairs each object with the next that shares most of its fields.
 fn pair_similar(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.len() == new.elements.len() {
         for (index, (a, b)) in old.elements.iter().zip(new.elements).enumerate() {
@@ -112,6 +118,7 @@ fn pair_similar(old: Subarray<'_>, new: Subarray<'_>, pairs: &mut Vec<Pair>) {
     }
 }
 
+/// The first identifying field of an object that holds a string or a number, with its value.
 fn identity(value: &Value) -> Option<(&'static str, &Value)> {
     let fields = value.as_object()?;
     IDENTIFYING_FIELDS.into_iter().find_map(|field| {

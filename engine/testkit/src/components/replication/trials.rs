@@ -1,4 +1,8 @@
 //! Changes that have valid metadata but do not apply are quarantined while further changes arrive.
+//!
+//! A *trial* is the first application of a peer's change. A peer pushes forged changes one by one, while random reads
+//! start trials and I/O completes in between. In the end, the value and the number of quarantined changes must match
+//! the reference model in `rules`, which calls the changes that belong in quarantine *condemned*.
 
 use std::collections::BTreeSet;
 
@@ -16,32 +20,34 @@ use crate::node::{TestNode, ZONE};
 use crate::rules::{Changes, breaks, condemned};
 
 const DOCUMENTS: usize = 4;
-const CHANGES: usize = 60;
-/// The most I/O completions between two pushes.
-const STEPS: usize = 5;
+const DRAFTS_PER_DOCUMENT: usize = 60;
+/// Fewer I/O operations than this complete between two pushes.
+const STEPS_BOUND: usize = 5;
+const READ_PER_MILLE: u64 = 500;
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let mut server = TestNode::shuffled(draw, Limits::default());
     let peer = server.connect(ZONE);
-    let me = server.peer_of(peer).node;
+    let peer_node = server.peer_of(peer).node;
     let mut quarantined = 0;
 
     for number in 0..DOCUMENTS {
         let target = note(None, &format!("k{number}"));
-        let mut history = ForgedHistory::new(Backend::Model, &target, me);
+        let mut history = ForgedHistory::new(Backend::Model, &target, peer_node);
         let mut changes = Changes::new();
         let mut chunks = Vec::new();
-        let mut fails: BTreeSet<ChangeHash> = BTreeSet::new();
+        let mut inapplicable: BTreeSet<ChangeHash> = BTreeSet::new();
 
-        for seq in 0..CHANGES as u64 {
-            let Some((chunk, applies)) = history.write_any(draw, Backend::Model, me) else { continue };
+        for seq in 0..DRAFTS_PER_DOCUMENT as u64 {
+            let Some((chunk, applies)) = history.write_any(draw, Backend::Model, peer_node) else { continue };
             let header = ModelDocument::header(&chunk).map_err(|why| format!("malformed change: {why}"))?;
-            if header.kind == ChangeKind::Delete || breaks(&changes, &header).is_some() {
+            let has_invalid_metadata = || breaks(&changes, &header).is_some();
+            if header.kind == ChangeKind::Delete || has_invalid_metadata() {
                 continue;
             }
 
             if !applies {
-                fails.insert(header.hash);
+                inapplicable.insert(header.hash);
             }
             changes.insert(header.hash, header.clone());
             history.add(header, chunk.clone());
@@ -49,30 +55,33 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
 
             let document = DocumentChanges { document: target.clone(), changes: vec![chunk] };
             server.deliver(peer, &Frame::Push { seq, ack: false, changes: vec![document] });
-            if draw.chance(500) {
+            if draw.chance(READ_PER_MILLE) {
                 // A read starts a trial.
                 let now = server.now;
                 server.engine.read(&target, false, now);
             }
-            for _ in 0..draw.index(STEPS) {
+            for _ in 0..draw.index(STEPS_BOUND) {
                 server.step();
             }
         }
         server.settle();
 
         // A read shows exactly the changes that the reference rules accept.
-        let condemned = condemned(&changes, |hash| fails.contains(hash));
+        let condemned = condemned(&changes, |hash| inapplicable.contains(hash));
         let is_accepted = |chunk: &&Bytes| !condemned.contains_key(&hash_of(chunk));
-        let counted: Vec<Bytes> = chunks.iter().filter(is_accepted).cloned().collect();
+        let accepted: Vec<Bytes> = chunks.iter().filter(is_accepted).cloned().collect();
         let read = server.read(&target);
-        let expected = value_of(&target, &counted)?;
-        let is_expected =
-            if counted.is_empty() { matches!(read, Err(ReadError::Gone { .. })) } else { read == Ok(expected.clone()) };
-        check!(is_expected, chunks.len(), counted.len(), expected, read)?;
+        let expected = value_of(&target, &accepted)?;
+        let is_expected = if accepted.is_empty() {
+            matches!(read, Err(ReadError::Gone { .. }))
+        } else {
+            read == Ok(expected.clone())
+        };
+        check!(is_expected, chunks.len(), accepted.len(), expected, read)?;
 
         quarantined += condemned.len() as u64;
-        let counted = server.engine.stats().quarantined;
-        check!(counted == quarantined, quarantined, counted)?;
+        let reported = server.engine.stats().quarantined;
+        check!(reported == quarantined, quarantined, reported)?;
     }
     Ok(())
 }

@@ -7,6 +7,9 @@
 //!
 //! An entry's *additions* are its increments and appends. Applying repeats them as such, because writing their results
 //! would erase what other writers have added since.
+//!
+//! Applying an entry with additions takes three steps: check that the document lacks them, write the rest of the entry,
+//! and then write the additions. Any other entry needs only the second step.
 
 mod additions;
 
@@ -37,7 +40,7 @@ pub trait EditList: Sync {
     /// The first entry with a higher number.
     fn next(&self, after: u64) -> impl Future<Output = Result<Option<ListedEdit>, DocumentError>> + Send;
 
-    /// Called before an entry's *additions* are written, which are its increments and appends.
+    /// Called before an entry's additions are written, so that the list can record that the attempt has begun.
     fn begin_additions(&self, _number: u64) -> impl Future<Output = Result<(), DocumentError>> + Send {
         async { Ok(()) }
     }
@@ -78,11 +81,16 @@ pub struct ListedEdit {
 /// What the value of an entry means.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// It is a whole version, of which these fields count. Without any, all do.
+    /// The value is a whole document. Applying copies the fields at these JSON pointers, or all if there are none.
     Fields(Vec<String>),
-    /// It is a merge patch. The nulls in `nulls` are values, not removals. Unless `is_certain`, the document may hold
-    /// some of the `additions` without showing it.
-    Patch { nulls: Option<Value>, additions: Option<Additions>, is_certain: bool },
+    /// The value is a merge patch.
+    Patch {
+        /// The fields to set to null, which a merge patch cannot express.
+        nulls: Option<Value>,
+        additions: Option<Additions>,
+        /// If false, the document may already hold some of the additions without showing it.
+        is_certain: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -194,14 +202,14 @@ impl EditList for UnplacedEdits<'_> {
 impl ListedEdit {
     /// What applying makes of the document, apart from additions. `None` stands for no document.
     fn wanted(&self, current: Option<Value>) -> Option<Value> {
-        let ours = self.value.as_ref()?;
+        let listed = self.value.as_ref()?;
         Some(match (&self.content, current) {
-            (Content::Fields(fields), Some(current)) if !fields.is_empty() => overlay(current, ours, fields),
-            (Content::Fields(_), _) => ours.clone(),
+            (Content::Fields(fields), Some(current)) if !fields.is_empty() => overlay(current, listed, fields),
+            (Content::Fields(_), _) => listed.clone(),
             (Content::Patch { nulls, additions, .. }, current) => {
                 let current = current.unwrap_or_else(|| json!({}));
                 let mut value = current.clone();
-                apply_merge_patch(&mut value, ours);
+                apply_merge_patch(&mut value, listed);
                 if let Some(nulls) = nulls {
                     set_nulls(&mut value, nulls);
                 }
@@ -261,13 +269,14 @@ async fn rewrite(
         };
         let etag = current.as_ref().map(|view| view.summary.etag);
 
-        // If an interrupted attempt has left a part of the document, start as if there were no document.
-        let is_part = match (&current, entry.wanted(None)) {
+        // A large document takes several writes. If an interrupted attempt has left only a part of it, start as if
+        // there were no document.
+        let is_partly_written = match (&current, entry.wanted(None)) {
             (Some(view), Some(whole)) => large::is_interrupted(handle, view, &whole).await??,
             _ => false,
         };
         let start = current.map(|view| view.value);
-        let start = if is_part { None } else { start };
+        let start = if is_partly_written { None } else { start };
         let is_new = start.is_none();
         let edit = match entry.wanted(start) {
             Some(value) => Edit::Put(value),
@@ -275,8 +284,8 @@ async fn rewrite(
             None => return Ok(()),
         };
 
-        let own = id.clone();
-        let time_left = handle.query(move |engine, now| engine.expires_in(&own, now)).await?;
+        let queried_id = id.clone();
+        let time_left = handle.query(move |engine, now| engine.expires_in(&queried_id, now)).await?;
         let ttl = entry.wanted_ttl(is_new, time_left);
 
         let options = WriteOptions { mode: Mode::Restore, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
@@ -288,14 +297,14 @@ async fn rewrite(
     Err(EditError::Busy.into())
 }
 
-/// Gives `current` the values that `ours` has at `pointers`, and removes the fields that `ours` lacks.
-fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
+/// Gives `current` the values that `listed` has at `pointers`, and removes the fields that `listed` lacks.
+fn overlay(mut current: Value, listed: &Value, pointers: &[String]) -> Value {
     for pointer in pointers {
         let Some((parents, field)) = pointer.rsplit_once('/') else { continue };
         let mut path = parents.split('/').skip(1).map(unescape);
         let field = unescape(field);
 
-        match ours.pointer(pointer) {
+        match listed.pointer(pointer) {
             Some(value) => {
                 let parent =
                     path.fold(&mut current, |parent, name| fields_of(parent).entry(name).or_insert(Value::Null));

@@ -15,17 +15,17 @@ pub const TEMPLATES: &str = "knot.templates";
 /// The collection of [`TemplateVariable`]s, by id. The document API never serves it.
 pub const TEMPLATE_VARIABLES: &str = "knot.template-variables";
 
-/// Applies to the names of templates, variables, custom fields and ports.
+/// The size limit of the names of templates, variables, custom fields and ports.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Applies to descriptions and to `health_check_config`.
+/// The size limit of descriptions and of `health_check_config`.
 pub const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
-/// Applies to `job` and to `volumes`, before variables are substituted.
+/// The size limit of `job` and of `volumes`, before variables are substituted.
 pub const JOB_BYTES_MAX: usize = 128 << 10;
-/// Applies to `icon_url`.
+/// The size limit of `icon_url`.
 pub const URL_BYTES_MAX: usize = 2 << 10;
-/// Applies to template variables and custom fields.
+/// The size limit of template variables and custom fields.
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
-/// Applies to groups, ports and custom fields.
+/// The most groups, ports and custom fields.
 pub const LIST_MAX: usize = 64;
 
 /// The runtime that a template needs, or that a server has.
@@ -54,6 +54,8 @@ impl Platform {
 }
 
 /// The description from which spaces are created. Its JSON names match the HTTP API.
+///
+/// knot keeps and returns the fields marked "Stored only", but does not act on them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Template {
@@ -63,23 +65,23 @@ pub struct Template {
     /// The name that the author has chosen. If two templates get one name concurrently, one is shown with a suffix.
     pub name: String,
     /// Free text for users who choose a template.
-    #[serde(deserialize_with = "lines")]
+    #[serde(deserialize_with = "with_unix_lines")]
     pub description: String,
     /// One of [`Platform::NAMES`] or `nomad`, unless a newer version wrote it.
     pub platform: String,
     /// A picture for clients. It does not affect containers.
     pub icon_url: String,
     /// The container, in YAML.
-    #[serde(deserialize_with = "lines")]
+    #[serde(deserialize_with = "with_unix_lines")]
     pub job: String,
     /// Persistent volumes, in YAML.
-    #[serde(deserialize_with = "lines")]
+    #[serde(deserialize_with = "with_unix_lines")]
     pub volumes: String,
     /// Whether users may create new spaces from it.
     pub active: bool,
     /// Names or ids of the allowed groups; empty allows all users.
     pub groups: Vec<String>,
-    /// See [`zones::allows`].
+    /// Where spaces may run; empty for all zones. See [`zones::allows`].
     pub zones: Vec<String>,
     /// What each running space costs of its owner's compute quota. Placement also counts it as load.
     pub compute_units: u32,
@@ -90,7 +92,8 @@ pub struct Template {
     /// Passed to the container in `KNOT_HTTP_PORT`, `KNOT_HTTPS_PORT` and `KNOT_TCP_PORT`. Only the job's `ports` are
     /// published. Those with the protocol `http` or `https` are web ports.
     pub ports: Vec<Port>,
-    /// Without effect in this type. Template files, the API and the pages switch terminals off.
+    /// Whether spaces offer terminals. The stored value has no effect, because earlier releases wrote it without acting
+    /// on it. What an author sets here is stored apart, as `Rules::without_terminal`.
     pub with_terminal: bool,
     /// Would offer a VS Code tunnel. Stored only.
     pub with_vscode_tunnel: bool,
@@ -106,7 +109,7 @@ pub struct Template {
     pub schedule_enabled: bool,
     /// Would start spaces without a request. Stored only.
     pub auto_start: bool,
-    /// Starts on Sunday. Times are local to the server that runs a space.
+    /// One period for each weekday, from Sunday. Times are local to the server that runs a space.
     pub schedule: Vec<ScheduleDay>,
     /// Limits each run, in `max_uptime_unit`s; 0 for no limit.
     pub max_uptime: u32,
@@ -115,7 +118,7 @@ pub struct Template {
     /// `none`, `agent`, `tcp`, `http`, `program` or `custom`. knot stores the health check and does not run it.
     pub health_check_type: String,
     /// The check's settings as free text. Stored only.
-    #[serde(deserialize_with = "lines")]
+    #[serde(deserialize_with = "with_unix_lines")]
     pub health_check_config: String,
     /// Would let the check accept any certificate. Stored only.
     pub health_check_skip_ssl_verify: bool,
@@ -178,7 +181,7 @@ pub struct CustomField {
     /// Unique within the template.
     pub name: String,
     /// Tells the user what to enter.
-    #[serde(deserialize_with = "lines")]
+    #[serde(deserialize_with = "with_unix_lines")]
     pub description: String,
 }
 
@@ -207,7 +210,7 @@ pub struct ScheduleDay {
 }
 
 /// Normalizes line endings, because browsers send CRLF.
-fn lines<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+fn with_unix_lines<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     String::deserialize(from).map(|text| unix_lines(&text).into_owned())
 }
 
@@ -256,9 +259,9 @@ pub struct TemplateVariable {
     pub value: String,
     /// The value is never shown.
     pub protected: bool,
-    /// Stored only in its zones.
+    /// Only the servers of its zones hold the variable.
     pub restricted: bool,
-    /// Stored only on this server.
+    /// Only this server holds the variable.
     pub local: bool,
 }
 

@@ -6,6 +6,9 @@
 //!
 //! To *normalize* a value is to apply the second rule to it, so that `[True, None]` prints as `[true, null]`. To
 //! *charge* is to consume fuel, the budget of steps that bounds an evaluation.
+//!
+//! Positions count a filter's input as argument 0: in `list | join(", ", "name")`, the separator is at 1 and the
+//! attribute at 2. A *word* is `true`, `false` or `null`. `depth` counts the lists and maps around a value.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -19,15 +22,19 @@ use super::language::{OUTPUT_BYTES_MAX, warn_once};
 /// The deepest nesting of a value, which is twice that of a document.
 pub(super) const DEPTH_MAX: usize = 64;
 const INDENT_MAX: usize = 1_024;
+/// The positional arguments of `replace` that are text: the input, the old text and the new text.
+const REPLACE_TEXTS: usize = 3;
+/// An estimate of the punctuation around one element or field in JSON.
+const PUNCTUATION_BYTES: usize = 3;
 const BYTES_PER_FUEL: u64 = 64;
 /// The conversions of `format` that print text: `%s`, `%r` and `%a`.
 const TEXT_CONVERSIONS: &str = "sra";
 /// The filters that turn their input into text.
-const PRINTING: &str = "capitalize e escape indent lower pprint safe string title trim upper";
+const PRINTING_FILTERS: &str = "capitalize e escape indent lower pprint safe string title trim upper";
 /// The other filters to wrap.
-const OTHERS: &str = "abs attr batch bool chain count dictsort first float format groupby int items join last length \
-    lines list map max min reject rejectattr replace reverse round select selectattr slice sort split sum tojson \
-    unique zip";
+const OTHER_FILTERS: &str = "abs attr batch bool chain count dictsort first float format groupby int items join last \
+    length lines list map max min reject rejectattr replace reverse round select selectattr slice sort split sum \
+    tojson unique zip";
 
 /// A word that prints without quotes, even inside a list.
 #[derive(Debug)]
@@ -47,7 +54,7 @@ pub(super) fn wrap(environment: &mut Environment<'static>) {
     // minijinja's public filter functions do not charge for their work. Its registered filters do, so the wrappers call
     // those in a copy of the environment, and pass the cost on to the template.
     let original = Arc::new(environment.clone());
-    for name in [PRINTING, OTHERS].into_iter().flat_map(str::split_whitespace) {
+    for name in [PRINTING_FILTERS, OTHER_FILTERS].into_iter().flat_map(str::split_whitespace) {
         let original = original.clone();
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             let arguments = prepare(state, name, arguments.into_values())?;
@@ -84,7 +91,7 @@ fn stateful_filter(name: &str, state: &State<'_, '_>, arguments: &[Value]) -> Op
         "join" => Value::from_function(filters::join),
         "format" => Value::from_function(filters::format),
         // The public function takes the input, the old text and the new text, but no count.
-        "replace" if *state.auto_escape() != AutoEscape::None && arguments.len() == 3 => {
+        "replace" if *state.auto_escape() != AutoEscape::None && arguments.len() == REPLACE_TEXTS => {
             Value::from_function(filters::replace)
         }
         _ => return None,
@@ -100,9 +107,9 @@ fn prepare(state: &mut State<'_, '_>, name: &str, arguments: Vec<Value>) -> Resu
 
     match name {
         "indent" => {
-            indentation(call.argument("width", 1))?;
+            checked_indent(call.argument("width", 1))?;
         }
-        "tojson" => ensure_fits(state, &call.arguments[0], indentation(call.argument("indent", 1))?)?,
+        "tojson" => ensure_json_fits(state, &call.arguments[0], checked_indent(call.argument("indent", 1))?)?,
         "join" => call.normalize_joined_elements(state)?,
         _ => call.check_attribute(state),
     }
@@ -144,6 +151,7 @@ impl<'a> FilterCall<'a> {
             "groupby" | "rejectattr" | "selectattr" | "sum" => self.argument("attribute", 1),
             _ => self.option("attribute"),
         };
+        // As in `selectattr("port", "defined")`.
         let tests_presence = matches!(self.arguments.get(2).and_then(Value::as_str), Some("defined" | "undefined"));
         let is_optional = self.option("default").is_some() || tests_presence;
         if !is_optional && let Some(attribute) = attribute {
@@ -182,8 +190,8 @@ impl<'a> FilterCall<'a> {
             let is_printed = match name {
                 "format" => position > 0 && !is_numeric_field(&format, position, keyword),
                 "join" => position > 0 && !value.is_none(),
-                "replace" => position < 3,
-                _ => position == 0 && PRINTING.split(' ').any(|known| known == name),
+                "replace" => position < REPLACE_TEXTS,
+                _ => position == 0 && PRINTING_FILTERS.split(' ').any(|known| known == name),
             };
             if is_printed && let Some(normalized) = normalize(state, value, depth)? {
                 *value = normalized;
@@ -207,6 +215,7 @@ fn ensure_defined(state: &State<'_, '_>, value: &Value) -> Result<(), Error> {
     if value.kind() == ValueKind::Invalid {
         return Err(invalid(value.to_string()));
     }
+    // `bool` fails on exactly the undefined values that strict mode refuses.
     if value.is_undefined() { filters::bool(state, value).map(drop) } else { Ok(()) }
 }
 
@@ -246,6 +255,7 @@ pub(super) fn normalize(state: &State<'_, '_>, value: &Value, depth: usize) -> R
         } else {
             "false"
         };
+        // Inside a list or map, a string would print with quotes.
         return Ok(Some(if depth == 0 { word.into() } else { Value::from_object(BareWord(word)) }));
     }
 
@@ -267,13 +277,13 @@ pub(super) fn normalize(state: &State<'_, '_>, value: &Value, depth: usize) -> R
     Ok(has_changed.then_some(rebuilt))
 }
 
-fn indentation(width: Option<Value>) -> Result<usize, Error> {
+fn checked_indent(width: Option<Value>) -> Result<usize, Error> {
     let width = width.and_then(|width| usize::try_from(width).ok()).unwrap_or(0);
     if width > INDENT_MAX { Err(invalid(format!("an indentation has at most {INDENT_MAX} spaces"))) } else { Ok(width) }
 }
 
 /// Estimates the size of the value as JSON beforehand, because `tojson` charges only after it has built its text.
-fn ensure_fits(state: &State<'_, '_>, value: &Value, indent: usize) -> Result<(), Error> {
+fn ensure_json_fits(state: &State<'_, '_>, value: &Value, indent: usize) -> Result<(), Error> {
     let mut pending = vec![(value.clone(), 0)];
     let mut bytes = 0;
     while let Some((value, depth)) = pending.pop() {
@@ -284,7 +294,7 @@ fn ensure_fits(state: &State<'_, '_>, value: &Value, indent: usize) -> Result<()
             // A map yields its keys, and a list its elements. Each costs some punctuation and its indentation.
             let is_map = value.kind() == ValueKind::Map;
             for part in value.try_iter()? {
-                bytes += 3 + indent * (depth + 1);
+                bytes += PUNCTUATION_BYTES + indent * (depth + 1);
                 if is_map {
                     bytes += part.as_str().map_or(0, str::len);
                     pending.push((value.get_item(&part)?, depth + 1));
@@ -312,7 +322,8 @@ fn attributes(state: &mut State<'_, '_>, list: &Value, attribute: Value) -> Resu
         .call(state, &[list.clone(), Kwargs::from_iter([("attribute", attribute)]).into()])
 }
 
-/// Documents may lack a field, so this is no error. `sort` takes several attributes, with commas between them.
+/// Warns if no element of `list` has the attribute. Documents may lack a field, so this is no error.
+/// `sort` takes several attributes, with commas between them.
 fn warn_if_absent(state: &State<'_, '_>, filter: &str, list: &Value, attribute: &Value) {
     for path in attribute.to_string().split(',').map(str::trim) {
         let lacks = |element| state.consume_fuel(1).is_ok() && value_at(element, path).is_undefined();
@@ -370,7 +381,10 @@ mod tests {
         for name in names.into_iter().filter(|name| !["d", "default"].contains(name)) {
             let error = environment.render_str(&format!("{{{{ nothing | {name} }}}}"), ()).unwrap_err();
             assert!(error.to_string().contains("undefined"), "{name}: {error}");
-            assert!(PRINTING.split(' ').chain(OTHERS.split(' ')).any(|wrapped| wrapped == name), "{name}");
+            assert!(
+                PRINTING_FILTERS.split(' ').chain(OTHER_FILTERS.split(' ')).any(|wrapped| wrapped == name),
+                "{name}"
+            );
         }
     }
 }

@@ -6,6 +6,10 @@
 //!
 //! When the cluster purges a document, it remembers the actors of its changes as *purged*, and so recognises an old
 //! copy. A restore from a backup leaves no such trace, which tells a lost document from a purged one.
+//!
+//! A push takes four steps: lock the rules of its documents, validate the changes on a storage thread, give each
+//! document a *verdict* (stored, retry or refused), and store what was accepted. A response may cover only the first
+//! documents of a request, and the leaf then asks again for the rest.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,8 +37,9 @@ use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WI
 const JOBS_MAX: usize = 2;
 /// After this time, a response covers no further items.
 const TIME_SLICE: Duration = Duration::from_millis(100);
-/// The most hashes and actors with which a pull may describe what the leaf holds.
+/// The most hashes with which a pull may describe what the leaf holds.
 const HASHES_MAX: usize = 4 * CHANGE_DEPS_MAX;
+/// A holding names one actor of another author, and the leaf's first and latest.
 const ACTORS_MAX: usize = 3;
 /// The number of cached exports, and the size of each.
 const EXPORTS_MAX: usize = 64;
@@ -135,7 +140,7 @@ impl Documents {
         let refusal = forbidden.map(|pull| format!("may not read {}", pull.id));
 
         let query = move |engine: &ServerEngine, _| {
-            let found: Vec<_> = pulls.into_iter().map(|pull| (find(engine, &by, &pull), pull)).collect();
+            let found: Vec<_> = pulls.into_iter().map(|pull| (document_to_export(engine, &by, &pull), pull)).collect();
             (found, is_complete(engine))
         };
         let (found, is_complete) = self.handle.query(query).await?;
@@ -233,7 +238,8 @@ impl Documents {
         Ok(try_join_all(purges).await?.into_iter().all(|is_done| is_done))
     }
 
-    /// An author of a token's document, by which a later session can tell a purged token from a lost one.
+    /// An actor of the document that stores an API token. If a later session finds the token missing, it was purged if
+    /// this actor is purged, and otherwise lost.
     pub(super) async fn token_actor(&self, token_id: &str, node: NodeId) -> Result<Option<Vec<u8>>, Stopped> {
         let Ok(id) = DocumentId::new(Scope::Global, TOKENS, token_id) else { return Ok(None) };
         let stored = self.handle.stored(id).await?;
@@ -244,7 +250,7 @@ impl Documents {
         Ok(actors.pop())
     }
 
-    /// Whether this server lacks a change without having trimmed or purged it.
+    /// Whether this server lacks the leaf's last pushed change without having trimmed or purged it, as after a restore.
     ///
     /// The user may lack the right to read the document. So unless it has changes of this leaf, the answer is the same
     /// as for a missing document.
@@ -254,7 +260,7 @@ impl Documents {
         let query = move |engine: &ServerEngine, _| {
             (engine.is_purged(&Scope::Global, &actor), engine.history_start(&id), engine.stored(&id))
         };
-        let (is_purged, start, stored) = self.handle.query(query).await?;
+        let (is_purged, first_kept, stored) = self.handle.query(query).await?;
         if is_purged {
             return Ok(false);
         }
@@ -264,9 +270,10 @@ impl Documents {
         let (mut answers, _) = self.map_on_storage_thread(vec![stored], search).await?;
         Ok(match answers.pop() {
             Some(true) => false,
-            // Trimming drops the oldest changes. A restore loses the newest.
-            Some(false) if start > 0 => {
-                let kept = self.handle.history_part(push.id.clone(), start..start.saturating_add(1)).await?;
+            // Trimming drops the oldest changes, whereas a restore loses the newest. So the missing change counts as
+            // trimmed if it is no newer than the oldest one that remains.
+            Some(false) if first_kept > 0 => {
+                let kept = self.handle.history_part(push.id.clone(), first_kept..first_kept.saturating_add(1)).await?;
                 let is_trimmed = kept.is_ok_and(|kept| kept.iter().all(|oldest| oldest.time >= push.wall_ms));
                 !is_trimmed
             }
@@ -324,7 +331,8 @@ impl PushJudge {
             Validation::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
             Validation::Forbidden => "the user may not edit this collection".to_owned(),
             Validation::Rejected(Rejection::Outdated) => return Pushed::Retry,
-            // A gap is audited. But a purge since the leaf's pull also causes one, so the leaf may retry.
+            // A gap in the history goes into the audit log. But a purge since the leaf's pull also causes one, so the
+            // leaf may retry.
             Validation::Rejected(why @ Rejection::Gap) => {
                 self.note_refusal(push, &why.to_string());
                 return Pushed::Retry;
@@ -387,13 +395,17 @@ fn has_change(scan: Scan<'_>, stored: &StoredDocument, leaf: NodeId, change: Cha
         return Some(true);
     }
 
-    // An export is exact if the log knows the receiver's heads.
+    // An export is exact if the log knows the receiver's heads. So ask for one with the change as the only head.
     let export = stored.export::<AutomergeDocument>(scan, &Holding::at(vec![change]), 0);
     Some(export.is_some_and(|export| export.is_exact))
 }
 
 /// The document to export for a pull, or else the answer to the pull.
-fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) -> Result<StoredDocument, Pulled> {
+fn document_to_export(
+    engine: &ServerEngine,
+    by: &Requester,
+    Pull { id, holding, .. }: &Pull,
+) -> Result<StoredDocument, Pulled> {
     let is_oversized = holding.heads.len() + holding.earlier.len() > HASHES_MAX || holding.actors.len() > ACTORS_MAX;
     if !by.may_read(id) || engine.is_damaged(id) || is_oversized {
         return Err(Pulled::Retry);

@@ -12,6 +12,17 @@
 //!
 //! The leaf is *in doubt* after a sign that the cluster was restored from a backup. It may then hold the last copy of a
 //! document, and so lists the whole value instead of only its unsent edits.
+//!
+//! [`Backlog::advance`] takes each document of a batch through these steps:
+//!
+//! | Step | The server answers | The leaf |
+//! |---|---|---|
+//! | pull | with all missing changes | stores them; the document is now *current*, and goes on to the push |
+//! | pull | that it was purged | discards it, or creates it again if the purge was of an earlier document |
+//! | push | that it has stored all | confirms the changes, which ends the document's sync |
+//! | push | with a refusal | discards it, once the other documents have had their turn |
+//! | both | for a part only | queues it again |
+//! | both | with `Retry` | defers it |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -86,10 +97,10 @@ struct PurgedDocument {
 }
 
 /// A document whose changes are in a push.
-struct Sent {
+struct PushedDocument {
     stored: StoredDocument,
     /// The number of changes, if they are all that the server lacks.
-    total: Option<usize>,
+    count_if_all: Option<usize>,
     /// The last of the changes. Later sessions name it, to find out whether the cluster has lost it.
     last: Option<LastPush>,
 }
@@ -236,7 +247,7 @@ impl<'a> Backlog<'a> {
 
         let (current, purged) = self.import(asked, documents, is_complete).await?;
         store.removal.end_replacement(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
-        self.settle_purged(connection, &current).await?;
+        self.update_purged_entries(connection, &current).await?;
 
         for document in purged {
             match creators.remove(&document.stored.id) {
@@ -314,8 +325,11 @@ impl<'a> Backlog<'a> {
         Ok((current, purged))
     }
 
-    /// Removes a document that has changes of a purged actor. The purge is of this very document, unless a restore has
-    /// brought back the tombstone of an earlier one. `run` identifies the server's current start.
+    /// Discards a document that has changes of a purged actor, and decides how much of it to list as refused.
+    ///
+    /// Usually the cluster has deleted this very document, and the unsent edits suffice. But a restore may have brought
+    /// back the tombstone of an earlier document of that name. The leaf may then hold the last copy, and lists the
+    /// whole value. `run` identifies the server's current start.
     async fn on_purged(
         &mut self,
         run: Option<Boot>,
@@ -323,7 +337,7 @@ impl<'a> Backlog<'a> {
     ) -> Result<(), Ended> {
         let is_in_doubt = self.store.state.inspect(|saved| saved.is_in_doubt);
         if stored.is_live() && is_in_doubt {
-            return self.replace(stored.id, &Reason::DeletedOrLost, Preserve::WholeValue).await;
+            return self.discard_and_defer(stored.id, &Reason::DeletedOrLost, Preserve::WholeValue).await;
         }
 
         // A restore from a copy of the data folder leaves no trace but a new run.
@@ -332,13 +346,13 @@ impl<'a> Backlog<'a> {
             let document = stored.clone();
             let is_recreated = move |scan: Scan<'_>| document.is_recreated::<AutomergeDocument>(scan);
             if self.store.handle().with_scan(is_recreated).await? != Some(false) {
-                return self.replace(stored.id, &Reason::EarlierDeleted, Preserve::WholeValue).await;
+                return self.discard_and_defer(stored.id, &Reason::EarlierDeleted, Preserve::WholeValue).await;
             }
         }
 
         // If the purge lacks the leaf's latest actor, a server may have confirmed edits and then lost them.
         let may_be_lost = !with_latest_actor && stored.unsent.is_none();
-        self.replace(stored.id, &Reason::Deleted, Preserve::whole_if(may_be_lost)).await
+        self.discard_and_defer(stored.id, &Reason::Deleted, Preserve::whole_if(may_be_lost)).await
     }
 
     /// Updates the refused changes of purged documents, now that a pull has shown what the cluster has under their
@@ -348,7 +362,7 @@ impl<'a> Backlog<'a> {
     ///
     /// A refused delete is dismissed if the cluster has purged every author of the version that it deleted. Otherwise
     /// a server may still replay their edits.
-    async fn settle_purged(&mut self, connection: &mut Connection, current: &PulledHeads) -> Result<(), Ended> {
+    async fn update_purged_entries(&mut self, connection: &mut Connection, current: &PulledHeads) -> Result<(), Ended> {
         for (id, _) in current {
             let Some(entry) = self.purged.remove(id) else { continue };
             let stored = self.store.rows.stored(vec![id.clone()]).await?;
@@ -386,7 +400,7 @@ impl<'a> Backlog<'a> {
         creator: Actor,
     ) -> Result<(), Ended> {
         match connection.is_purged(&id, [creator.clone()]).await?.is_purged {
-            Some(true) => return self.replace(id, &Reason::ReceivedBefore, Preserve::UnsentEdits).await,
+            Some(true) => return self.discard_and_defer(id, &Reason::ReceivedBefore, Preserve::UnsentEdits).await,
             Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
                 self.add_first(id);
             }
@@ -396,7 +410,7 @@ impl<'a> Backlog<'a> {
     }
 
     /// Discards a document, and defers the pull of the cluster's version.
-    async fn replace(&mut self, id: DocumentId, reason: &Reason, preserve: Preserve) -> Result<(), Ended> {
+    async fn discard_and_defer(&mut self, id: DocumentId, reason: &Reason, preserve: Preserve) -> Result<(), Ended> {
         // If the leaf has deleted the document, its authors tell later whether that delete is done.
         let handle = self.store.handle();
         let stored = self.store.rows.stored(vec![id.clone()]).await?.swap_remove(0);
@@ -408,7 +422,8 @@ impl<'a> Backlog<'a> {
 
         if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, preserve).await? {
             if *reason == Reason::BeforeLeaf {
-                // Only the history cannot be sent. Once the value is in a new document, the entry is redundant.
+                // The history predates this server becoming a leaf, so it cannot be sent. The value can: once it is in
+                // a new document, the entry is redundant.
                 let is_settled = match entry.value {
                     Some(value) => self.create(&id, value, ttl).await?,
                     None => true,
@@ -456,7 +471,7 @@ impl<'a> Backlog<'a> {
             // A leaf may send only the changes that it has written as a leaf.
             let actors: Vec<_> = changes.iter().filter_map(actor_of).collect();
             if actors.iter().any(|actor| actor.node() == Some(node)) {
-                self.replace(stored.id, &Reason::BeforeLeaf, Preserve::WholeValue).await?;
+                self.discard_and_defer(stored.id, &Reason::BeforeLeaf, Preserve::WholeValue).await?;
                 continue;
             }
             let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
@@ -469,10 +484,10 @@ impl<'a> Backlog<'a> {
             if changes.is_empty() {
                 confirmed.push(stored);
             } else {
-                let total = next.is_none().then_some(changes.len());
+                let count_if_all = next.is_none().then_some(changes.len());
                 let last = changes.last().and_then(|chunk| last_push(&stored.id, chunk));
                 pushes.push((stored.id.clone(), changes));
-                sent.push(Sent { stored, total, last });
+                sent.push(PushedDocument { stored, count_if_all, last });
             }
         }
 
@@ -496,16 +511,16 @@ impl<'a> Backlog<'a> {
     /// Acts on the server's verdicts, which may cover only the first documents. Adds the stored ones to `confirmed`.
     async fn on_pushed(
         &mut self,
-        sent: Vec<Sent>,
+        sent: Vec<PushedDocument>,
         verdicts: Vec<Pushed>,
         confirmed: &mut Vec<StoredDocument>,
     ) -> Result<(), Ended> {
         let mut verdicts = verdicts.into_iter();
         let mut latest = None;
         let mut refused = Vec::new();
-        for Sent { stored, total, last } in sent {
+        for PushedDocument { stored, count_if_all, last } in sent {
             match verdicts.next() {
-                Some(Pushed::Stored(count)) if Some(count) == total => {
+                Some(Pushed::Stored(count)) if Some(count) == count_if_all => {
                     self.progress_at = Instant::now();
                     latest = last;
                     confirmed.push(stored);
@@ -521,9 +536,10 @@ impl<'a> Backlog<'a> {
                     self.defer(stored.id);
                 }
                 Some(Pushed::Refused(reason)) => {
-                    // Changes that a server confirmed and then lost do not count as unsent.
+                    // Changes that a server confirmed and then lost do not count as unsent. If the push had such
+                    // changes, listing only the unsent edits would lose them.
                     let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
-                    let preserve = Preserve::whole_if(unsent < total.unwrap_or(1));
+                    let preserve = Preserve::whole_if(unsent < count_if_all.unwrap_or(1));
                     refused.push(RefusedPush { id: stored.id, reason: Reason::Rejected(reason), preserve });
                 }
             }

@@ -48,20 +48,26 @@ pub fn find(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId,
     })
 }
 
-/// Like [`find`], but prefers stopped members to live ones, and includes those that the member table has forgotten.
+/// Like [`find`], but looks first for a server that is down and expected to return. The order of preference is:
+///
+/// 1. such a server in the member table, a failed one before one that has left;
+/// 2. the latest such server that the table has forgotten;
+/// 3. any other member, a live one before one that has left for good.
+///
+/// A tie in the table is an error, even if a forgotten server matches.
 pub(super) fn find_gone(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {
-    let found = best_match(engine, selector, |member| match member.status {
+    let in_table = best_match(engine, selector, |member| match member.status {
         Status::Failed => 0,
         Status::Left if member.is_expected() => 1,
         Status::Alive | Status::Suspect => 2,
         Status::Left => 3,
     });
-    let is_final = match &found {
+    let table_decides = match &in_table {
         Ok((node, _)) => is_down_and_expected(engine, node),
         Err(error) => matches!(error, MemberError::Ambiguous(_)),
     };
-    if is_final {
-        return found;
+    if table_decides {
+        return in_table;
     }
 
     let latest_forgotten = engine
@@ -72,12 +78,14 @@ pub(super) fn find_gone(engine: &ServerEngine, selector: &MemberSelector) -> Res
         .min_by_key(|missing| Reverse(missing.since));
     match latest_forgotten {
         Some(missing) => Ok((missing.record.node, missing.record.name.clone())),
-        None => found,
+        None => in_table,
     }
 }
 
 fn is_down_and_expected(engine: &ServerEngine, node: &NodeId) -> bool {
-    engine.member(node).is_some_and(|member| member.status > Status::Suspect && member.is_expected())
+    engine
+        .member(node)
+        .is_some_and(|member| matches!(member.status, Status::Failed | Status::Left) && member.is_expected())
 }
 
 /// Picks the matching member with the lowest rank. A tie is an error.
@@ -86,10 +94,10 @@ fn best_match(
     selector: &MemberSelector,
     rank: impl Fn(&Member) -> u8,
 ) -> Result<(NodeId, String), MemberError> {
-    let wanted: Vec<Member> =
+    let matching: Vec<Member> =
         engine.members().filter(|member| selector.matches(&member.record.node, &member.record.name)).collect();
-    let best_rank = wanted.iter().map(&rank).min();
-    let best: Vec<&Member> = wanted.iter().filter(|member| Some(rank(member)) == best_rank).collect();
+    let best_rank = matching.iter().map(&rank).min();
+    let best: Vec<&Member> = matching.iter().filter(|member| Some(rank(member)) == best_rank).collect();
 
     match &best[..] {
         [] => Err(MemberError::Unknown),

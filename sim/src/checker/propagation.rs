@@ -5,6 +5,10 @@
 //!
 //! A *view* is the member table of one server. Servers compare hashes of their views, and sync the tables if they
 //! differ.
+//!
+//! [`Timing`] computes the bounds. The caller waits for them, and then uses the functions below to check and report.
+//! `quiet` is the time without faults, a *stream* is a peer session, and a *seed* is a server through which others
+//! join.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,13 +24,13 @@ const LOCAL_WORK: Duration = Duration::from_millis(300);
 /// The round trips to connect, shake hands and sync the member tables.
 const CONNECT_ROUND_TRIPS: u32 = 6;
 /// Extra gossip rounds for servers that random selection missed.
-const LAST_ROUNDS: u32 = 6;
+const EXTRA_GOSSIP_ROUNDS: u32 = 6;
 /// A direct and an indirect probe.
 const PROBE_STEPS: u32 = 2;
 /// How long view hashes must differ before a server syncs.
 const DIFFERS_FOR: Duration = Duration::from_secs(3);
 /// Probe intervals until a server has seen two view hashes.
-const TWO_HASHES_PROBES: u32 = 2;
+const PROBES_TO_SEE_TWO_VIEWS: u32 = 2;
 /// One probe in this many has a random target.
 const RANDOM_PROBE_EVERY: u32 = 10;
 
@@ -42,18 +46,19 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// Gossip time. Each round but the last few at least doubles the informed servers.
+    /// Time for gossip to reach all servers. Each round but the last few at least doubles the informed servers.
     pub(crate) fn spread(&self) -> Duration {
-        let rounds = self.nodes.max(2).ilog2() + 1 + LAST_ROUNDS;
+        let rounds = self.nodes.max(2).ilog2() + 1 + EXTRA_GOSSIP_ROUNDS;
         (self.config.gossip_interval + self.round_trip / 2) * rounds
     }
 
     /// Extra time for a server that gossip missed to notice that its view differs.
     pub(crate) fn missed_gossip(&self) -> Duration {
+        // Gossip goes to every other server, so it misses none.
         if self.nodes <= self.config.gossip_fanout + 1 {
             return Duration::ZERO;
         }
-        DIFFERS_FOR + self.config.probe_interval * TWO_HASHES_PROBES + self.round_trip * 2
+        DIFFERS_FOR + self.config.probe_interval * PROBES_TO_SEE_TWO_VIEWS + self.round_trip * 2
     }
 
     /// Time to learn of a start, including one failed attempt to reach a seed.
@@ -88,10 +93,11 @@ impl Timing {
         connect_timeout + connect_retry_max + connect_courtesy + self.start()
     }
 
-    /// Time to probe every monitored member.
+    /// Time to probe every monitored member. It allows for two passes over them, one more probe, and the random probes
+    /// in between.
     pub(crate) fn round(&self) -> Duration {
-        let turns = 2 * u32::try_from(self.watched).unwrap_or(u32::MAX) + 1;
-        self.config.probe_interval * turns * (RANDOM_PROBE_EVERY + 1) / RANDOM_PROBE_EVERY
+        let probes = 2 * u32::try_from(self.watched).unwrap_or(u32::MAX) + 1;
+        self.config.probe_interval * probes * (RANDOM_PROBE_EVERY + 1) / RANDOM_PROBE_EVERY
     }
 }
 
@@ -126,7 +132,7 @@ pub(crate) fn check_views(cx: &mut Context<'_>, views: &[(usize, u64)], quiet: D
     }
 }
 
-/// Membership events must agree with the member list.
+/// Membership events must agree with the member list. `reported` has the status in each member's latest event.
 pub(crate) fn check_member_events(
     cx: &mut Context<'_>,
     node: usize,
@@ -149,7 +155,7 @@ pub(crate) struct StaleEntry {
     pub(crate) observer: usize,
     pub(crate) subject: usize,
     pub(crate) due: ExpectedStatus,
-    /// A description of the entry.
+    /// What the observer's table says about the subject.
     pub(crate) seen_as: String,
 }
 

@@ -1,4 +1,7 @@
-//! The swarm at level 2, with your own workloads.
+//! Runs swarm tests on whole servers with a virtual clock (level 2), optionally with your own workloads.
+//!
+//! A *swarm* is a scenario whose workloads, request options and faults are drawn from a seed. A run plants its bugs,
+//! lets the clients record what they see in a *history*, and then has the checkers judge that history.
 //!
 //! A [`Workload`] sends HTTP requests to whole servers and leaves while they suffer faults, and checks the result once
 //! they are in sync. `docs/simulate/swarm.md` has an example.
@@ -28,7 +31,7 @@ use crate::swarm::outcome::Outcome;
 use crate::swarm::scenario::{PlantedBug, Settings, Swarm};
 use crate::swarm::{checkers, draw};
 
-const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const ILLEGAL_START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The planted bugs of one run of a preset. The default has none.
 #[derive(Clone, Copy, Default)]
@@ -57,12 +60,16 @@ pub(crate) fn run(swarm: &Swarm, faults: Faults) -> Outcome {
 /// `counts.acknowledged` includes the documents with secrets that the cluster holds at the end.
 pub(crate) fn run_preset(mut swarm: Swarm, bugs: PresetBugs) -> Report {
     swarm.settings.planted_bug = bugs.in_swarm;
-    let Outcome { mut report, listed, notes, .. } = run(&swarm, bugs.in_engine);
-    report.counts.acknowledged += notes as u64;
-    report.counts.refused = listed as u64;
+    let Outcome { mut report, listed: listed_edits, notes: secret_documents, .. } = run(&swarm, bugs.in_engine);
+    report.counts.acknowledged += secret_documents as u64;
+    report.counts.refused = listed_edits as u64;
     report
 }
 
+/// Plants the bugs, runs the swarm and checks its history.
+///
+/// The type of a planted bug depends on its layer: `Faults` in the engine, `Defect` in accounts and spaces, and
+/// `GrantDefect` in the rules of access. The last is a switch outside the simulation, so the run resets it.
 fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>) -> Outcome {
     let swarm = Arc::new(swarm.clone());
     let history = Shared::new(History::default());
@@ -70,7 +77,7 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
     let planted = Planted { faults: with_settings(faults, &swarm.settings), defect };
 
     GrantDefect::choose(swarm.settings.planted_bug.and_then(grant_defect));
-    let (report, lines) = server_log::collect(|| {
+    let (report, log_lines) = server_log::collect(|| {
         caught(swarm.scenario_to_run(), |scenario| {
             simulate(Simulation::new(scenario, planted), &swarm, &history, workloads)
         })
@@ -78,7 +85,7 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
     GrantDefect::choose(None);
 
     let history = history.lock();
-    Outcome::new(&swarm, &history, report, lines)
+    Outcome::new(&swarm, &history, report, log_lines)
 }
 
 /// Runs a scenario that has no table `[swarm]`.
@@ -120,7 +127,7 @@ async fn until_illegal_start(swarm: Arc<Swarm>, history: Shared<History>, findin
     }
 
     loop {
-        tokio::time::sleep(START_POLL_INTERVAL).await;
+        tokio::time::sleep(ILLEGAL_START_POLL_INTERVAL).await;
         history.lock().copy_findings(&findings.lock());
         if checkers::spaces::has_illegal_start(&swarm, &history.lock()) {
             return;
@@ -128,7 +135,7 @@ async fn until_illegal_start(swarm: Arc<Swarm>, history: Shared<History>, findin
     }
 }
 
-/// Adds the settings that reach the engine together with its planted bugs.
+/// Adds the engine's test settings. They are no bugs, but `Faults` carries both to the engine.
 fn with_settings(faults: Faults, settings: &Settings) -> Faults {
     faults
         .with_nodes_max(settings.nodes_max)

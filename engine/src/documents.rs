@@ -13,6 +13,19 @@
 //! A *chunk* is an encoded change. A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that
 //! a snapshot replaces. A *job* is work that the driver may run on another thread. The *full state* is the form of a
 //! document that can merge, unlike the cheaper flat form.
+//!
+//! The engine uses a [`Document`] in these ways:
+//!
+//! | To | It calls |
+//! |---|---|
+//! | load it | `new`, or `resume` with a snapshot, and then `apply` with the verified changes |
+//! | take a peer's change | `header` for the gate, and later `trial` |
+//! | edit it | `has_applied` to recognise a retry, and then `edit_signed` |
+//! | read it | `value` and `conflicts` |
+//! | shorten its log | `compact` |
+//!
+//! The other methods are shortcuts or optional features. For example, if an edit `is_slow`, a job first computes its
+//! operations as a *plan*, which reaches `edit_signed` in the [`Signature`].
 
 mod automerge;
 mod editor;
@@ -57,7 +70,8 @@ pub const JSON_DEPTH_MAX: usize = 32;
 /// No edit grows a document beyond this many fields and elements, at all levels together. Each takes one operation, so
 /// the limit stays below [`CHANGE_OPS_MAX`], which every release enforces. The rest is left for removals.
 pub const JSON_NODES_MAX: usize = 99_000;
-/// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other scalar.
+/// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other
+/// scalar.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
 /// A document remembers at least this many of its latest [`IdempotencyKey`]s.
@@ -187,8 +201,10 @@ impl Actor {
         Self([&node.0[..], &hasher.finalize().as_bytes()[..ACTOR_BYTES - node.0.len()]].concat().into())
     }
 
-    /// A leaf's actor: `tag (8) | salt (8) | tag (8)`. Purges identify an actor by the tag's bytes. The tag covers the
-    /// document, so a leaf cannot make one document's purge reach another.
+    /// A leaf's actor: `tag[..8] | salt (8) | tag[8..16]`, where the *tag* is a hash of all three arguments. The leaf
+    /// chooses another `salt` whenever it needs a new actor.
+    ///
+    /// Purges identify an actor by the tag's bytes, so a leaf cannot make one document's purge reach another.
     #[must_use]
     pub fn of_leaf(node: NodeId, document: &DocumentId, salt: u64) -> Self {
         let material = [&node.0[..], &salt.to_be_bytes(), document.to_string().as_bytes()].concat();
@@ -393,8 +409,10 @@ pub struct ConflictValue {
     pub node: String,
 }
 
-/// An edit that removes what two attempts of one request have written twice, or repeats a delete that such an edit has
-/// undone. It is made in the name of that request.
+/// An edit that the engine makes after two servers have applied the same request, because its client retried.
+///
+/// It removes what the two attempts have written twice, in the name of that request. Like any edit, it wins against a
+/// concurrent delete, so a further correction then repeats that delete.
 #[derive(Debug)]
 #[doc(hidden)]
 #[non_exhaustive]
@@ -453,8 +471,9 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     ///
     /// A change comes with its hash if [`Document::reread`] has just computed that.
     ///
-    /// Only an image gets past a snapshot or a merge. It must be empty, or come from [`Document::take_image`] on this
-    /// server. With the image of another history, the result is `None`.
+    /// The flat form can neither read a snapshot nor merge. For such a history it starts from `image`, a flat form that
+    /// [`Document::take_image`] has saved on this server. `image` is empty if there is none. With the image of another
+    /// history, the result is `None`.
     #[doc(hidden)]
     fn load_flat(
         id: &DocumentId,
@@ -466,8 +485,8 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
-    /// The flat form as bytes, if it has come from a full state since the last call, and holds at least this many
-    /// values and changes.
+    /// Saves the flat form for [`Document::load_flat`]. Returns `None` unless it was derived from a full state since
+    /// the last call, and holds at least `values_min` values and changes.
     #[doc(hidden)]
     fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
         let _ = values_min;
@@ -506,16 +525,16 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         self.edit_by(by.actor, edit, deleted, by.wall, by.editor)
     }
 
-    /// The change of a planned edit that would take long to apply. The document is unchanged, and must get that change
-    /// through a [trial](Document::trial) next. `None` leaves the edit to [`Document::edit_signed`].
+    /// Encodes the signature's plan as a change without applying it, if applying it would take long. The document must
+    /// get that change through a [trial](Document::trial) next. `None` leaves the edit to [`Document::edit_signed`].
     #[doc(hidden)]
     fn edit_unapplied(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
         let _ = (by, edit, deleted);
         None
     }
 
-    /// Whether an edit, or else a read of the whole value, should not run on the engine's task. The edit comes with
-    /// `deleted`, as for [`Document::edit`].
+    /// Whether a request is slow enough to need a job. `edit` holds the arguments `edit` and `deleted` of
+    /// [`Document::edit`], or `None` for a read of the whole value.
     #[doc(hidden)]
     fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
         let _ = edit;
@@ -558,7 +577,8 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         DeadlineEffect::default()
     }
 
-    /// The next correction of a request with an attempt whose actor `may_correct` accepts. Each is returned once.
+    /// Takes the next [`Correction`] that is due. It considers a request only if `may_correct` accepts the actor of one
+    /// of its attempts.
     #[doc(hidden)]
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         let _ = may_correct;
@@ -648,15 +668,15 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     }
 
     /// Loads a snapshot from [`Document::compact`], if it is valid.
-    fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        let _ = (id, cut, kept);
+    fn resume(id: &DocumentId, cut: &Cut, snapshot: &Bytes) -> Option<Self> {
+        let _ = (id, cut, snapshot);
         None
     }
 
     /// False for a snapshot that an earlier release wrote, and that may lack part of what its changes mean. The engine
     /// loads the changes instead, as long as it has them.
-    fn is_complete_snapshot(kept: &Bytes) -> bool {
-        let _ = kept;
+    fn is_complete_snapshot(snapshot: &Bytes) -> bool {
+        let _ = snapshot;
         true
     }
 }

@@ -1,25 +1,31 @@
-//! A server that has not met its peers is not the cluster.
+//! Decides two things for a new server: when it may drop history, and when it has fetched its peers' data.
+//!
+//! # Joining
 //!
 //! A new or restored server knows no members, so it looks like a cluster of one. If it acted as one, it would purge
-//! documents that the cluster has created again, and its bases would replace the cluster's. So it stays in
-//! [round](crate::replication::Report) 0, where nothing expires, until one of these holds:
+//! documents that the cluster has created again, and its bases would replace the cluster's. So it is *joining*, and
+//! stays in stability [round](crate::replication::Report) 0, where no history is dropped, until one of these holds:
 //!
-//! - It has synced with a member that has left round 0. That member vouches for the list of members.
-//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A *replacement* (a restored
-//!   member) knows that the cluster exists already, so it must meet them all.
+//! - It has synced with a member that has left round 0. That member vouches for the list of members. A server that has
+//!   left round 0, or has synced with such a member, is *established*.
+//! - It has met most of the servers that its *seeds*, the configured addresses, name. This is how a new cluster begins.
+//!   A *replacement* (a restored member) knows that the cluster exists already, so it must meet them all.
 //!
 //! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
 //!
-//! Its [`JoinPhase`] tells clients whether it may still lack what its peers hold:
+//! # The first sync
+//!
+//! A server's [`JoinPhase`] tells clients whether it may still lack what its peers hold:
 //!
 //! ```text
 //!            the seeds have                a peer has other data
 //!   Dialing ---- answered ----> Waiting ------------------------> Fetching
 //!                                  |    <------------------------
 //!                                  v        synced with all peers
-//!                                 Done, once it has synced or trims, and is no longer joining
+//!                                 Done, once it is established, or has synced and met its seeds
 //! ```
 //!
+//! The sync counts as pending only in `Dialing` and `Fetching`, so a server that reaches no peer still becomes ready.
 //! `Fetching` survives a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +50,7 @@ pub(super) struct Joining {
     seeds: Option<BTreeMap<Address, SeedStatus>>,
     phase: JoinPhase,
     /// The index position at the end of [`JoinPhase::Fetching`].
-    fetched: u64,
+    fetched_position: u64,
     /// The node has had a list of members, which damage may have taken.
     has_lost_members: bool,
 }
@@ -60,10 +66,11 @@ enum SeedStatus {
 /// The progress of the first sync. The module doc draws the transitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum JoinPhase {
-    Dialing {
-        until: Instant,
-    },
+    /// Gives the seeds a moment to answer.
+    Dialing { until: Instant },
+    /// Knows of nothing to fetch, but may yet meet a peer with more data.
     Waiting,
+    /// Is catching up with a peer.
     Fetching,
     #[default]
     Done,
@@ -76,7 +83,7 @@ impl Joining {
 
     /// Call once, at the start. Returns whether damage may be the reason why the node knows no members.
     pub(super) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
-        // Lost commits can uncover the empty list of the node's first start.
+        // If the disk has lost the latest list of members, the node may have read the empty one of its first start.
         let is_damaged = self.has_lost_members || replica.has_lost_commits(&Scope::Global);
         self.has_lost_members = is_damaged && !knows_members && replica.is_established();
         self.has_lost_members
@@ -163,7 +170,7 @@ impl Joining {
             JoinPhase::Fetching => true,
             JoinPhase::Waiting | JoinPhase::Done => false,
         };
-        (!is_pending).then_some(self.fetched)
+        (!is_pending).then_some(self.fetched_position)
     }
 
     /// Advances the [`JoinPhase`]. Call it after every event.
@@ -182,9 +189,9 @@ impl Joining {
         }
         self.enter(cx, JoinPhase::Waiting);
 
-        if self.has_joined(cx, &peers) {
+        if self.is_first_sync_done(cx, &peers) {
             self.phase = JoinPhase::Done;
-            // A node that restarts without members takes itself for a new one.
+            // Save the members first. After a restart without them, this node would begin another first sync.
             cx.replica.save_members(&cx.membership.persistent(), cx.membership.departures());
             cx.replica.end_first_sync();
         }
@@ -193,7 +200,7 @@ impl Joining {
     /// Whether the node still expects a peer with more data, although no connected peer has reported any.
     fn must_stay_in_phase(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey, now: Instant) -> bool {
         match self.phase {
-            JoinPhase::Dialing { until } => now < until && (peers.is_unclear() || self.has_untried_seed()),
+            JoinPhase::Dialing { until } => now < until && (peers.awaits_report() || self.has_untried_seed()),
             JoinPhase::Fetching => !peers.is_complete(cx),
             JoinPhase::Waiting | JoinPhase::Done => false,
         }
@@ -212,7 +219,7 @@ impl Joining {
         self.phase = phase;
 
         if was_fetching {
-            self.fetched = cx.replica.index().sequence();
+            self.fetched_position = cx.replica.index().sequence();
         }
         if was_fetching != is_fetching {
             // After a restart, the stored members tell this node which servers it still waits for.
@@ -222,8 +229,8 @@ impl Joining {
     }
 
     /// Whether a node in [`JoinPhase::Waiting`] is done with its first sync.
-    fn has_joined(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey) -> bool {
-        if self.is_established(cx.replica) && !peers.is_unclear() {
+    fn is_first_sync_done(&self, cx: &Context<'_, impl Document>, peers: &PeerSurvey) -> bool {
+        if self.is_established(cx.replica) && !peers.awaits_report() {
             return true;
         }
 
@@ -257,13 +264,13 @@ impl PeerSurvey {
     }
 
     /// Whether a connected peer may hold data that it has not reported yet.
-    fn is_unclear(&self) -> bool {
+    fn awaits_report(&self) -> bool {
         self.has(CatchUp::Unreported) || self.has_unknown_peer
     }
 
     /// Whether all connected peers have reported, and each scope that needs a peer to fetch from has one.
     fn is_complete(&self, cx: &Context<'_, impl Document>) -> bool {
-        if self.is_unclear() {
+        if self.awaits_report() {
             return false;
         }
         cx.scopes.iter().zip(&self.by_scope).all(|(scope, states)| !states.is_empty() || !needs_source(cx, scope))

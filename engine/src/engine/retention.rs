@@ -22,6 +22,15 @@
 //! The replica also needs a full sync with every peer before it replays late edits or ends the healing of damaged
 //! documents. It numbers these requests from 1, so that a sync that began earlier cannot satisfy a later request.
 //!
+//! # Timers
+//!
+//! | Timer | Set | Runs |
+//! |---|---|---|
+//! | `round` | periodically | `on_round`, which enters the next round if it can |
+//! | `report_at` | by `on_round`, or when there is more to tell | `report_to_all` |
+//! | `sync_at` | by news, or a request of the replica | `sync`, repeatedly until no full sync is needed |
+//! | `sweep_at` | while the replica looks for history to drop | one step of that search |
+//!
 //! # Other parts
 //!
 //! The [`Retainer`] leaves the other jobs to these parts:
@@ -208,7 +217,7 @@ struct PeerState {
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
     /// The number of the replica's latest request that a complete sync has satisfied.
-    synced: u64,
+    satisfied_request: u64,
     /// The incomplete syncs in a row, which set the backoff.
     failures: u32,
     retry_after: Instant,
@@ -247,7 +256,7 @@ impl Retainer {
             InEvent::Diverged { document, peer } => diverged::send_rank(cx, document, peer),
             InEvent::Purged { to, scope, ranges, documents } => self.purges.announce(to, scope, ranges, documents),
             InEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
-                self.on_full_sync(cx, peer, &scope, &sync, is_complete, now)
+                self.on_full_sync_ended(cx, peer, &scope, &sync, is_complete, now)
             }
             InEvent::Timeout { is_joining } => self.on_timeout(cx, repair, is_joining, now),
         }
@@ -264,6 +273,7 @@ impl Retainer {
             return;
         }
 
+        // The replica may have changed the length of a round.
         if let Some(round) = &mut self.round
             && let Some(interval) = cx.replica.round(now)
         {
@@ -272,6 +282,8 @@ impl Retainer {
         }
 
         self.send_first_zone_reports(cx, now);
+
+        // Reports also say whether this node can serve as a witness. All peers must hear at once if that changes.
         if self.witnesses.take_changed_flags(cx) {
             self.report_at = Some(now);
             self.refresh_after = now;
@@ -290,7 +302,8 @@ impl Retainer {
         self.purges.send_announcements(cx);
     }
 
-    /// Whether a peer's copy of the data counts when this node retires.
+    /// Whether a peer's copy of the data counts when this node retires. The peer must have promised to stay, unless its
+    /// release cannot be asked.
     pub(super) fn relies_on(&self, peer: NodeId) -> bool {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
     }
@@ -403,10 +416,11 @@ impl Retainer {
             return true;
         }
 
+        // Trust the tree until the round is overdue. A tree that reaches the top gets more time.
         let entered_ms = replica.scope_state(scope).map_or(0, |state| state.rounds().entered_ms());
-        let waited = replica.uptime(now).saturating_sub(Duration::from_millis(entered_ms));
+        let time_in_round = replica.uptime(now).saturating_sub(Duration::from_millis(entered_ms));
         let grace = if tree.has_route_to_top() { LISTS_AFTER } else { Duration::ZERO };
-        if waited <= 2 * round.interval + grace {
+        if time_in_round <= 2 * round.interval + grace {
             return false;
         }
 
@@ -670,6 +684,7 @@ impl Retainer {
 
     /// Starts due full syncs and reports completed ones to the replica.
     fn sync(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
+        // `on_synced` replays late edits and concludes healing, so the damaged logs must be salvaged first.
         let has_queued_rebuilds = cx.replica.salvage_all(now, cx.stats);
         let may_replay = !has_queued_rebuilds && self.replay_after <= now;
 
@@ -683,8 +698,8 @@ impl Retainer {
             }
 
             // A node that has not met its cluster cannot tell that no peer has its damaged documents.
-            let is_unsure = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
-            if request != NO_REQUEST && may_replay && !is_unsure && self.is_synced(cx, repair, scope, request) {
+            let must_await_peers = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
+            if request != NO_REQUEST && may_replay && !must_await_peers && self.is_synced(cx, repair, scope, request) {
                 self.replay_after = now + REPLAY_INTERVAL;
                 let has_witness = self.witnesses.has_witness(cx, scope);
                 cx.replica.on_synced(scope, Synced { wanted: request, has_witness }, now, cx.stats);
@@ -724,12 +739,12 @@ impl Retainer {
         now: Instant,
     ) {
         let Some(peer) = self.peers.get(&(scope.clone(), node)) else { return };
-        let is_awaited = peer.synced < request;
-        if !is_awaited && !self.is_news(cx, scope, node, &peer.report, now) {
+        let is_requested = peer.satisfied_request < request;
+        if !is_requested && !self.is_news(cx, scope, node, &peer.report, now) {
             return;
         }
 
-        if peer.retry_after <= now && (is_awaited || peer.awaits_roots_until <= now) {
+        if peer.retry_after <= now && (is_requested || peer.awaits_roots_until <= now) {
             let sync = FullSync { report: peer.report.clone(), wanted: request };
             repair.handle(cx, repair::InEvent::FullSync { peer: node, scope, sync }, now);
         }
@@ -744,7 +759,7 @@ impl Retainer {
         let Some(state) = cx.replica.scope_state(scope) else { return false };
         let root = cx.replica.index().root(scope);
         let is_synced = |(node, _): &PeerSession| match self.peers.get(&(scope.clone(), *node)) {
-            Some(peer) => peer.synced >= request && !state.is_comparing(*node),
+            Some(peer) => peer.satisfied_request >= request && !state.is_comparing(*node),
             // An earlier version runs no full sync.
             None => repair.in_sync(scope, root).any(|peer| peer == *node),
         };
@@ -756,7 +771,7 @@ impl Retainer {
         holders.iter().all(is_synced)
     }
 
-    fn on_full_sync(
+    fn on_full_sync_ended(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         node: NodeId,
@@ -768,7 +783,7 @@ impl Retainer {
         self.sync_at = Some(now);
         let Some(peer) = self.peers.get_mut(&(scope.clone(), node)) else { return };
         if is_complete {
-            peer.synced = peer.synced.max(sync.wanted);
+            peer.satisfied_request = peer.satisfied_request.max(sync.wanted);
             peer.failures = 0;
             self.collect(cx, scope, node, &sync.report, now);
         } else {
@@ -784,6 +799,8 @@ impl Retainer {
         }
         let Some(state) = cx.replica.scope_state(scope) else { return };
 
+        // A node that may have lost data reports no rounds, so that no peer relies on its copy. With a tree, it lists
+        // only its own round, and the tallies cover the other members.
         let rounds = if has_losses(cx, scope) {
             RoundList::new()
         } else if self.needs_lists(cx.membership, cx.replica, scope, now) {
@@ -795,6 +812,7 @@ impl Retainer {
         let purged = state.purged().digest();
         let lacks_zone = *scope == Scope::Global && has_unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]);
 
+        // Flags about the sender travel as extra entries at the end of the list, and depend on the receiver.
         let mut groups: BTreeMap<Audience, Vec<_>> = BTreeMap::new();
         for (node, session) in peers.iter().copied() {
             let keeps_notes = self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);

@@ -1,5 +1,9 @@
 //! Estimates wall clock offsets from probe replies. The membership protocol does not depend on them, but the server
 //! uses them to correct the time of accounts, and expiry to tell whether this node's clock is right.
+//!
+//! Each reply gives a *sample* of the offset, with an error bound. If two samples differ by more than their bounds, one
+//! of the clocks was *stepped*: set to another time. A step of more than [`TOLERANCE_MS`] is a *jump*, which this node
+//! remembers until it restarts.
 
 use std::time::Duration;
 
@@ -9,8 +13,8 @@ use crate::identity::NodeId;
 use crate::sometimes;
 use crate::time::{Instant, Wall};
 
-/// Assumed drift is one part in this many, ten times that of quartz.
-const DRIFT: u32 = 1_000;
+/// Clocks are assumed to drift by 1 ms per second, ten times as much as quartz does.
+const DRIFT_DIVISOR: u32 = 1_000;
 
 /// Total error from truncating to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
@@ -59,7 +63,7 @@ impl ClockOffset {
 
     /// The error bound at `now`, which grows because clocks drift.
     fn within_at(&self, now: Instant) -> Duration {
-        self.within + now.since(self.at) / DRIFT
+        self.within + now.since(self.at) / DRIFT_DIVISOR
     }
 
     /// Whether the error bounds explain the difference between the two samples.
@@ -89,7 +93,8 @@ impl Clock {
         Some(Wall(shown.0.saturating_add(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))))
     }
 
-    /// Keeps the most precise sample until it ages or a clock is stepped.
+    /// Takes a sample from the time in a member's reply. It replaces the stored one if it is at least as precise as
+    /// that one is by now, or if a clock was stepped.
     pub(super) fn compare(
         &mut self,
         core: &mut Core,

@@ -16,12 +16,15 @@ pub enum Route {
 }
 
 impl Route {
-    /// How many leading `addresses` are preferable. An unlisted address is a seed and ranks best.
+    /// How many of a member's first `addresses` are preferable to this route. The count also ranks routes, with 0 as
+    /// the best.
     #[must_use]
     pub fn better(&self, addresses: &[Address]) -> usize {
         match self {
             Self::Accepted => 0,
+            // An address that the member does not list is a configured seed, and ranks best.
             Self::To(to) => addresses.iter().position(|address| address == to).unwrap_or_default(),
+            // A circuit ranks below every direct route, even if the member lists no address.
             Self::Circuit => addresses.len().max(1),
         }
     }

@@ -12,6 +12,15 @@
 //! 3. `confirm` subtracts those once the cluster holds them, and removes the entry at zero.
 //!
 //! An entry changes in memory at once. `on_saved` makes that final, and `roll_back` undoes it if the disk refuses.
+//!
+//! # Recreations
+//!
+//! An offline leaf can create a deleted document again, while the cluster purges the tombstone. The leaf's change,
+//! whose actor is the *creator*, then depends on history that the cluster no longer admits:
+//!
+//! 1. With [`Transfer::Recreate`], the leaf drops the log, and replays its edits into a new document.
+//! 2. With [`Transfer::PurgeCreator`], a server purges the creator. An old copy of the leaf's folder still has the
+//!    dropped change, and would otherwise replay it a second time.
 
 pub(crate) mod export;
 
@@ -51,11 +60,11 @@ pub enum Transfer {
     FromCluster(Vec<Bytes>),
     /// Removes the document without a tombstone, if it still has this etag.
     Forget(Option<Etag>),
-    /// On a leaf whose tombstone the cluster has purged: drops the document, and replays it from the change in which
-    /// this actor [created](StoredDocument::unsent_creator) it again.
+    /// On a leaf: drops the document, and replays it from the change in which this actor
+    /// [created](StoredDocument::unsent_creator) it again. For use once the cluster has purged the earlier tombstone.
     Recreate(Actor),
-    /// On a server: purges an actor whose creation of the document a leaf has replayed, so that no copy of the leaf's
-    /// folder can repeat it. Does nothing if the document has changes of this actor.
+    /// On a server: purges the actor of a leaf's [`Transfer::Recreate`], so that no copy of the leaf's folder can
+    /// repeat the replay. Does nothing if the document has changes of this actor.
     PurgeCreator(Actor),
 }
 
@@ -237,7 +246,7 @@ pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: Do
     };
 
     cx.retained.purge_actors(cx.store, scope, vec![number], None);
-    // A batch needs a write, even if the actor was purged already.
+    // The ticket completes with a batch, and a batch needs a write. So save the actor even if it was purged already.
     cx.retained.save_again(scope, vec![number]);
     cx.retained.save_purged(cx.store);
     cx.store.then(Completion::Ticket(ticket));
@@ -254,8 +263,10 @@ pub(crate) fn actor(author: &LocalAuthor, id: &DocumentId, log: Option<&Log>) ->
     let log = log?;
 
     // This actor never writes. It only supplies a hash that differs for each run and generation.
-    let hashed = Actor::new(author.node(), author.boot(), id, author.generation());
-    let run = u64::from_be_bytes(*hashed.0.last_chunk()?) & !RECREATIONS_MASK;
+    let hash_source = Actor::new(author.node(), author.boot(), id, author.generation());
+    let run = u64::from_be_bytes(*hash_source.0.last_chunk()?) & !RECREATIONS_MASK;
+
+    // Go on with this run's latest actor, or take the next one if the edit creates the document again.
     let last_salt = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS_MASK == run).max();
     let recreations = match last_salt {
         None => 0,

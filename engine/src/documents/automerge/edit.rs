@@ -26,7 +26,9 @@ const COUNTER_MAX: u64 = 1 << 53;
 /// What an edit has done besides changing the view.
 #[derive(Debug, Default)]
 pub(super) struct Editing {
+    /// The stored values that the edit has replaced or removed.
     pub(super) overwritten: Vec<Id>,
+    /// False if the client's edit is a no-op.
     pub(super) is_changed: bool,
 }
 
@@ -41,7 +43,7 @@ enum Parent<'a> {
 pub(super) enum Body {
     /// Only the values that differ count as written. A missing field is removed.
     Put,
-    /// Every field in the patch counts as written, even with an equal value. A null removes the field.
+    /// A missing field stays, and a null removes its field. Even an equal value resolves the field's conflict.
     MergePatch,
 }
 
@@ -79,24 +81,26 @@ impl Editing {
         Ok(())
     }
 
-    /// Makes the view read as `value` with `conflicts`, which the rules of an earlier release have given. That does not
-    /// count as a change by the client.
+    /// Makes the view read as `value` with `conflicts`. Call it before `apply`, while reads of the document still
+    /// follow the merge rules of an earlier release: the edit must start from what the client has read.
+    ///
+    /// This does not count as a change by the client.
     pub(super) fn adopt(&mut self, root: &mut Object, value: &Map<String, Value>, conflicts: &[Conflict]) {
         self.differ_fields(root, value, Body::Put);
 
-        // Resolve the conflicts that only the view has.
-        let present = root.conflicts();
+        // Resolve the conflicts that only the view has. A removed element, whose pointer ends in `-`, has no item.
+        let in_view = root.conflicts();
         let lacks = |all: &[Conflict], one: &Conflict| all.iter().all(|other| other.pointer != one.pointer);
         for resolved in
-            present.iter().filter(|conflict| !conflict.pointer.ends_with("/-") && lacks(conflicts, conflict))
+            in_view.iter().filter(|conflict| !conflict.pointer.ends_with("/-") && lacks(conflicts, conflict))
         {
             if let Some(item) = pointer_tokens(&resolved.pointer).and_then(|path| find(root, &path)) {
                 self.discard_rivals(std::mem::take(&mut item.rivals));
             }
         }
 
-        // Add the conflicts that the view lacks.
-        for conflict in conflicts.iter().filter(|conflict| lacks(&present, conflict)) {
+        // Add the conflicts that the view lacks, by writing the winner again with the losers as its rivals.
+        for conflict in conflicts.iter().filter(|conflict| lacks(&in_view, conflict)) {
             let Some(item) = pointer_tokens(&conflict.pointer).and_then(|path| find(root, &path)) else { continue };
             let winner = item.value();
             self.replace(item, Item::new(&winner));
@@ -118,6 +122,7 @@ impl Editing {
         }
     }
 
+    /// Edits an object or array in place if `value` is of the same kind, and replaces any other item that differs.
     fn differ(&mut self, item: &mut Item, value: &Value, body: Body) {
         let is_container = matches!(item.content, Content::Object(_) | Content::Array(_));
         if body == Body::Put && !is_container && item.equals(value) {
@@ -140,6 +145,7 @@ impl Editing {
         }
     }
 
+    /// Turns `array` into `values`, and reuses the old elements that match. `rivals` have lost against the array.
     fn differ_array(&mut self, array: &mut Array, rivals: &mut Vec<Rival>, values: &[Value]) {
         let old: Vec<Value> = array.elements.iter().map(|element| element.item.value()).collect();
         if old == values {
@@ -244,7 +250,8 @@ impl Editing {
         Some(())
     }
 
-    /// Restoring a removed element resolves its conflict.
+    /// Creates an element for the caller to insert. If a concurrent removal has left the same value as a rival, the
+    /// client is restoring it, which resolves that conflict.
     fn new_element(&mut self, array: &mut Array, value: &Value, origin: ElementOrigin) -> Element {
         self.is_changed = true;
         if let Some(restored) = array.removed.iter().position(|rival| rival.item.equals(value)) {
@@ -297,7 +304,9 @@ impl Editing {
             (Parent::Object(object), key) if !object.fields.contains_key(key) => {
                 // An increment does not set the field, so it resolves no conflict.
                 self.is_changed = true;
-                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(sum(0, by, false)?))));
+                let is_counter = false;
+                let total = sum(0, by, is_counter)?;
+                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(total))));
                 return Ok(());
             }
             (parent, token) => parent.child(token).ok_or("the array has no such index")?,
@@ -305,6 +314,8 @@ impl Editing {
         let Content::Scalar(Atom::Integer(from) | Atom::Counter(from)) = item.content else {
             return Err("the value is not an integer");
         };
+
+        // The total is only checked. The change records the amount, so that concurrent increments add up.
         sum(from, by, matches!(item.content, Content::Scalar(Atom::Counter(_))))?;
         self.is_changed = true;
         item.content = Content::Incremented { from, by };
@@ -337,6 +348,7 @@ impl Editing {
         }
     }
 
+    /// Replaces the whole item, unless that would neither change its value nor resolve a conflict.
     fn set(&mut self, item: &mut Item, value: &Value) {
         if !item.equals(value) || item.has_conflicts() {
             self.replace(item, Item::new(value));
@@ -394,7 +406,7 @@ impl<'a> Parent<'a> {
 /// The total after an increment, if that is allowed.
 pub(super) fn sum(from: i64, by: i64, is_counter: bool) -> Result<i64, &'static str> {
     let sum = from.checked_add(by).filter(|_| by.unsigned_abs() <= COUNTER_MAX);
-    // Concurrent increments can pass the bound together. The way back stays open.
+    // Concurrent increments can pass the bound together. Such a counter may still move towards zero.
     let is_allowed =
         |sum: &i64| sum.unsigned_abs() <= COUNTER_MAX || is_counter && sum.unsigned_abs() < from.unsigned_abs();
     sum.filter(is_allowed).ok_or("the sum is not within 2^53")

@@ -7,8 +7,11 @@
 //! reads list as conflicts. If A sets a field to 1 and B concurrently to 2, one value is the item and the other its
 //! rival.
 //!
-//! An array element has a *position* for each insertion, and a *marker* for each move. Insertions with the same
-//! *identity* hash are one element.
+//! One item can have several ids: if A and B both create an object in one field, the two read as their union.
+//!
+//! An array is stored as a list of *positions*. Each insertion adds one, and so does each move, whose position is a
+//! *marker*. Insertions with the same *identity* hash are one element. So if A and B both PUT `[x]` over `[]`, and A
+//! then moves `x`, that element has two insertions and a marker. It is shown at only one of these positions.
 //!
 //! "The edit" below is the client's edit that is being applied to the view. For a mere read, there is none.
 
@@ -85,9 +88,9 @@ pub(super) struct StoredElement {
     pub(super) position: (Id, Id),
     /// The insertions with live values. The first one belongs to `position`.
     pub(super) insertions: Vec<Id>,
-    /// The live markers.
+    /// The markers that no later move has superseded.
     pub(super) markers: Vec<Id>,
-    /// The values that it showed before the edit.
+    /// The `stored` ids of its item before the edit.
     pub(super) values: Vec<Id>,
     /// Whether the edit has moved the element within its array.
     pub(super) is_moved: bool,
@@ -98,9 +101,11 @@ pub(super) struct StoredElement {
 pub(super) struct Rival {
     pub(super) item: Item,
     pub(super) written_by: Id,
-    /// `None` for a value that lost against a concurrent one. Otherwise the write went into a removed value.
+    /// The operation that concurrently removed the value into which this write went. `None` if the write has lost
+    /// against another value instead.
     pub(super) removed_by: Option<Id>,
-    /// It holds a write that no overwrite has seen, and that does not come from an earlier release.
+    /// Whether it holds a write that was unknown to every author who overwrote it or its containers. Writes of earlier
+    /// releases do not count. Inside another rival, only such a rival is listed.
     pub(super) is_current: bool,
     /// Whether it had the same JSON as the shown value before the edit.
     pub(super) was_equal: bool,
@@ -139,7 +144,7 @@ impl Item {
         }
     }
 
-    /// The value without its contents.
+    /// The scalar, or an empty container of the same kind.
     pub(super) fn atom(&self) -> Atom {
         match &self.content {
             Content::Scalar(atom) => atom.clone(),

@@ -64,7 +64,7 @@ struct Destination {
     /// `None` for the scratch field.
     plain: Option<Target>,
     /// The live plain values, the winner last.
-    held: Vec<Id>,
+    plain_values: Vec<Id>,
 }
 
 /// The end of the part of an array that is written.
@@ -80,36 +80,46 @@ struct ArrayCursor {
 }
 
 impl ViewWriter<'_> {
-    /// `hosts` are the plain maps that show the object, the greatest last.
+    /// `map` is the object's id in the merged tree. `hosts` are the plain maps that show it, and the last one takes new
+    /// fields. Without hosts, those go into the scratch field.
     fn write_object(&mut self, object: &Object, map: Id, hosts: &[Id]) {
-        let mut held: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
+        let mut plain_fields: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
         for (key, values) in hosts.iter().flat_map(|host| self.state.plain.fields(*host)) {
-            held.entry(key).or_default().extend(values);
+            plain_fields.entry(key).or_default().extend(values);
         }
 
         for (key, item) in &object.fields {
-            let held = self.live(&held.remove(key).unwrap_or_default());
+            let plain_values = self.live(&plain_fields.remove(key).unwrap_or_default());
             let plain = hosts.last().map(|host| Target::field(*host, key));
-            self.write_item(item, &Destination { merged: Target::field(map, key), plain, held });
+            self.write_item(item, &Destination { merged: Target::field(map, key), plain, plain_values });
         }
 
         // The view lacks the remaining fields.
-        for values in held.into_values() {
+        for values in plain_fields.into_values() {
             self.delete(&self.live(&values));
         }
     }
 
-    /// `host` is the plain list that shows the array.
+    /// `list` is the array's id in the merged tree, and `host` the plain list that shows it.
+    ///
+    /// | Element | In the plain list | In the merged list |
+    /// |---|---|---|
+    /// | new | is inserted | is inserted, and gets an identity |
+    /// | moved by the edit | is inserted again | gets a new position, by the role `Move` |
+    /// | unmoved, and in order in the plain list | stays | stays |
+    /// | unmoved, but missing or out of order there | is inserted again | stays, by the role `Shows` |
     fn write_array(&mut self, array: &Array, list: Id, host: Option<Id>) {
         // Find the live plain elements, and those of them that can stay where they are.
         let sequence = host.map(|host| self.state.plain.sequence(host)).unwrap_or_default();
-        let mut held: Vec<(Id, Vec<Id>)> = sequence.into_iter().map(|(id, at)| (id, self.live(&at.values))).collect();
-        held.retain(|(_, values)| !values.is_empty());
-        let mut shown = self.shown_in_order(array, &held).into_iter().peekable();
+        let mut plain_elements: Vec<(Id, Vec<Id>)> =
+            sequence.into_iter().map(|(id, at)| (id, self.live(&at.values))).collect();
+        plain_elements.retain(|(_, values)| !values.is_empty());
+        let mut staying = self.elements_that_stay(array, &plain_elements).into_iter().peekable();
 
         // A new element of an existing array needs an identity that no other element has.
+        let is_existing_array = !self.written.is_own(list);
         let mut used_identities: BTreeSet<Digest> = BTreeSet::new();
-        if !self.written.is_own(list) && array.elements.iter().any(|element| as_stored(element).is_none()) {
+        if is_existing_array && array.elements.iter().any(|element| as_stored(element).is_none()) {
             used_identities.extend(array.elements.iter().filter_map(as_stored).map(|stored| stored.identity));
         }
 
@@ -117,28 +127,29 @@ impl ViewWriter<'_> {
         for (index, element) in array.elements.iter().enumerate() {
             // In the plain list, the element keeps its position, or else the operation `id` inserts it.
             let id = self.written.next();
-            let kept = shown.next_if(|(at, _)| *at == index).and_then(|(_, at)| held.get_mut(at));
+            let kept = staying.next_if(|(at, _)| *at == index).and_then(|(_, at)| plain_elements.get_mut(at));
             let kept = kept.map(|(position, values)| (*position, std::mem::take(values)));
             let key = kept.as_ref().map_or(OpKey::After(cursor.plain_after), |(position, _)| OpKey::Element(*position));
             let plain = host.map(|container| Target { container, key });
-            let (position, held) = kept.unwrap_or((id, Vec::new()));
+            let (position, plain_values) = kept.unwrap_or((id, Vec::new()));
             cursor.plain_after = Some(position);
 
             // In the merged list, a new or moved element follows the previous one.
             let after = Target { container: cursor.list, key: OpKey::After(cursor.after) };
             let Some(stored) = as_stored(element) else {
-                self.write_item(&element.item, &Destination { merged: after, plain, held });
+                self.write_item(&element.item, &Destination { merged: after, plain, plain_values });
                 cursor.after = Some(id);
-                if !self.written.is_own(list) {
+                if is_existing_array {
                     let shape = || element.item.shape();
-                    cursor.identity = self
-                        .written
-                        .identify(id, &element.origin, cursor.identity, shape, |tag| used_identities.insert(tag));
+                    cursor.identity = self.written.identify(id, &element.origin, cursor.identity, shape, |identity| {
+                        used_identities.insert(identity)
+                    });
                 }
                 continue;
             };
 
             if stored.is_moved {
+                // Without a plain list, no insertion can carry the move. A copy of nothing adds no merged value.
                 if host.is_none() {
                     self.put_placeholder();
                     self.written.role(id, OpRole::Copy(Vec::new()));
@@ -147,7 +158,7 @@ impl ViewWriter<'_> {
                 cursor.after = Some(id);
             } else {
                 let (merged_position, merged_list) = stored.position;
-                let needs_plain_copy = host.is_some() && held.is_empty();
+                let needs_plain_copy = host.is_some() && plain_values.is_empty();
                 if needs_plain_copy {
                     self.written.role(id, OpRole::Shows(merged_position));
                 }
@@ -155,11 +166,11 @@ impl ViewWriter<'_> {
                 cursor.list = merged_list;
             }
             cursor.identity = stored.identity;
-            self.write_item(&element.item, &Destination { merged: self.element_target(stored), plain, held });
+            self.write_item(&element.item, &Destination { merged: self.element_target(stored), plain, plain_values });
         }
 
         // The loop has taken the values of the plain elements that stay.
-        for (_, values) in &held {
+        for (_, values) in &plain_elements {
             self.delete(values);
         }
     }
@@ -172,23 +183,26 @@ impl ViewWriter<'_> {
         self.written.has_effect = true;
     }
 
-    /// Pairs the most unmoved elements with plain elements that show them. Both indexes ascend.
-    fn shown_in_order(&self, array: &Array, held: &[(Id, Vec<Id>)]) -> Vec<(usize, usize)> {
-        let winners = held.iter().enumerate().filter_map(|(at, (_, values))| Some((*values.last()?, at)));
-        let held_at: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
+    /// Finds the longest series of unmoved elements that the plain list already shows in the right order. Returns the
+    /// index of each in `array` and in `plain_elements`.
+    fn elements_that_stay(&self, array: &Array, plain_elements: &[(Id, Vec<Id>)]) -> Vec<(usize, usize)> {
+        let winners = plain_elements.iter().enumerate().filter_map(|(at, (_, values))| Some((*values.last()?, at)));
+        let plain_index_of: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
         let pairs = array.elements.iter().enumerate().filter_map(|(index, element)| {
             let stored = as_stored(element).filter(|stored| !stored.is_moved)?;
-            stored.values.iter().find_map(|value| held_at.get(value)).map(|at| (index, *at))
+            stored.values.iter().find_map(|value| plain_index_of.get(value)).map(|at| (index, *at))
         });
         ascending(&pairs.collect::<Vec<_>>())
     }
 
+    /// Where the merged tree stores an element's value: at its insertion, even after a move.
     fn element_target(&self, stored: &StoredElement) -> Target {
         let insertion = stored.insertions.first().copied().unwrap_or_default();
         let container = self.state.merged.position(insertion).map(|position| position.list).unwrap_or_default();
         Target { container, key: OpKey::Element(insertion) }
     }
 
+    /// Writes what either tree lacks of an item, and then of its contents.
     fn write_item(&mut self, item: &Item, destination: &Destination) {
         let Some(stored) = item.stored.first().copied() else { return self.write_new_item(item, destination) };
         self.overwrite_outdated_rivals(item);
@@ -196,7 +210,7 @@ impl ViewWriter<'_> {
 
         // Make the plain tree show the item: with the values that it has, or else with a copy.
         let id = self.written.next();
-        let hosts = match (&destination.plain, self.reusable_hosts(item, &values, &destination.held)) {
+        let hosts = match (&destination.plain, self.reusable_hosts(item, &values, &destination.plain_values)) {
             (None, _) => Vec::new(),
             (Some(_), Some((hosts, surplus))) => {
                 if let (Content::Incremented { by, .. }, Some(host)) = (&item.content, hosts.last()) {
@@ -206,7 +220,7 @@ impl ViewWriter<'_> {
                 hosts
             }
             (Some(plain), None) => {
-                self.put(Some(plain), item.atom(), &destination.held);
+                self.put(Some(plain), item.atom(), &destination.plain_values);
                 self.written.role(id, OpRole::Copy(values));
                 vec![id]
             }
@@ -248,12 +262,13 @@ impl ViewWriter<'_> {
         self.written.has_effect = true;
         let id = self.written.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
-        self.put(destination.plain.as_ref(), atom, &destination.held);
+        self.put(destination.plain.as_ref(), atom, &destination.plain_values);
         if destination.plain.as_ref() != Some(&destination.merged) {
             self.written.role(id, OpRole::Put(destination.merged.clone()));
         }
 
-        // The edit adds to a number that only the rules of an earlier release gave.
+        // The client has read this number under the merge rules of an earlier release, so the merged tree lacked it.
+        // The operation above has stored it. A second one increments it there, and sets the total in the plain tree.
         if let Content::Incremented { by, .. } = item.content {
             let copy = self.written.next();
             let target = destination.plain.clone().map(|target| target.written_by(id));
@@ -268,8 +283,11 @@ impl ViewWriter<'_> {
 
         // Only a conflict that an earlier release found gives a new value rivals.
         for rival in &item.rivals {
-            let beside =
-                Destination { merged: destination.merged.clone().written_by(id), plain: None, held: Vec::new() };
+            let beside = Destination {
+                merged: destination.merged.clone().written_by(id),
+                plain: None,
+                plain_values: Vec::new(),
+            };
             let id = self.written.next();
             self.write_new_item(&rival.item, &beside);
             self.written.role(id, OpRole::Loses);
@@ -284,17 +302,18 @@ impl ViewWriter<'_> {
         }
     }
 
-    /// Decides whether the plain tree can keep its values for an item. `held` are the live plain values of the item's
-    /// field or element. `values` are the merged values of the item and of its live rivals.
+    /// Decides whether the plain tree can keep `plain_values`, the live values of the item's field or element.
+    /// `merged_values` belong to the item and its live rivals. A plain value's *origins* are the merged values that it
+    /// stands for.
     ///
     /// Returns the hosts, and the plain values to delete. Returns `None` if the item needs a new copy, for one of two
     /// reasons:
     ///
     /// - The plain winner does not read as the item.
-    /// - No remaining plain value stands for one of `values`, so an earlier release could not overwrite that one.
-    fn reusable_hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
+    /// - No remaining plain value stands for one of `merged_values`, so an earlier release could not overwrite it.
+    fn reusable_hosts(&self, item: &Item, merged_values: &[Id], plain_values: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
         let FullState { plain, copies, .. } = self.state;
-        let winner = *held.last()?;
+        let winner = *plain_values.last()?;
         let node = plain.node(winner).filter(|_| item.stored.contains(&copies.origin(winner)))?;
         let reads_alike = match &item.content {
             Content::Incremented { from, .. } => matches!(node.atom, Atom::Counter(_)) && node.total() == Some(*from),
@@ -305,26 +324,29 @@ impl ViewWriter<'_> {
         let mut hosts = Vec::new();
         let mut surplus = Vec::new();
         let mut represented = Vec::new();
-        for id in held {
+        for id in plain_values {
             let origin = copies.origin(*id);
-            // Earlier releases unite all concurrent maps.
+            let shows_item = item.stored.contains(&origin);
+
+            // Earlier releases unite all concurrent maps, so a map must be a host or be deleted. Any other loser stays
+            // only if it shows a rival.
             let unites = node.atom == Atom::Map && plain.node(*id).is_some_and(|other| other.atom == Atom::Map);
-            if *id == winner || unites && item.stored.contains(&origin) {
+            if *id == winner || unites && shows_item {
                 hosts.push(*id);
-            } else if unites || item.stored.contains(&origin) || !values.contains(&origin) {
+            } else if unites || shows_item || !merged_values.contains(&origin) {
                 surplus.push(*id);
                 continue;
             }
             represented.extend(copies.origins(id));
         }
 
-        (reads_alike && values.iter().all(|value| represented.contains(value))).then_some((hosts, surplus))
+        (reads_alike && merged_values.iter().all(|value| represented.contains(value))).then_some((hosts, surplus))
     }
 
-    /// Sets a plain value and overwrites `held`, which may lie in several united maps.
-    fn put(&mut self, target: Option<&Target>, atom: Atom, held: &[Id]) {
+    /// Sets a plain value and overwrites `plain_values`, which may lie in several united maps.
+    fn put(&mut self, target: Option<&Target>, atom: Atom, plain_values: &[Id]) {
         let is_there = |value: &Id| self.state.plain.node(*value).map(|node| &node.target) == target;
-        let (preds, elsewhere): (Vec<Id>, Vec<Id>) = held.iter().partition(|value| is_there(value));
+        let (preds, elsewhere): (Vec<Id>, Vec<Id>) = plain_values.iter().partition(|value| is_there(value));
         match target {
             Some(target) => self.written.push(target.clone(), OpAction::Set(atom), preds),
             None => self.written.push_scratch(OpAction::Set(atom)),

@@ -3,6 +3,12 @@
 //! A *pull* is the requesting side of a repair. A peer's heads can differ from the local ones just because the peer is
 //! behind. So before it requests a document, the pull *searches* the stored log for those heads. If one is missing, the
 //! request names *landmarks*: earlier local changes, from which the peer can tell the common history.
+//!
+//! A document that the peer lists thus passes three steps:
+//!
+//! 1. [`differing`] drops it if the index has the peer's heads.
+//! 2. [`search_first`] starts the search, if memory lacks part of the log. The pull keeps the task until that ends.
+//! 3. [`send`] checks once more, since a push may have brought the changes meanwhile, and requests what is lacking.
 
 use super::pull::{Landmarks, Pull, PullTask};
 use crate::documents::{Document, DocumentId};
@@ -37,6 +43,7 @@ pub(super) fn differing(cx: &mut Context<'_, impl Document>, listed: &[DocumentH
 
 /// Returns the task, unless it has to wait for searches of local logs.
 pub(super) fn search_first(cx: &mut Context<'_, impl Document>, pull: &mut Pull, task: PullTask) -> Option<PullTask> {
+    // A task is searched at most once, before its first window. `after` is the cursor of a later window.
     let PullTask::Documents { documents, after: None, searched: None } = task else { return Some(task) };
     let needs_search = |listed: &&DocumentHeads| {
         let (id, theirs) = listed;
@@ -61,10 +68,12 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
     let scope = pull.scope.clone();
 
     match task {
+        // *Hints* are a shortcut: the peer tells what has changed, in pages of *news*, which can spare a comparison.
         &PullTask::Ask { settled, may_wait } => {
             cx.send_hint(session, &scope, &Hint::Ask { request, settled, may_wait })
         }
         &PullTask::News(rest) => cx.send_hint(session, &scope, &Hint::AskMore { request, rest }),
+        // Sends a digest for each subrange of keys. Only the reply to `CompareAll` includes recently changed documents.
         PullTask::Compare(prefix) => {
             let sums = cx.replica.index().split(&scope, prefix);
             let prefix = prefix.clone();
@@ -100,23 +109,25 @@ fn known_changes(cx: &Context<'_, impl Document>, id: &DocumentId, searched: Opt
     }
 
     let found = searched.and_then(|found| found.get(id)).map_or(&[][..], Vec::as_slice);
-    [heads(cx, id), &cx.replica.landmarks(id), found].concat()
+    [local_heads(cx, id), &cx.replica.landmarks(id), found].concat()
 }
 
-/// True unless the index or a log in memory has all of the peer's heads. Empty heads mean unknown.
+/// Whether this node may lack one of the peer's heads, as far as the index and the log in memory tell. `theirs` is
+/// empty if the peer's heads are unknown.
 fn is_lacking(cx: &Context<'_, impl Document>, pull: &Pull, (id, theirs): &DocumentHeads) -> bool {
     if theirs.is_empty() {
         return true;
     }
 
-    let ours = heads(cx, id);
+    let ours = local_heads(cx, id);
     if theirs.iter().all(|head| ours.contains(head)) {
         return false;
     }
 
+    // A full sync proves that this node holds the peer's data, so changes that are not durable yet do not count.
     if pull.is_full_sync() { !cx.replica.stores_all(id, theirs) } else { !cx.replica.knows_all(id, theirs) }
 }
 
-fn heads<'a>(cx: &'a Context<'_, impl Document>, id: &DocumentId) -> &'a [ChangeHash] {
+fn local_heads<'a>(cx: &'a Context<'_, impl Document>, id: &DocumentId) -> &'a [ChangeHash] {
     cx.replica.index().heads(&cx.replica.index().key(id)).unwrap_or_default()
 }

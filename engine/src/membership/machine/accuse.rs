@@ -10,6 +10,13 @@
 //! timeout. A [`Standing`] is the status that an update reports, with its accuser. A *restored* member is known only
 //! from this node's previous run. In a *partial mesh*, which large clusters use, a node has sessions with only a few
 //! members.
+//!
+//! A suspicion passes through these methods:
+//!
+//! 1. `suspect` handles this node's failed probe. Like gossip, it writes the new status to the table with `install`.
+//! 2. `install` leads to `begin_suspicion`, which starts the timeout.
+//! 3. `add_accuser` shortens the timeout for each further accuser.
+//! 4. `on_suspicion_timeout` fails the member, or *holds* the failure back while a partition seems likely.
 
 use std::time::Duration;
 
@@ -36,7 +43,7 @@ const EXTENSION: Duration = Duration::from_secs(4);
 const RECENT_CONTACT: Duration = Duration::from_secs(30);
 
 impl Membership {
-    /// Raises or confirms a suspicion.
+    /// Raises or confirms a suspicion. `refused` means that the member's host has refused a connection.
     pub(super) fn suspect(&mut self, node: NodeId, refused: bool, now: Instant) {
         let Some(entry) = self.core.table.get(&node).filter(|entry| entry.is_live() && !entry.restored) else {
             return;
@@ -92,6 +99,7 @@ impl Membership {
         let Some(suspicion) = self.suspicions.get_mut(&node) else {
             return;
         };
+        // A report without an accuser confirms nothing, but the timeout must run.
         let Some(accuser) = standing.accuser else {
             let deadline = suspicion.deadline(&self.core.config, live);
             self.core.timers.arm_by(Timer::Suspicion(node), deadline);
@@ -99,7 +107,8 @@ impl Membership {
         };
 
         let was_confirmed = suspicion.is_confirmed(&self.core.config);
-        if !suspicion.accuse(accuser, standing.refused) {
+        let is_news = suspicion.accuse(accuser, standing.refused);
+        if !is_news {
             return;
         }
         sometimes!("suspicion confirmed", suspicion.is_confirmed(&self.core.config));
@@ -199,6 +208,7 @@ impl Membership {
         self.fail(node, &Standing { refused, accuser, ..Standing::ALIVE }, now);
     }
 
+    /// Marks a live member as failed. `standing` describes the accusation, and its status is ignored.
     pub(super) fn fail(&mut self, node: NodeId, standing: &Standing, now: Instant) {
         let Some(entry) = self.core.table.get(&node).filter(|entry| entry.is_live()) else {
             return;

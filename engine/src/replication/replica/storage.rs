@@ -6,6 +6,14 @@
 //!
 //! A *ticket* stands for a delivery of changes from a peer. A *purged actor* is an actor whose document was purged. The
 //! *scrub* compares documents with their logs in the background, and a *rebuild* replaces a document's log.
+//!
+//! | Work | Leaves through | On success | On failure |
+//! |---|---|---|---|
+//! | batch | `flush` | `handle_persisted` | `handle_refused` for a full disk, else `handle_storage_failed` |
+//! | load | the outbox | `handle_loaded` | `handle_load_failed` |
+//! | job | `hand_off` | `handle_verdict` | |
+//!
+//! Each completion reaches either `complete`, which publishes its write, or `discard`, which takes it back.
 
 use bytes::Bytes;
 
@@ -174,9 +182,9 @@ impl<D: Document> Replica<D> {
         }
 
         sometimes!("disk full");
-        let lost = self.open.with_pending_writes(&self.store);
+        let ahead_of_storage = self.open.with_pending_writes(&self.store);
         let refused = self.store.on_full(until);
-        let mut again = self.discard(refused, &EditError::DiskFull, &ReviewError::DiskFull);
+        let mut unanswered_reads = self.discard(refused, &EditError::DiskFull, &ReviewError::DiskFull);
 
         // The discarded changes have used sequence numbers, which must not name other changes.
         let must_renew = true;
@@ -187,12 +195,12 @@ impl<D: Document> Replica<D> {
 
         // Memory is ahead of storage now, so the affected documents load again. Their reads start over.
         self.open.forget_value_rows();
-        for key in &lost {
+        for key in &ahead_of_storage {
             self.open.on_refused(&mut self.store, key);
         }
-        planted!(self.store.faults(), ReadsLostWhenFull, again.clear());
-        sometimes!("read asked again", !again.is_empty());
-        for DiscardedRead { key, id, options } in again {
+        planted!(self.store.faults(), ReadsLostWhenFull, unanswered_reads.clear());
+        sometimes!("read asked again", !unanswered_reads.is_empty());
+        for DiscardedRead { key, id, options } in unanswered_reads {
             match self.index().id(&key) {
                 Some(document) => self.open.push_waiter(key, &document, Waiter::Read { id, options }),
                 None => self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound))),
@@ -267,9 +275,12 @@ impl<D: Document> Replica<D> {
     }
 
     fn on_damaged_meta(&mut self, key: &[u8], now: Instant) {
+        let [snapshot_prefix, _] = SNAPSHOTS;
         if key == TRIMMED {
+            // Writes this row again from memory. It holds the greatest index position that was removed.
             self.store.write_removals();
-        } else if key.starts_with(SNAPSHOTS[0]) {
+        } else if key.starts_with(snapshot_prefix) {
+            // Snapshots and stored values are caches of the log.
             self.store.write(meta_removal(key, &[]));
         } else if key.starts_with(VALUE_PREFIX) {
             if let Some(document) = document_in(key, VALUE_PREFIX) {
@@ -461,8 +472,10 @@ impl<D: Document> Replica<D> {
     }
 }
 
-/// Whether `record` is the state between the two changes of an expiry, and `next` completes the second. The feed
-/// reports an expiry as one event.
+/// Whether `record` is the state between the two changes of an expiry, and `next` completes the second.
+///
+/// The first change records a time to live of zero, and the second deletes the document. The feed reports
+/// only the delete.
 fn only_announces_expiry(key: &DocKey, record: &DocumentRecord, next: Option<&Completion>) -> bool {
     let Some(Completion::Update { key: next_key, record: next_record, .. }) = next else { return false };
     next_key == key && next_record.expired && record.deadline().is_some_and(|deadline| deadline.ttl_ms == 0)

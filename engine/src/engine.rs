@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `push` | sends new changes and counts acknowledgements |
 //! | `broadcast` | forwards pushes along a tree, into other zones and beyond 32 servers |
-//! | `repair` | asks for hints, compares digests and fetches missing changes |
+//! | `repair` | compares digests and fetches missing changes |
 //! | `circuits` | carries a session through another server |
 //! | `retention` | finds the history that can be dropped, beyond 32 servers along a tree |
 //! | `witnesses` | tells which peers can confirm a document after lost commits |
@@ -19,6 +19,13 @@
 //! | `returning` | tells whether a restarted server has caught up |
 //! | `handover` | keeps servers that retire together from relying on each other |
 //! | `absences` | retires members that have been down for a set time |
+//!
+//! An engine goes through these stages:
+//!
+//! 1. It raises its stored count of starts, and sends nothing until that is durable.
+//! 2. [`Engine::join`] finds the cluster. A new node then fetches its peers' data, which is its *first sync*.
+//! 3. Before it retires, [`Engine::begin_handover`] looks for a peer that stays and holds its data.
+//! 4. After [`Engine::leave`], it refuses edits.
 //!
 //! Most calls end in `settle`, which routes the events that the call has caused until no part has any left. The *scrub*
 //! is the background comparison of documents with their logs. *Departures* record the members that are gone.
@@ -530,7 +537,8 @@ impl<D: Document> Engine<D> {
         assert!(!Expirer::owns(id), "the ids of clients and of expiry never meet");
         self.stats.edits += 1;
 
-        // Finding the agreed time visits every member, so an edit that cannot involve a deadline skips it.
+        // Deadlines use the wall clock only if most members agree with it. Checking that visits every member, so an edit
+        // that cannot involve a deadline skips it.
         let may_expire = match options.ttl {
             Ttl::For(_) | Ttl::IfNew(_) => true,
             Ttl::Keep => self.replica.expiring() > 0,
@@ -540,11 +548,13 @@ impl<D: Document> Engine<D> {
 
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
         if keeps_deadline {
+            // Expiry checks whether all members can read a change which says that it keeps the deadline.
             self.run_expiry(expiry::InEvent::DeadlineKept, now);
         }
 
         let edit = QueuedEdit { id, request: Arc::new(request), options, wall, clock: agreed_wall };
         if keeps_deadline && self.replica.is_overdue(&edit.request.document, now) {
+            // The edit would inherit a deadline that has passed. Expiry may hold it back to delete the document first.
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
         } else {
             self.replica.edit(edit, now, &mut self.stats);
@@ -578,7 +588,7 @@ impl<D: Document> Engine<D> {
         self.read_with(document, ReadOptions { value: ValueForm::Tree, conflicts }, now)
     }
 
-    /// Like [`Engine::read`], for a caller that needs no tree of values.
+    /// Like [`Engine::read`], but `options` choose the form of the value.
     #[doc(hidden)]
     #[inline(never)]
     pub fn read_with(&mut self, document: &DocumentId, options: ReadOptions, now: Instant) -> ReadId {
@@ -651,11 +661,17 @@ impl<D: Document> Engine<D> {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.absences = retention.retire_after.map(|retire_after| Absences::new(retire_after, now));
         self.run_retention(retention::InEvent::Enable(retention), now);
+        self.begin_first_sync_if_needed(now);
+    }
 
+    /// Begins the first sync of a node that is new or has lost its member table, or resumes that of an earlier run.
+    fn begin_first_sync_if_needed(&mut self, now: Instant) {
         let knows_members = !self.is_last_member();
         let has_lost_members = self.joining.suspect_loss(knows_members, &self.replica);
         let is_new = !knows_members && !self.replica.is_established();
-        if self.replica.begin_first_sync(has_lost_members || is_new) {
+
+        let is_sync_pending = self.replica.begin_first_sync(has_lost_members || is_new);
+        if is_sync_pending {
             self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
     }
@@ -766,7 +782,8 @@ impl<D: Document> Engine<D> {
         Some(Output::Persist { batch, epoch, rewrite_tail, writes })
     }
 
-    /// For simulators: sends an arbitrary datagram, as a newer version might.
+    /// Encrypts `body` and sends it to a member as a datagram. It is public so that simulators can imitate a newer
+    /// version.
     #[doc(hidden)]
     pub fn send_sealed(&mut self, to: NodeId, body: &[u8]) {
         let own_addresses = &self.config.addresses;
@@ -795,7 +812,8 @@ impl<D: Document> Engine<D> {
         while let Some(node) = self.membership.poll_unanswered() {
             let Some(record) = self.membership.record(&node) else { continue };
 
-            // The prober has already moved on to the next address. Its count of turns is one byte, and wraps.
+            // A *turn* selects one of the member's addresses. Membership is already at the next turn, so go back
+            // by one. It counts turns in one byte, which wraps.
             let failed_turn = self.membership.datagram_turn(&node).checked_sub(1).unwrap_or(usize::from(u8::MAX));
             if let Some(address) = datagram_address(record, failed_turn) {
                 return Some(address.clone());

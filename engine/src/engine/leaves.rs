@@ -1,7 +1,11 @@
 //! The engine's interface for leaves: replicas that are not members. See `docs/decisions/leaves.md`.
 //!
 //! A *transfer* is one step of a sync between a leaf and its server, such as storing the other side's changes of a
-//! document. The driver carries the data, and the engine applies it.
+//! document. The driver carries the data, and the engine applies it. A leaf's edit reaches the cluster like this:
+//!
+//! 1. The leaf lists the document in [`Engine::unsent`], and reads its changes through [`Engine::stored`].
+//! 2. The server stores them with [`Engine::transfer`].
+//! 3. The leaf records the server's answer with [`Engine::confirm`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,19 +24,23 @@ pub(super) struct Transfers {
 }
 
 impl<D: Document> Engine<D> {
-    /// Outside system collections, a leaf tracks its edits, attributes them to `editor`, and never trims or purges.
+    /// Makes this node a leaf. It then lists its edits as [unsent](Engine::unsent), attributes them to `editor`, and
+    /// leaves trimming and purging to the cluster. System collections are exempt, because a leaf does not sync them.
     pub fn become_leaf(&mut self, editor: Option<Editor>) {
         self.replica.become_leaf(editor);
     }
 
-    /// On a server: whether an expected member runs a release that does not know changes which keep a deadline.
+    /// On a server: whether an expected member runs a release that predates the mark for kept deadlines.
+    ///
+    /// A change has that mark if it leaves the document's time to live as it is. Such a member would not show the editor
+    /// of a marked change, so servers and leaves then omit the mark.
     #[doc(hidden)]
     #[must_use]
     pub fn has_earlier_member(&self) -> bool {
         super::expiry::has_earlier_member(&self.membership)
     }
 
-    /// On a leaf: takes its server's [`Engine::has_earlier_member`].
+    /// On a leaf: records what [`Engine::has_earlier_member`] has returned on its server.
     #[doc(hidden)]
     pub const fn note_earlier_cluster(&mut self, is_earlier: bool) {
         self.replica.note_earlier_cluster(is_earlier);
@@ -85,8 +93,10 @@ impl<D: Document> Engine<D> {
         self.replica.confirm(stored);
     }
 
-    /// On a leaf: reports that it holds all that the cluster has of `documents`. The engine ends their healing, and
-    /// replays their pending [unplaced](Engine::unplaced) edits.
+    /// On a leaf: reports that it has fetched all that the cluster has of `documents`.
+    ///
+    /// Two things wait for that: the healing of a damaged document, and the replay that *places* its
+    /// [unplaced](Engine::unplaced) edits on the cluster's history.
     #[inline(never)]
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
         for id in documents {

@@ -1,7 +1,7 @@
-//! The gossip queue: one slot per member, least transmitted first.
+//! The gossip queue: one rumor per member, least transmitted first.
 //!
-//! When a member's state changes, the node queues it here. Outgoing messages *piggyback* as many queued updates as fit.
-//! An update leaves the queue after a number of transmissions that grows with the logarithm of the cluster's size. A
+//! When a member's state changes, the node queues a *rumor*. Messages *piggyback* an update for each rumor that fits.
+//! A rumor leaves the queue after a number of transmissions that grows with the logarithm of the cluster's size. A
 //! *full* update carries the member's whole description, and a *brief* one only its version and status.
 
 use std::cmp::Reverse;
@@ -16,11 +16,13 @@ use crate::time::Instant;
 
 /// Message overhead besides the updates.
 pub(super) const HEAD_BYTES: usize = 24;
-/// Fits records that are too large for a datagram.
+/// The limit of a message on a peer session. It has room for full updates that are too large for a datagram.
 const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
 /// How often an update is sent for each decimal digit of the cluster size.
 const RETRANSMIT_FACTOR: u32 = 4;
 const RETRANSMIT_MIN: u32 = 8;
+/// The most rumors in one message. Even with an accusation, it stays below the limit that peers enforce.
+const TAKEN_MAX: usize = UPDATES_MAX / 2;
 /// Bounds the search for updates that fit a message.
 const SCANNED_MAX: usize = 2 * UPDATES_MAX;
 
@@ -28,15 +30,15 @@ const SCANNED_MAX: usize = 2 * UPDATES_MAX;
 #[derive(Clone, Copy, Debug)]
 struct Rumor {
     transmits: u32,
-    /// Among slots with equal `transmits`, the newest goes first.
+    /// Among rumors with equal `transmits`, the newest goes first.
     serial: u64,
     detail: Detail,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    slots: BTreeMap<NodeId, Rumor>,
-    /// The order of sending: each slot's `transmits`, `serial` and member.
+    rumors: BTreeMap<NodeId, Rumor>,
+    /// The order of sending: each rumor's `transmits`, `serial` and member.
     order: BTreeSet<(u32, Reverse<u64>, NodeId)>,
     serial: u64,
 }
@@ -54,10 +56,11 @@ impl Queue {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.rumors.is_empty()
     }
 
-    /// Updates to piggyback, starting with any accusation of `to`.
+    /// The updates for a message to `to`. If this node does not list `to` as alive, that *accusation* comes first, so
+    /// that the member can refute it.
     pub(super) fn piggyback(&mut self, core: &Core, to: &NodeId, via: Via, now: Instant) -> Vec<Update> {
         let message_bytes_max = match via {
             Via::Datagram => DATAGRAM_BYTES_MAX,
@@ -80,22 +83,22 @@ impl Queue {
         updates
     }
 
-    /// Takes updates of up to `budget` bytes. Drops the slots that were sent often enough or have nothing to tell.
+    /// Takes updates of up to `budget` bytes. Drops the rumors that were sent often enough or have nothing to tell.
     fn take(&mut self, core: &Core, mut budget: usize, now: Instant) -> Vec<Update> {
-        let limit = (RETRANSMIT_FACTOR * (core.live().ilog10() + 1)).max(RETRANSMIT_MIN);
+        let transmits_max = (RETRANSMIT_FACTOR * (core.live().ilog10() + 1)).max(RETRANSMIT_MIN);
         let mut taken = Vec::new();
-        // The slots to replace after the scan. `None` drops one.
-        let mut touched = Vec::new();
+        // The rumors to replace after the scan. `None` drops one.
+        let mut replacements = Vec::new();
 
         for (_, _, node) in self.order.iter().take(SCANNED_MAX) {
-            if taken.len() >= UPDATES_MAX / 2 {
+            if taken.len() >= TAKEN_MAX {
                 break;
             }
-            let Some(slot) = self.slots.get(node) else {
+            let Some(rumor) = self.rumors.get(node) else {
                 continue;
             };
-            let Some(update) = core.update_of(node, slot.detail, now) else {
-                touched.push((*node, None));
+            let Some(update) = core.update_of(node, rumor.detail, now) else {
+                replacements.push((*node, None));
                 continue;
             };
 
@@ -103,30 +106,30 @@ impl Queue {
             if bytes <= budget {
                 budget -= bytes;
                 taken.push(update);
-                let transmits = slot.transmits + 1;
-                touched.push((*node, (transmits < limit).then_some(Rumor { transmits, ..*slot })));
+                let transmits = rumor.transmits + 1;
+                replacements.push((*node, (transmits < transmits_max).then_some(Rumor { transmits, ..*rumor })));
             }
         }
 
-        for (node, slot) in touched {
+        for (node, rumor) in replacements {
             self.remove(&node);
-            if let Some(slot) = slot {
-                self.put(node, slot);
+            if let Some(rumor) = rumor {
+                self.put(node, rumor);
             }
         }
         taken
     }
 
-    fn put(&mut self, node: NodeId, slot: Rumor) {
-        self.order.insert((slot.transmits, Reverse(slot.serial), node));
-        self.slots.insert(node, slot);
-        assert_eq!(self.order.len(), self.slots.len(), "each slot has one place in the order");
+    fn put(&mut self, node: NodeId, rumor: Rumor) {
+        self.order.insert((rumor.transmits, Reverse(rumor.serial), node));
+        self.rumors.insert(node, rumor);
+        assert_eq!(self.order.len(), self.rumors.len(), "each slot has one place in the order");
     }
 
     fn remove(&mut self, node: &NodeId) -> Option<Rumor> {
-        let slot = self.slots.remove(node)?;
-        self.order.remove(&(slot.transmits, Reverse(slot.serial), *node));
-        Some(slot)
+        let rumor = self.rumors.remove(node)?;
+        self.order.remove(&(rumor.transmits, Reverse(rumor.serial), *node));
+        Some(rumor)
     }
 }
 

@@ -12,16 +12,18 @@
 //! many changes a document had at a position. A *full sync* is a repair after which this node holds all that the peer
 //! held.
 //!
-//! A peer's *report* says which rounds the members have reached. This node *collects* it once it holds the peer's data,
-//! and the members in it become *sources*. A *purged actor* is an actor whose document was purged. *Uptime* is the
-//! running time of all of this node's runs.
+//! A peer's *report* says which rounds the members have reached. This node *collects* (counts) the report once it holds
+//! the peer's data, and with that the data of those members. It remembers them as its *sources*: if a source later
+//! loses commits, this node can confirm that server's doubtful documents.
+//!
+//! Ages are measured in *uptime*, the running time of all of this node's runs.
 //!
 //! This part also tracks the full syncs that recovery needs before it can settle an unplaced edit or a damaged
 //! document:
 //!
 //! 1. `want_sync` gives the request the next number.
 //! 2. The engine reads that number with `sync_wanted`, and syncs with its peers.
-//! 3. `on_synced` returns the number. A request that was made meanwhile has a greater one, so it needs another sync.
+//! 3. The engine passes the number to `on_synced`. A request made meanwhile has a greater one, and needs another sync.
 
 pub(crate) mod actors;
 mod expiry;
@@ -58,6 +60,8 @@ const RETIRED_SOURCES_MAX: usize = 256;
 const RENEWING_ROUND: Duration = Duration::from_secs(10);
 /// Rounds stay short this long after a renewal.
 const RENEWING_FOR: Duration = Duration::from_secs(300);
+/// An uptime that no run reaches.
+const NOT_IN_THIS_RUN: u64 = u64::MAX;
 
 /// The state of the retention part.
 #[derive(Debug)]
@@ -83,9 +87,9 @@ pub(crate) struct Retained<D> {
     renewed_at: Option<Instant>,
     /// Collection patterns that keep the full retention, even for documents with a TTL.
     kept_whole: BTreeSet<String>,
-    /// Deadlines stored before this uptime ignore the wall clock, because a clock has jumped. It is [`u64::MAX`] for
-    /// the rest of a run in which a clock has jumped.
-    jumped_ms: Option<u64>,
+    /// Deadlines stored before this uptime ignore the wall clock, and go by uptime alone. `None` if no clock has ever
+    /// jumped. A jump sets it to [`NOT_IN_THIS_RUN`], and the next start lowers it to the uptime of that start.
+    clock_trusted_from_ms: Option<u64>,
     trimmed_changes: u64,
     purged_documents: u64,
 }
@@ -95,11 +99,12 @@ pub(crate) struct Retained<D> {
 pub(crate) struct ScopeState {
     rounds: Rounds,
     purged: PurgedActors,
+    /// Numbers the actors of this node's edits consecutively, so that a few ranges describe the purged ones.
     actors: OwnActors,
     /// Peers whose purged actors this node may lack. Their new documents may reuse the names of purged documents.
     uncompared: BTreeSet<NodeId>,
     /// The number of the latest request for a full sync, which unplaced edits and damage need. Zero before the first.
-    syncs_wanted: u64,
+    last_sync_request: u64,
     synced: Synced,
     /// The servers whose data this node has fetched at some time. It can confirm only their doubtful documents.
     sources: BTreeSet<NodeId>,
@@ -109,7 +114,7 @@ pub(crate) struct ScopeState {
 /// A completed full sync with all connected peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Synced {
-    /// The [wanted sync](ScopeState::sync_wanted) when it began.
+    /// The number of the last request that it satisfies: what [`ScopeState::sync_wanted`] returned when it began.
     pub(crate) wanted: u64,
     /// One of the peers was a *witness*: it had fetched this node's data earlier, and had no doubts about its own. Only
     /// a witness can confirm this node's doubtful documents.
@@ -126,7 +131,7 @@ pub(crate) struct StoredRetained {
     purged: BTreeMap<Scope, PurgedActors>,
     marks: BTreeMap<DocKey, Marks>,
     last_problem_number: u64,
-    jumped_ms: Option<u64>,
+    clock_trusted_from_ms: Option<u64>,
 }
 
 impl StoredRetained {
@@ -137,7 +142,7 @@ impl StoredRetained {
         } else if key == SOURCES {
             self.sources = decode(Table::Meta, value)?;
         } else if key == JUMPED {
-            self.jumped_ms = Some(decode(Table::Meta, value)?);
+            self.clock_trusted_from_ms = Some(decode(Table::Meta, value)?);
         } else if key.starts_with(PURGED) {
             let (scope, range): (Scope, ActorRange) = decode(Table::Meta, value)?;
             self.purged.entry(scope).or_default().insert(range);
@@ -156,12 +161,13 @@ impl StoredRetained {
     ///
     /// `last_problem_number` is the greatest number among the stored unplaced edits and damage reports.
     pub(crate) fn open<D>(mut self, store: &mut Store, last_problem_number: Option<u64>) -> Retained<D> {
+        // A crash loses the uptime since the last save. The latest stored deadline may prove a later one.
         self.timeline.has_reached(store.index().deadlines().last_start_ms());
-        if let Some(jumped_ms) = &mut self.jumped_ms {
-            // A jump in the last run has left `u64::MAX`. The deadlines that this run stores may trust the clock again.
+        if let Some(clock_trusted_from_ms) = &mut self.clock_trusted_from_ms {
+            // The deadlines that this run stores may trust the clock again.
             let run_start_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1);
-            *jumped_ms = run_start_ms.min(*jumped_ms);
-            store.trust_clock_from(*jumped_ms);
+            *clock_trusted_from_ms = run_start_ms.min(*clock_trusted_from_ms);
+            store.trust_clock_from(*clock_trusted_from_ms);
         }
 
         let mut scopes = BTreeMap::new();
@@ -169,7 +175,7 @@ impl StoredRetained {
             let mut state = self.take_scope(store.author(), &scope);
             // Stored unplaced edits and damage reports wait for a full sync.
             if last_problem_number.is_some() {
-                state.syncs_wanted = 1;
+                state.last_sync_request = 1;
             }
             scopes.insert(scope, state);
         }
@@ -187,7 +193,7 @@ impl StoredRetained {
             last_problem_number: self.last_problem_number.max(last_problem_number.unwrap_or(0)),
             renewed_at: None,
             kept_whole: BTreeSet::new(),
-            jumped_ms: self.jumped_ms,
+            clock_trusted_from_ms: self.clock_trusted_from_ms,
             trimmed_changes: 0,
             purged_documents: 0,
         }
@@ -211,7 +217,7 @@ impl StoredRetained {
             purged,
             actors: OwnActors::new(author.node(), author.boot(), scope),
             uncompared: BTreeSet::new(),
-            syncs_wanted: 0,
+            last_sync_request: 0,
             synced: Synced::default(),
             sources,
             sweep: Sweep::default(),
@@ -235,7 +241,7 @@ impl ScopeState {
 
     /// The number of the full sync that the replica waits for.
     pub(crate) fn sync_wanted(&self) -> Option<u64> {
-        (self.synced.wanted < self.syncs_wanted).then_some(self.syncs_wanted)
+        (self.synced.wanted < self.last_sync_request).then_some(self.last_sync_request)
     }
 
     pub(crate) const fn sources(&self) -> &BTreeSet<NodeId> {
@@ -262,9 +268,9 @@ impl<D: Document> Retained<D> {
 
     /// Stops trusting the wall clock for all deadlines that this run or an earlier one has stored.
     pub(crate) fn on_clock_jumped(&mut self, store: &mut Store, now: Instant) {
-        if self.jumped_ms != Some(u64::MAX) {
-            self.jumped_ms = Some(u64::MAX);
-            store.trust_clock_from(u64::MAX);
+        if self.clock_trusted_from_ms != Some(NOT_IN_THIS_RUN) {
+            self.clock_trusted_from_ms = Some(NOT_IN_THIS_RUN);
+            store.trust_clock_from(NOT_IN_THIS_RUN);
             self.save_history(store, now);
         }
     }
@@ -291,7 +297,8 @@ impl<D: Document> Retained<D> {
         let Some(state) = self.scopes.get_mut(scope) else { return };
         let has_retired_member = state.rounds.set_members(members, store.sequence());
         if has_retired_member {
-            // A retired member may keep running and purge documents. New actors mark later edits as unseen by it.
+            // A retired member may keep running and purge documents. That purges the actors which it has seen, so later
+            // edits use new ones.
             store.renew_actors();
         }
     }
@@ -348,8 +355,8 @@ impl<D: Document> Retained<D> {
         self.timeline.tick(store.index().sequence(), now);
         let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
         store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_problem_number))));
-        if let Some(jumped_ms) = &self.jumped_ms {
-            store.write(meta_write(JUMPED, &[], Some(jumped_ms)));
+        if let Some(clock_trusted_from_ms) = &self.clock_trusted_from_ms {
+            store.write(meta_write(JUMPED, &[], Some(clock_trusted_from_ms)));
         }
         self.save_sources(store);
     }
@@ -358,9 +365,10 @@ impl<D: Document> Retained<D> {
     pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
         if [HISTORY, JUMPED, SOURCES].contains(&key) {
             self.save_history(store, now);
-        } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
+        } else if let Some(first_actor) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
+            // The row holds a range of purged actors, and its key ends with the first of them.
             for state in self.scopes.values_mut() {
-                state.purged.save_again([u128::from_be_bytes(*first)]);
+                state.purged.save_again([u128::from_be_bytes(*first_actor)]);
             }
             self.save_purged(store);
         } else if let Some(document) = document_in(key, MARKS) {
@@ -393,13 +401,13 @@ impl<D: Document> Retained<D> {
     /// Asks for a full sync that begins after this call.
     pub(crate) fn want_sync(&mut self, scope: &Scope) {
         if let Some(state) = self.scopes.get_mut(scope) {
-            state.syncs_wanted += 1;
+            state.last_sync_request += 1;
         }
     }
 
     pub(crate) fn want_all_syncs(&mut self) {
         for state in self.scopes.values_mut() {
-            state.syncs_wanted += 1;
+            state.last_sync_request += 1;
         }
     }
 

@@ -24,23 +24,35 @@ const ROUND_MAX: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum HistoryMessage {
-    /// Reports the sender's stability rounds. `purged` is a digest of its purged actors.
-    Progress { root: Sum, list: RoundList, purged: u64 },
+    /// The report of a small cluster. The receiver counts it only once it holds the sender's data.
+    Progress {
+        /// The digest of the sender's documents. A receiver with the same root holds that data already.
+        root: Sum,
+        /// For each member, a round: the sender holds all that the member held on entering it.
+        list: RoundList,
+        /// The digest of the sender's purged actors.
+        purged: u64,
+    },
     /// As [`Frame::Compare`](super::Frame::Compare), but the answer also lists recently changed documents.
+    /// An ordinary repair leaves those to their pushes, whereas a full sync may omit nothing.
     CompareAll { request: u32, prefix: Vec<u8>, sums: Vec<Sum> },
     /// These actors are purged. The receiver may hold their changes in `documents`.
     Purged { ranges: Vec<ActorRange>, documents: Vec<DocKey> },
-    /// Asks for the purged actors in the buckets whose sums differ.
+    /// Asks for the purged actors in the buckets whose sums differ from `sums`. `after` is a cursor.
     WantPurged { sums: Vec<u64>, after: Option<u128> },
     /// Answers [`Self::WantPurged`]. If more follows, `next` is the `after` of the next request.
     PurgedPage { ranges: Vec<ActorRange>, next: Option<u128> },
     /// The nodes' bases are incompatible; `rank` is the sender's.
     Diverged { document: DocumentId, rank: Rank },
     /// The sender retires, and asks whether the receiver stays. Not sent to release 0.1.0.
+    ///
+    /// This keeps two retiring nodes from leaving their data to each other. The answer repeats `attempt`, so that an
+    /// answer to a cancelled retirement does not count.
     Retiring { attempt: u64 },
     /// Answers [`Self::Retiring`]: the sender stays.
     Staying { attempt: u64 },
-    /// As `Progress`, in a large cluster. Sent only on sessions that carry hints.
+    /// As `Progress`, in a large cluster. Sent only if both ends have the wire version
+    /// [`FIRST_VERSION`](super::hint::FIRST_VERSION) or a later one.
     TreeProgress { root: Sum, list: RoundList, purged: u64, branch: Branch },
 }
 
@@ -56,7 +68,8 @@ pub(crate) struct Branch {
     pub(crate) subtree: Option<Tally>,
     /// The tally of the whole tree. Only the sender's children receive it.
     pub(crate) all: Option<Tally>,
-    /// To the parent: the subtree borders on an earlier release. To a child: the tree does.
+    /// Whether a node has a neighbour whose release sends no tallies, so that reports must list the members again. A
+    /// parent hears this about the sender's subtree, and a child about the whole tree.
     pub(crate) borders_earlier_release: bool,
 }
 

@@ -1,8 +1,9 @@
 //! The flat form of a document: its JSON in one array, with the id of each value.
 //!
 //! Nearly all documents have one head and no conflict. Each field and element then has one live value, and the next
-//! change has seen all of them. Nothing that a merge needs is of any use: no overwritten values, no positions of removed
-//! elements, no second tree. Eg-walker (Gentle and Kleppmann, EuroSys 2025) makes the same observation.
+//! change has seen all of them. The *full state* also keeps what only a merge needs, such as overwritten values and the
+//! positions of removed elements. The flat form omits that. Eg-walker (Gentle and Kleppmann, EuroSys 2025) makes the
+//! same observation.
 //!
 //! ```text
 //!                        a concurrent change, a move, a replay, anything unusual
@@ -86,8 +87,7 @@ impl Flat {
         Self { history: History::new(genesis), slots, receipts, replayed }
     }
 
-    /// Flattens a full state. Returns `None` unless it has one head, no rival, and no retried request that still has to
-    /// be checked for doubled elements.
+    /// Flattens a full state. Returns `None` unless the document exists, and has one head, one life and no rival.
     pub(super) fn of(state: &FullState) -> Option<Self> {
         let FullState { history, receipts, replayed, .. } = state;
         let [head] = &history.head_stamps()[..] else { return None };
@@ -95,9 +95,11 @@ impl Flat {
             return None;
         }
 
-        // The flat form has no place for these: a base of an earlier release, the increments that a replay is
-        // collecting, and the retries to check.
-        if state.may_lack_notes || state.unkeyed.is_some() || state.repeats.has_unchecked() {
+        // The flat form has no fields for these three cases.
+        let has_base_of_earlier_release = state.may_lack_notes;
+        let is_watched_by_replay = state.unkeyed.is_some();
+        let may_have_elements_doubled_by_retry = state.repeats.has_unchecked();
+        if has_base_of_earlier_release || is_watched_by_replay || may_have_elements_doubled_by_retry {
             return None;
         }
 
@@ -122,9 +124,10 @@ impl Flat {
         &self.replayed
     }
 
-    /// Applies an untrusted change, and returns which rules it was written for.
+    /// Applies an untrusted change, and returns the rules of merging that it was written for.
     ///
-    /// After `None`, only a full state can judge it, and this form is unusable.
+    /// `None` declines the change. It may be half applied by then, so the caller must replace this form with a full
+    /// state.
     pub(super) fn apply(&mut self, header: &ChangeHeader, chunk: &[u8]) -> Option<Rules> {
         let [head] = self.history.heads() else { return None };
         let change = Encoded::read(chunk)?;
@@ -134,6 +137,7 @@ impl Flat {
 
         let note = apply::note(&change)?;
         let (stamp, rules) = state::stamp(&self.history, header, note.as_ref())?;
+        // Only a full state applies the edits of an earlier release, which have no notes.
         if rules == Rules::Legacy {
             return None;
         }
@@ -157,9 +161,9 @@ impl Flat {
         };
 
         let (written, size) = write::document(self.root(), &draft, first, recreates)?;
-        // A merge can pass the limit. Such a document may still change, as long as it does not grow.
-        let room = if recreates { nodes_max } else { nodes_max.max(self.slots.size().nodes) };
-        (size.nodes <= room && size.bytes <= DOCUMENT_BYTES_MAX).then_some(Ok(written))
+        // A merge can exceed the limit. Such a document may still change, as long as it does not grow.
+        let nodes_allowed = if recreates { nodes_max } else { nodes_max.max(self.slots.size().nodes) };
+        (size.nodes <= nodes_allowed && size.bytes <= DOCUMENT_BYTES_MAX).then_some(Ok(written))
     }
 
     /// Whether [`Flat::write`] can decide on the edit, if the result is within the limits.
@@ -201,6 +205,7 @@ impl Flat {
         self.history.weight() + self.slots.weight() + self.receipts.weight() + self.replayed.len() * REPLAYED_BYTES
     }
 
+    /// Finds the values that the edit touches. `None` if the flat form declines the edit.
     fn draft<'a>(&self, edit: &'a Edit, receipt: Option<&Receipt>, recreates: bool) -> Option<Draft<'a>> {
         if recreates { draft::recreation(self.root(), edit) } else { draft::of(self.root(), edit, receipt) }
     }
@@ -210,7 +215,9 @@ impl Flat {
     }
 }
 
-/// Whether the change overwrites nothing, or else has a valid note and is no replay. Any other needs a full state.
+/// Whether a flat form may take the change, judged without its document.
+///
+/// That excludes a replay, and a change that overwrites values without a valid note.
 pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
     Encoded::read(chunk).is_some_and(|change| apply::note(&change).is_some())
 }
@@ -218,6 +225,7 @@ pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
 /// The JSON of the document that consists of this change. It must follow the genesis, which is not checked.
 pub(super) fn first_json(chunk: &[u8]) -> Option<Vec<u8>> {
     let change = Encoded::read(chunk)?;
+    // A first change has one dependency, and the initial sequence number and operation counter.
     let is_first = (change.deps, change.seq, u64::from(change.first.counter)) == (1, SEQ, START_OP);
     if !is_first || change.refers_to_others() || change.message == DELETE_MESSAGE {
         return None;

@@ -19,13 +19,17 @@ use super::view::{Content, Item, Rival};
 use crate::documents::lineage::{Fingerprint, Incremented, Lineage, OperationId, Provenance};
 use crate::documents::pointer_push;
 
+/// Walks the values of the document, and adds what it remembers of requests and replays.
 pub(super) fn lineage(state: &FullState) -> Lineage {
     let lives = state.lives();
-    let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
+    // Concurrent creations all contribute fields, but a creation after a delete replaces those that it has seen.
+    let current_lives = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
+
     let mut walk = LineageWalk::new(&state.merged);
     walk.visit(&Item::of(Content::Object(read::document(state))), Recorded::AllValues);
 
-    // A second walk covers overwritten values too. A replay asks for it with `Document::watch_increments`.
+    // A replay also needs the fields that each request has written, even if they were overwritten since. The view lacks
+    // those, so a second walk reads the tree of all writes. `Document::watch_increments` sets `unkeyed` for it.
     let is_watched_by_replay = state.unkeyed.is_some();
     let mut writes = Vec::new();
     if is_watched_by_replay {
@@ -35,7 +39,7 @@ pub(super) fn lineage(state: &FullState) -> Lineage {
     }
 
     Lineage {
-        creations: shown.map(|life| operation_id(&life.root)).collect(),
+        creations: current_lives.map(|life| operation_id(&life.root)).collect(),
         values: walk.values,
         losers: walk.losers,
         merged: state.history.last_changes().collect(),
@@ -51,15 +55,16 @@ pub(super) fn lineage(state: &FullState) -> Lineage {
 /// Adds each operation that has written or removed a value inside `container`, with the pointer of its field. All that
 /// is inside an array has the array's pointer.
 fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
-    for (field, ids) in tree.fields(container) {
-        let mut inner = pointer.to_string();
-        pointer_push(&mut inner, field);
-        let inner: Arc<str> = inner.into();
+    for (field, values) in tree.fields(container) {
+        let mut field_pointer = pointer.to_string();
+        pointer_push(&mut field_pointer, field);
+        let field_pointer: Arc<str> = field_pointer.into();
 
+        // Recurse into objects. A value that has children but no fields is an array.
         let mut inside_arrays = Vec::new();
-        for id in ids {
-            collect_writes(tree, *id, &inner, writes);
-            record_write(tree, *id, &inner, writes);
+        for id in values {
+            collect_writes(tree, *id, &field_pointer, writes);
+            record_write(tree, *id, &field_pointer, writes);
             let has_fields = tree.fields(*id).next().is_some();
             if !has_fields {
                 inside_arrays.extend(tree.children(*id));
@@ -67,7 +72,7 @@ fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut V
         }
 
         while let Some(id) = inside_arrays.pop() {
-            record_write(tree, id, &inner, writes);
+            record_write(tree, id, &field_pointer, writes);
             inside_arrays.extend(tree.children(id));
         }
     }
@@ -104,6 +109,7 @@ impl<'a> LineageWalk<'a> {
     /// Visits a value and its contents. Its fingerprint hashes the ids of its writes and the fingerprints inside it.
     fn visit(&mut self, item: &Item, recorded: Recorded) -> Fingerprint {
         let mut bytes = Vec::new();
+        // Concurrent writes can read as one value, so it may have several ids.
         for id in &item.stored {
             bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
         }
@@ -124,6 +130,7 @@ impl<'a> LineageWalk<'a> {
                 }
                 self.record_losers(None, &array.removed);
             }
+            // An increment leaves a counter's ids as they are, so hash its total too.
             Content::Scalar(Atom::Counter(total)) => bytes.extend(total.to_le_bytes()),
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
@@ -139,6 +146,8 @@ impl<'a> LineageWalk<'a> {
     }
 
     /// Records the values that have lost a conflict here. Losers inside a rival get the rival's pointer.
+    ///
+    /// The walk does not visit a removed field, so its object reports that field's rivals under `removed_field`.
     fn record_losers(&mut self, removed_field: Option<&str>, rivals: &[Rival]) {
         for rival in rivals {
             let mut pointer = self.pointer.clone();
@@ -161,10 +170,10 @@ impl<'a> LineageWalk<'a> {
 
     /// Visits the field or element `token` of the current value.
     fn visit_child(&mut self, token: &str, item: &Item, recorded: Recorded) -> Fingerprint {
-        let parent = self.pointer.len();
+        let parent_len = self.pointer.len();
         pointer_push(&mut self.pointer, token);
         let fingerprint = self.visit(item, recorded);
-        self.pointer.truncate(parent);
+        self.pointer.truncate(parent_len);
         fingerprint
     }
 }

@@ -1,11 +1,15 @@
 //! Remembers idempotency keys, so that a retried request counts once.
 //!
-//! A server that holds the first attempt finds its [`Receipt`] and writes nothing. Two servers that have not heard of
-//! each other both write. Their insertions are then one element, and their increments count once if they went to one
-//! counter.
+//! An *attempt* is a change that carries out a request. It contains the request's [`Receipt`]. A server that holds the
+//! first attempt finds that receipt, and writes nothing for the retry. A server that lacks it writes a second attempt,
+//! and the merge must count the two as one:
 //!
-//! An *attempt* is one change that carries out the request. An operation is *settled* once all later changes have seen
-//! it. An *unkeyed* attempt is a late increment that had no key, and to which a replay has given one.
+//! - A JSON Patch derives the identity of a new array element from the receipt, so both insert the same element.
+//! - Of two concurrent increments, the one with the greater id is a *repeat*. It adds nothing if both went to one
+//!   counter. For example, A and B each add 5 to 10 under one key, and the merged value is 15.
+//!
+//! Replays of late edits use receipts too. If a late increment had no key, the replay gives it one. Such an attempt is
+//! *unkeyed*.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +53,9 @@ pub(super) struct Increment {
 }
 
 impl Receipt {
+    /// Hashes the key with its editor, so that two users can choose the same key, and the edit with its TTL.
     pub(super) fn new(key: IdempotencyKey, editor: Option<&Editor>, edit: &Edit) -> Self {
+        // A key that was read from a change is hashed already.
         if let Some((key, edit)) = key.recorded {
             return Self { key, edit };
         }
@@ -90,7 +96,10 @@ impl Attempt {
 }
 
 impl Receipts {
-    /// Whether the request was applied. Fails if its key was used for another edit, or for only a part of this one.
+    /// Whether the request was applied.
+    ///
+    /// Fails if its key was used for another edit, or if a replay may have left a part of the request to an operator.
+    /// The replay records that under a second key, which [`partly_replayed`] derives.
     pub(super) fn contains(&self, receipt: &Receipt) -> Result<bool, EditRefused> {
         match self.attempts.get(&receipt.key) {
             None => Ok(false),
@@ -116,20 +125,23 @@ impl Receipts {
 
     /// Whether a change has recorded the key, for whichever edit.
     pub(super) fn has_key(&self, key: IdempotencyKey) -> bool {
+        // The hash of the key does not depend on the edit, so any edit will do.
         self.attempts.contains_key(&Receipt::new(key, None, &Edit::Delete).key)
     }
 
-    /// Records an attempt whose change was replayed.
+    /// Records an attempt without looking for repeats, as a replay and the flat form do.
     pub(super) fn remember(&mut self, key: KeyHash, edit: EditHash) {
         self.record(&Receipt { key, edit }, None, &|_| true);
     }
 
-    /// Records an attempt. Returns each increment that now repeats one with a lower id, with the counter of that one.
+    /// Records an attempt. `has_seen` tells whether its author knew an operation.
+    ///
+    /// Returns a pair for each concurrent increment of the same request: the repeat, and the counter of the original.
     pub(super) fn record(
         &mut self,
         receipt: &Receipt,
         increment: Option<Increment>,
-        seen: &impl Fn(Id) -> bool,
+        has_seen: &impl Fn(Id) -> bool,
     ) -> Vec<(Increment, Id)> {
         let attempts = self.attempts.entry(receipt.key).or_default();
 
@@ -137,9 +149,10 @@ impl Receipts {
         for attempt in attempts.iter().filter(|attempt| attempt.edit == receipt.edit) {
             if let Some(new) = increment
                 && let Some(other) = attempt.increment
-                && !seen(other.id)
+                && !has_seen(other.id)
             {
-                repeats.push(if other.id > new.id { (other, new.counter) } else { (new, other.counter) });
+                let (original, repeat) = if other.id > new.id { (new, other) } else { (other, new) };
+                repeats.push((repeat, original.counter));
             }
         }
 
@@ -148,7 +161,10 @@ impl Receipts {
         repeats
     }
 
-    /// Forgets old keys. An increment stays until all later changes have seen it, or the sum would depend on snapshots.
+    /// Forgets all but the latest [`IDEMPOTENCY_KEYS_KEPT`] attempts of clients, and as many unkeyed ones.
+    ///
+    /// An increment stays until it `is_settled`: all later changes have seen it. Until then a repeat can arrive, which
+    /// would count twice on a server that had forgotten the increment.
     pub(super) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
         // A long replay must not push out the keys of clients.
         let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed());

@@ -32,8 +32,8 @@ const WITH_EDIT_BYTES_MAX: usize = 4 << 10;
 const WITH_RECENT_EDIT_BYTES_MAX: usize = 512;
 /// A larger value is stored too if it has at most this many times the size of its change, as after a creation.
 const VALUE_TO_CHANGE_RATIO_MAX: usize = 2;
-/// No value is stored with a change larger than this. Rendering would delay other documents, and the first edit would
-/// turn half of the document's bytes into garbage.
+/// No value is stored with a change larger than this. Rendering would delay other documents. The value would also
+/// double the bytes on disk, only to be outdated by the next edit.
 const WITH_CHANGE_BYTES_MAX: usize = 16 << 10;
 
 /// Whether the store holds a value of the document, once all pending batches are durable.
@@ -46,7 +46,7 @@ pub(super) enum ValueRow {
 }
 
 impl<D: Document> Documents<D> {
-    /// Starts to store values. Returns false if they were stored before.
+    /// Enables stored values. Returns false if they were enabled already.
     pub(crate) fn keep_values(&mut self) -> bool {
         !std::mem::replace(&mut self.keeps_values, true)
     }
@@ -95,20 +95,23 @@ impl<D: Document> Documents<D> {
     /// document.
     pub(crate) fn value_after_admission(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
         let open = self.cache.get(key)?;
-        // A queued request may be the replay of a late edit, which reads of a stored value would overtake.
+        // A queued request may be the replay of a late edit. Reads of a stored value would bypass that queue.
         if !open.waiters.is_empty() {
             return None;
         }
 
         let record = open.record.as_ref()?;
-        let is_due = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
-        if is_due { first_value::<D>(chunk) } else { None }
+        let is_small_creation = record.changes == 1 && record.quarantined == 0 && chunk.len() <= WITH_CHANGE_BYTES_MAX;
+        if is_small_creation { first_value::<D>(chunk) } else { None }
     }
 
     /// Adds the document's value to the open batch, without a record. No request waits for that write.
     ///
-    /// Returns the size of the value, or `None` if it cannot be stored now or is stored already. Returns zero if it
-    /// exceeds `bytes_max` or is slow to render; `usize::MAX` lifts both limits.
+    /// | Result | The value |
+    /// |---|---|
+    /// | `None` | is stored already, or cannot be stored now: the content is not ready, or other work waits for it |
+    /// | `Some(0)` | is skipped, because it exceeds `bytes_max` or is slow to render; `usize::MAX` lifts both limits |
+    /// | `Some(bytes)` | is in the batch, and has this size |
     pub(crate) fn store_value(
         &mut self,
         store: &mut Store,

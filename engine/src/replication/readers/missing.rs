@@ -5,6 +5,12 @@
 //!
 //! For example, take the chain `a <- b <- c <- d` and a peer whose head is `b`. The frontier starts as `{b}`. Neither
 //! `d` nor `c` is in it, so both are missing. At `b`, the frontier becomes `{a}`, and so the peer has `a` too.
+//!
+//! The caller loads the rows of `next_piece` and passes them to `read`, until no piece is left. `into_missing` then
+//! gives the result.
+//!
+//! In a trimmed log, the rows before the first change hold the base. The peer needs them too if it lacks a trimmed
+//! change that is a head, or on which a missing change depends.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -87,14 +93,14 @@ impl MissingRanges {
 #[derive(Debug)]
 pub(super) struct LogScan {
     /// The scan has yet to visit the indexes below this one.
-    below: u32,
+    unvisited_end: u32,
     /// The first untrimmed index.
     first: u32,
-    /// For a trimmed log, the unvisited heads and dependencies of missing changes. If the peer lacks one at the end, it
-    /// needs the base.
+    /// The unvisited changes among this node's heads and the dependencies of missing changes. At the end, only trimmed
+    /// ones remain. It stays empty if the log is not trimmed.
     needed: BTreeSet<ChangeHash>,
     /// The number of changes to read next.
-    piece: u32,
+    piece_changes: u32,
     /// The unvisited changes that the peer is known to hold.
     frontier: BTreeSet<ChangeHash>,
     missing: MissingRanges,
@@ -109,10 +115,10 @@ impl LogScan {
     pub(super) fn new(changes: u32, heads: Vec<ChangeHash>) -> Self {
         let frontier = heads.into_iter().collect();
         Self {
-            below: changes,
+            unvisited_end: changes,
             first: 0,
             needed: BTreeSet::new(),
-            piece: PIECE_CHANGES,
+            piece_changes: PIECE_CHANGES,
             frontier,
             missing: MissingRanges::default(),
         }
@@ -130,7 +136,8 @@ impl LogScan {
 
     /// The next range to read.
     pub(super) fn next_piece(&self) -> Option<(u32, u32)> {
-        (self.below > self.first).then(|| (self.below.saturating_sub(self.piece).max(self.first), self.below))
+        (self.unvisited_end > self.first)
+            .then(|| (self.unvisited_end.saturating_sub(self.piece_changes).max(self.first), self.unvisited_end))
     }
 
     /// Visits the rows of the next piece. `complete` is false if the read stopped at `bytes_max`.
@@ -141,9 +148,9 @@ impl LogScan {
         bytes_max: usize,
     ) -> Result<(), UnreadablePiece> {
         let Some((from, end)) = self.next_piece() else { return Err(UnreadablePiece) };
-        if !complete && self.piece > 1 {
+        if !complete && self.piece_changes > 1 {
             // The rows lack the end of the piece, which is needed first. Try again with a smaller piece.
-            self.piece = u32::try_from(entries.len() / 2).unwrap_or(1).clamp(1, self.piece / 2);
+            self.piece_changes = u32::try_from(entries.len() / 2).unwrap_or(1).clamp(1, self.piece_changes / 2);
             return Ok(());
         }
 
@@ -162,12 +169,12 @@ impl LogScan {
             return Err(UnreadablePiece);
         }
 
-        self.below = from;
+        self.unvisited_end = from;
         if self.frontier.len().max(self.needed.len()) > FRONTIER_MAX {
-            self.give_up();
+            self.mark_unvisited_missing();
         }
         if 2 * bytes <= bytes_max {
-            self.piece = (2 * self.piece).min(PIECE_CHANGES_MAX);
+            self.piece_changes = (2 * self.piece_changes).min(PIECE_CHANGES_MAX);
         }
         Ok(())
     }
@@ -185,17 +192,17 @@ impl LogScan {
     }
 
     /// Treats all unvisited changes as missing.
-    fn give_up(&mut self) {
-        if self.below > 0 {
-            self.missing.push_front(0, self.below);
-            self.below = 0;
+    fn mark_unvisited_missing(&mut self) {
+        if self.unvisited_end > 0 {
+            self.missing.push_front(0, self.unvisited_end);
+            self.unvisited_end = 0;
         }
     }
 
     pub(super) fn into_missing(mut self) -> MissingRanges {
         // If the peer lacks a trimmed change, it gets the unvisited rows, which hold the base.
         if !self.needed.is_subset(&self.frontier) {
-            self.give_up();
+            self.mark_unvisited_missing();
         }
         self.missing
     }
@@ -268,8 +275,8 @@ mod tests {
     #[test]
     fn an_overflowing_scan_sends_the_rest() {
         let mut scan = LogScan::new(10, Vec::new());
-        scan.below = 4;
-        scan.give_up();
+        scan.unvisited_end = 4;
+        scan.mark_unvisited_missing();
         assert_eq!(scan.next_piece(), None);
         assert_eq!(scan.into_missing(), MissingRanges::all(4));
     }

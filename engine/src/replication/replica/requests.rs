@@ -1,8 +1,9 @@
 //! Checks the requests of clients, peers and leaves against the limits, and queues them.
 //!
-//! Changes that arrive together form a *delivery*, named by a *ticket*. Each change is one *part* of it. A *transfer*
-//! is a step of a sync between a leaf and its server. The *reserve* is disk space that the store keeps back for
-//! deletes.
+//! Changes that arrive together form a *delivery*, named by a *ticket*. The outbox counts its open *parts*, one for each
+//! change. Once all are durable or dropped, it tells the engine, which can then acknowledge them.
+//!
+//! While the disk is short of space, the store writes into a *reserve*, and takes only deletes.
 //!
 //! A request waits in its document's queue, and `advance` serves that queue as far as it can. A document is *hidden*
 //! while it is damaged. It is *outranked* if another node has a base that must replace this node's.
@@ -28,7 +29,7 @@ use crate::time::Instant;
 use crate::wire::{DocumentChanges, DocumentHeads, Wanted};
 
 /// The sender of a transfer's changes. It has no session, so the engine sends it no replies.
-const OUTSIDE: NodeId = NodeId([0; 16]);
+const TRANSFER_SENDER: NodeId = NodeId([0; 16]);
 
 impl<D: Document> Replica<D> {
     /// Queues a client's edit.
@@ -158,7 +159,8 @@ impl<D: Document> Replica<D> {
 
     /// Whether only the stored log can tell if this node holds a peer's heads of the document.
     ///
-    /// The index knows only the current heads. The log in memory knows the earlier changes, unless it is absent or cut.
+    /// The peer's heads may be older changes here. The index has only the current heads, and the log in memory may be
+    /// absent or begin at a snapshot.
     pub(crate) fn needs_search(&self, document: &DocumentId) -> bool {
         let key = self.index().key(document);
         let has_changes_before_heads =
@@ -216,6 +218,8 @@ impl<D: Document> Replica<D> {
             self.open.push_incoming(key, &document, incoming);
             self.advance(key, now, stats);
         }
+
+        // Release the extra part.
         self.store.outbox.complete_part(ticket);
     }
 
@@ -241,7 +245,7 @@ impl<D: Document> Replica<D> {
             || changes.iter().all(|chunk| D::header(chunk).is_ok_and(|header| header.ops == 0))
     }
 
-    /// Runs a transfer as a delivery with this ticket.
+    /// Runs a *transfer*, one step of a sync between a leaf and its server, as a delivery with this ticket.
     pub(crate) fn transfer(
         &mut self,
         ticket: Ticket,
@@ -250,6 +254,7 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) {
+        // A task is one part. For changes, `receive` begins the delivery again with their number.
         self.store.outbox.begin_delivery(ticket, 1);
         if self.is_closed {
             return self.store.outbox.fail_part(Some(ticket));
@@ -258,7 +263,7 @@ impl<D: Document> Replica<D> {
         let (origin, changes) = match transfer {
             Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
             Transfer::FromCluster(changes) => {
-                // The cluster has sent its base, which travels in pieces ahead of the changes.
+                // A base travels in pieces ahead of the changes. If the cluster sends one, it replaces the leaf's.
                 if changes.first().is_some_and(|chunk| base::is_part(chunk)) {
                     self.note_outranked(&document);
                 }
@@ -273,6 +278,6 @@ impl<D: Document> Replica<D> {
             }
         };
 
-        self.receive(OUTSIDE, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
+        self.receive(TRANSFER_SENDER, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
     }
 }

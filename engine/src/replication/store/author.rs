@@ -64,7 +64,10 @@ impl LocalAuthor {
         self.generation += 1;
     }
 
-    /// The actor for a local edit on a node without a retention. Other nodes number their actors.
+    /// Derives the actor for a local edit from this run, the document's name and the generation.
+    ///
+    /// It serves a node that never purges. A node with a retention takes consecutive numbers as actors instead, so that
+    /// a few ranges describe the purged ones.
     pub(crate) fn hashed_actor(&self, name: &DocumentId, faults: Faults) -> Actor {
         let boot = self.boot;
         planted!(faults, ActorReused, let boot = Boot([0; 16]));

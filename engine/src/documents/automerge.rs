@@ -27,6 +27,12 @@
 //! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only
 //! through [`chunk`]. Chunks are never compressed.
 //!
+//! # Forms
+//!
+//! A document builds only as much as it needs. Its creation leaves it *unbuilt*. While it has one head, it can use the
+//! cheap *flat form*. A change that this form declines, such as a concurrent one, builds the *full state*, which stays
+//! until it is *calm*. Most methods here therefore try the flat form first, and fall back on the full state.
+//!
 //! # Terms
 //!
 //! | Term | Meaning |
@@ -327,11 +333,13 @@ impl Document for AutomergeDocument {
 
     fn replayed(&self) -> Vec<(Actor, u64)> {
         let replayed = self.built.replayed().into_iter().flatten();
+        // `increments` is a sequence number: the last change that the actor's own server has replayed.
         replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
     }
 
     fn watch_increments(&mut self) {
         let (_, state) = self.built.full();
+        // While this list exists, the state adds each increment without an idempotency key to it.
         state.unkeyed = Some(Vec::new());
     }
 
@@ -539,7 +547,7 @@ impl AutomergeDocument {
             }
         };
 
-        // With a plan, this runs on the engine's task. The job of the next plan flattens instead.
+        // A planned edit must not block the engine's task, so it leaves flattening to the job of the next plan.
         if by.plan.is_none() {
             self.built.flatten_if_calm();
         }
@@ -589,6 +597,7 @@ impl AutomergeDocument {
 
 /// Encodes the state at `cut`, and returns it with the changes after the cut.
 fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
+    // The cut names the last change of each actor before it, so sequence numbers tell on which side a change lies.
     let mut last_seqs: BTreeMap<&[u8], u64> = BTreeMap::new();
     for kept in cut.kept() {
         let last_seq = last_seqs.entry(&kept.actor).or_default();

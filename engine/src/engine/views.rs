@@ -94,7 +94,7 @@ impl<D: Document> Engine<D> {
         self.sessions.of(peer).is_some_and(|session| self.sessions.is_direct(session))
     }
 
-    /// A member's accuser, and whether the accuser's connection was refused.
+    /// The node that has accused this member of having failed, and whether its connection to the member was refused.
     #[must_use]
     pub fn accusation(&self, node: &NodeId) -> (Option<NodeId>, bool) {
         self.membership.accusation(node)
@@ -214,7 +214,7 @@ impl<D: Document> Engine<D> {
     /// not count.
     #[must_use]
     pub fn agreed_with(&self, peer: NodeId, now: Instant) -> Option<Instant> {
-        self.in_all_shared(peer, |scope, ours| self.repair.agreed_at(peer, scope, ours, now))
+        self.earliest_in_shared_scopes(peer, |scope, ours| self.repair.agreed_at(peer, scope, ours, now))
     }
 
     /// Like [`Engine::agreed_with`], from the answers to [`Engine::confirm_roots`]. This server also has everything that
@@ -222,11 +222,15 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn confirmed_with(&self, peer: NodeId, now: Instant) -> Option<Instant> {
-        self.in_all_shared(peer, |scope, ours| self.repair.confirmed_at(peer, scope, ours, now))
+        self.earliest_in_shared_scopes(peer, |scope, ours| self.repair.confirmed_at(peer, scope, ours, now))
     }
 
     /// The earliest time that `time_of` gives for a shared scope and its root, unless edits awaited their replay then.
-    fn in_all_shared(&self, peer: NodeId, time_of: impl Fn(&Scope, Sum) -> Option<Instant>) -> Option<Instant> {
+    fn earliest_in_shared_scopes(
+        &self,
+        peer: NodeId,
+        time_of: impl Fn(&Scope, Sum) -> Option<Instant>,
+    ) -> Option<Instant> {
         let scopes = shared_scopes(&self.scopes, &self.membership, peer);
         let earliest = scopes.map(|scope| time_of(scope, self.replica.index().root(scope))).min().flatten();
         earliest.filter(|at| !self.replica.has_awaited_replay_since(*at))
@@ -268,6 +272,8 @@ impl<D: Document> Engine<D> {
     pub fn deletes_since(&self, scope: &Scope, collection: &str, sequence: u64, limit: usize) -> Vec<u64> {
         let index = self.replica.index();
         let tombstones = index.tombstones(scope, &collection.into(), sequence.saturating_add(1)..=u64::MAX, limit);
+
+        // The feed also has deletes without a tombstone, for documents that a purge has removed while they were live.
         let dropped = index.dropped().filter(|summary| {
             summary.sequence > sequence && summary.id.scope() == scope && summary.id.collection() == collection
         });
@@ -352,7 +358,8 @@ impl<D: Document> Engine<D> {
     }
 
     fn is_known_to_hold_zone(&self, peer: NodeId) -> bool {
-        // Earlier releases never report a lack.
+        // A peer reports if it may lack documents of its zone. Earlier releases never do, so their silence proves
+        // nothing. They are recognised by not knowing the hints of repair either.
         let would_report_lack = self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session));
         would_report_lack && self.retainer.witnesses().holds_zone(peer)
     }
@@ -385,6 +392,8 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
         let sequence = self.joining.first_sync(now)?;
+
+        // A peer with doubtful documents withholds their scope from a new node, whose first sync then goes on.
         let is_connected = |peer| self.sessions.of(peer).is_some();
         if self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected) {
             return None;
@@ -556,10 +565,11 @@ impl<D: Document> Engine<D> {
         if !status.held_back_by.is_empty() {
             // A member may have been retired since the last round.
             let members = expected_members(&self.membership, self.faults, &Scope::Global);
-            let knows_awaited = self.retainer.knows_awaited(&self.membership, &self.replica, now);
+            let reports_name_members = self.retainer.knows_awaited(&self.membership, &self.replica, now);
             let is_down = |node: &NodeId| self.departures().get(node).is_some();
-            // Where reports name no members, only those that are down are known to hold the round back.
-            status.held_back_by.retain(|node| members.contains(node) && (knows_awaited || is_down(node)));
+            // In a large cluster, the reports of stability rounds only sum the members up. Then only those that are
+            // down are known to hold the round back.
+            status.held_back_by.retain(|node| members.contains(node) && (reports_name_members || is_down(node)));
             if status.held_back_by.is_empty() {
                 status.held_back = Duration::ZERO;
             }

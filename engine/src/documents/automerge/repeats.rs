@@ -13,10 +13,13 @@
 //! An *attempt* is a change that carries out a request with an idempotency key, which its [`Note`] records. A client's
 //! retry creates a second attempt. So does a *replay*, in which a server repeats an edit of trimmed history.
 //!
-//! This module finds the pairs of attempts, and [`search`] the elements.
+//! This module finds the pairs of attempts, and [`search`] the elements:
 //!
-//! A change's *note* records what its author meant, and gives each insertion a *role*. Its *stamp* says which changes
-//! it has seen.
+//! 1. `handle_change` records each attempt, and pairs it with the concurrent attempts of the same request.
+//! 2. `pop_unchecked` hands each new pair out for one search, which may yield a correction.
+//! 3. `handle_removal` queues a pair again if a later removal may have changed the result of that search.
+//!
+//! Replays also ask what each request has done to the document. `undone` and `by_request` answer from the attempts.
 
 mod search;
 
@@ -32,12 +35,13 @@ use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
 use crate::time::Wall;
 
+/// Identifies a request: the hashes of its idempotency key and of its edit.
 type RequestHashes = (KeyHash, EditHash);
 
 /// What a correction records as the hash of its edit.
 const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 
-/// The keyed changes since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
+/// The attempts since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
 /// two concurrent attempts are both here when they meet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
@@ -65,11 +69,14 @@ pub(super) struct Repeat {
     pair: [Arc<KeyedChange>; 2],
 }
 
-/// A change that carries out a request with an idempotency key.
+/// An attempt: a change that carries out a request with an idempotency key.
 #[derive(Debug)]
 struct KeyedChange {
+    /// Its author and sequence number, and the changes that it has seen.
     stamp: Arc<Stamp>,
+    /// Its first operation, which also identifies the attempt.
     first: Id,
+    /// When it was made, by its author's clock.
     wall: Wall,
     /// Its insertions into arrays that existed.
     inserted: Vec<Id>,
@@ -100,6 +107,7 @@ impl Repeats {
         wall: Wall,
         seen: &impl Fn(Id) -> bool,
     ) {
+        // The receipt names a client's request. A replay is an attempt of every request whose edit it repeats.
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
         if requests.peek().is_none() {
@@ -107,7 +115,7 @@ impl Repeats {
         }
 
         let attempt = Arc::new(KeyedChange::new(note, stamp, first, wall));
-        let mut rivals = BTreeMap::new();
+        let mut concurrent_attempts = BTreeMap::new();
         for (key, edit) in requests {
             if edit == CORRECTION {
                 self.corrections.insert(first);
@@ -115,16 +123,16 @@ impl Repeats {
             }
             let attempts = self.attempts.entry((key, edit)).or_default();
             let concurrent = attempts.iter().filter(|other| !seen(other.first));
-            rivals.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
+            concurrent_attempts.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
             attempts.push(Arc::clone(&attempt));
         }
-        self.pair_with_rivals(attempt, rivals);
+        self.pair_with_concurrent(attempt, concurrent_attempts);
     }
 
     /// Queues a new attempt for a search with each concurrent one, and lets them share their earliest time.
-    fn pair_with_rivals(&mut self, attempt: Arc<KeyedChange>, rivals: BTreeMap<Id, Arc<KeyedChange>>) {
+    fn pair_with_concurrent(&mut self, attempt: Arc<KeyedChange>, concurrent_attempts: BTreeMap<Id, Arc<KeyedChange>>) {
         let mut earliest = attempt.wall;
-        for other in rivals.into_values() {
+        for other in concurrent_attempts.into_values() {
             if let Some(theirs) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
                 theirs.earliest = theirs.earliest.min(attempt.wall);
                 earliest = earliest.min(theirs.earliest);
@@ -170,7 +178,8 @@ impl Repeats {
         })
     }
 
-    /// Groups the items by the key of the request that has made their operation.
+    /// Takes operations, each with an item such as the field that it wrote. Groups the items by the idempotency key of
+    /// the operation's request, and leaves out those without exactly one key.
     pub(super) fn by_request<T: Ord>(&self, operations: Vec<(Id, T)>) -> BTreeMap<KeyHash, BTreeSet<T>> {
         if operations.is_empty() {
             return BTreeMap::new();
@@ -232,6 +241,7 @@ impl Repeat {
 
 impl KeyedChange {
     fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
+        // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
         let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
 

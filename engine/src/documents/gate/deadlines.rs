@@ -31,6 +31,9 @@ pub enum DeadlineEffect {
     Expires,
 }
 
+/// The `decision` of an entry for which none is known. It sorts before all others.
+const NO_DECISION: u32 = 0;
+
 impl LogEntry {
     /// Whether its author has chosen a deadline, or chosen to have none.
     fn decides(&self) -> bool {
@@ -46,9 +49,10 @@ impl Log {
         // A delete ends the deadline, but counts as a decision only for the changes after it, which may have created
         // the document again.
         let decision_of = |dep: &u32| {
-            self.entry(*dep).map_or(0, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
+            self.entry(*dep)
+                .map_or(NO_DECISION, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
         };
-        let inherited = self.deps_at(position).iter().map(decision_of).max().unwrap_or(0);
+        let inherited = self.deps_at(position).iter().map(decision_of).max().unwrap_or(NO_DECISION);
 
         if let Some(entry) = self.entries.last_mut() {
             entry.effect = effect;
@@ -59,7 +63,7 @@ impl Log {
     /// The effect of the decision with which the head `other` overrules the head `head`, if it does. That requires that
     /// `head` has not seen the decision, and only repeats an older one.
     ///
-    /// `None` is always safe, because the later of two deadlines then counts.
+    /// In doubt the answer is `None`. The later of the two deadlines then counts, so the document never expires early.
     pub(crate) fn overruling(&self, head: &ChangeHash, other: &ChangeHash) -> Option<DeadlineEffect> {
         let own = self.entry_of(head)?;
         let theirs = self.entry_of(other)?;
@@ -94,10 +98,14 @@ impl Log {
     }
 
     /// Whether an edit has removed the deadline concurrently with the `timed` heads, which have one. The search starts
-    /// at the `others`, the heads without a deadline.
-    pub(crate) fn removes_deadline(&self, timed: &[ChangeHash], others: &[ChangeHash]) -> bool {
+    /// at the `untimed` heads, which have none.
+    pub(crate) fn removes_deadline(&self, timed: &[ChangeHash], untimed: &[ChangeHash]) -> bool {
         let is_edit = |entry: &LogEntry| entry.kind == ChangeKind::Edit;
-        self.has_unseen(others, timed, |entry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps, is_edit)
+
+        // These branches end without a deadline. Unless all their edits are `Keeps`, one has removed it or has had one
+        // that is now gone. The search follows only edits, so it stops at a delete.
+        let mentions_deadline = |entry: &LogEntry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps;
+        self.has_unseen(untimed, timed, mentions_deadline, is_edit)
     }
 
     /// Searches backwards from `heads` for a wanted entry that `seen_by` have not seen. The search continues only

@@ -5,6 +5,13 @@
 //! A member can be alive and still forward nothing, for example behind a stream that has stalled. So the sender asks for
 //! an acknowledgement of some relays, the *probes*. A head that misses one is replaced, and repair delivers what it has
 //! held back.
+//!
+//! The latest probe of a head gives its state:
+//!
+//! | Acknowledged | Up to the probe's `until` | Afterwards |
+//! |---|---|---|
+//! | no | the sender waits | the head has failed, and the sender avoids it for `AVOIDED_FOR` |
+//! | yes | the sender trusts the head | the next relay is a probe |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +20,13 @@ use crate::identity::NodeId;
 use crate::time::Instant;
 
 /// The time for an acknowledgement is this, plus a multiple of the round trip.
-const COMMIT_WAIT: Duration = Duration::from_secs(1);
-const ROUND_TRIPS: u32 = 3;
+const ACK_WAIT_MIN: Duration = Duration::from_secs(1);
+const ACK_WAIT_ROUND_TRIPS: u32 = 3;
 /// The pause between an acknowledgement and the next probe.
 const TRUSTED_FOR: Duration = Duration::from_millis(500);
-/// Each return to a head that has failed risks another delay for its span.
+/// How long a missed acknowledgement counts. It is long, because each new try of the head may delay its whole span.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
-/// The entry with the earliest time is dropped first.
+/// Beyond this many heads, the probe with the earliest `until` is forgotten.
 const HEADS_MAX: usize = 1_024;
 
 /// The latest probe of each head.
@@ -47,7 +54,7 @@ impl Heads {
         if self.0.get(&head).is_some_and(|probe| now <= probe.until) {
             return false;
         }
-        self.await_until(head, seq, now + COMMIT_WAIT + round_trip().unwrap_or_default() * ROUND_TRIPS);
+        self.await_until(head, seq, now + ACK_WAIT_MIN + round_trip().unwrap_or_default() * ACK_WAIT_ROUND_TRIPS);
         true
     }
 
@@ -56,6 +63,7 @@ impl Heads {
         self.await_until(head, seq, now);
     }
 
+    /// The head has acknowledged the relay `seq`. A late acknowledgement does not count.
     pub(super) fn on_held(&mut self, head: NodeId, seq: u64, now: Instant) {
         if let Some(probe) = self.0.get_mut(&head)
             && probe.awaited == Some(seq)

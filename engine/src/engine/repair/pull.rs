@@ -9,9 +9,17 @@
 //!                    '------- the peer has more ------'
 //! ```
 //!
-//! *Hints* are the peer's cheap guess at what differs, such as its *news*: the documents that it has updated lately.
-//! *Sums* are digests of the documents under a key prefix, and find every difference. A *search* reads a local log to
-//! learn whether the peer's heads are already in it.
+//! A repair usually creates its tasks in this order:
+//!
+//! 1. `Ask` and `News` get *hints*, the peer's cheap guess at what differs. Its *news* are its latest updates.
+//! 2. Unless the hints explain the difference, `Compare` sends *sums*: a digest of the documents under each *child* of
+//!    a key prefix, which is that prefix with one more byte. For each child that differs, the peer lists the documents,
+//!    offers them all, or suggests a deeper `Compare`.
+//! 3. `Documents` and `Range` fetch what either step has found. Before a fetch by name, a *search* may read the local
+//!    log to learn whether the peer's heads are already in it.
+//!
+//! Two times limit a pull. At its `deadline` it expires, and any progress moves that. From `blocks_until` on it still
+//! runs, but other pulls of the scope no longer wait for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -40,13 +48,14 @@ const COMPARING_BYTES_MAX: usize = 1 << 20;
 /// The size of a request with its 256 sums. At this size, all children of a range are compared in one round trip.
 const COMPARISON_BYTES_MIN: usize = 4 << 10;
 /// Bytes of ids and heads per request.
-const DOCUMENTS_BYTES: usize = 32 << 10;
+const FETCH_REQUEST_BYTES: usize = 32 << 10;
 /// A queue drops the tasks beyond this number. The next pull finds them again.
 const TASKS_MAX: usize = 65_536;
 
 /// Earlier changes of documents, which the peer may know even if it knows no local head.
 pub(super) type Landmarks = BTreeMap<DocumentId, Vec<ChangeHash>>;
 
+/// One request to the peer. In a fetch, `after` is the peer's cursor from the previous window.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum PullTask {
     /// Ask for hints. `settled` is the local root without the latest changes. With `may_wait`, the peer may answer
@@ -84,7 +93,7 @@ impl PullTask {
     /// Whether the task is a fetch that has not begun, and can name more documents.
     fn has_room_for_documents(&self) -> bool {
         matches!(self, Self::Documents { after: None, searched: None, .. })
-            && listed_bytes(self.named()) < DOCUMENTS_BYTES
+            && listed_bytes(self.named()) < FETCH_REQUEST_BYTES
     }
 
     /// The task that fetches what follows a window with these changes.
@@ -159,8 +168,9 @@ pub(super) struct Pull {
     /// Comparisons and fetches each have their own limit in flight, so they queue apart.
     comparisons: VecDeque<PullTask>,
     fetches: VecDeque<PullTask>,
-    /// The largest answer below the root. Keys are hashes, so it predicts the others.
-    answer_bytes: Option<usize>,
+    /// The size of the largest answer to a `Compare` of a non-empty prefix. Keys are hashes and spread evenly, so it
+    /// predicts the size of the other answers.
+    comparison_answer_bytes: Option<usize>,
     /// The tasks that await an answer, by request number, each with the time of its request.
     asked: BTreeMap<u32, (PullTask, Instant)>,
     /// Tasks that wait for this many searches of local logs.
@@ -176,7 +186,7 @@ pub(super) struct Pull {
     /// Counts a document once for each window that has some of its changes.
     fetched: u64,
     pub(super) purpose: Purpose,
-    /// Whether it has compared sums. Only then does its end prove anything.
+    /// Whether it has compared sums. Hints can miss differences, so only then can it prove that nothing is missing.
     pub(super) has_compared_sums: bool,
     /// The peer's answer to the request for hints, until the pull has fetched the documents in it.
     pub(super) hinted: Option<Hinted>,
@@ -209,7 +219,7 @@ impl Pull {
             is_counted: false,
             comparisons: VecDeque::new(),
             fetches: VecDeque::new(),
-            answer_bytes: None,
+            comparison_answer_bytes: None,
             asked: BTreeMap::new(),
             searching: BTreeMap::new(),
             persisting: BTreeMap::new(),
@@ -266,7 +276,10 @@ impl Pull {
         if !self.seeks_all_differences() {
             return false;
         }
-        !self.tasks().all(PullTask::continues_one_document) || self.persisting.values().any(Option::is_none)
+
+        // The last window of a task has no continuation, so `tasks` does not show it.
+        let is_storing_last_window = self.persisting.values().any(Option::is_none);
+        is_storing_last_window || !self.tasks().all(PullTask::continues_one_document)
     }
 
     /// Whether other pulls should stop waiting for this one. A half-dead stream looks open.
@@ -288,7 +301,8 @@ impl Pull {
     /// progress.
     pub(super) fn next_task(&mut self, fetches_max: usize) -> Option<PullTask> {
         let comparing = self.asked.values().filter(|(task, _)| task.is_comparison()).count();
-        let fitting = self.answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
+        let fitting =
+            self.comparison_answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
         if comparing < fitting.max(COMPARISONS_MIN) && !self.comparisons.is_empty() {
             return self.comparisons.pop_front();
         }
@@ -314,7 +328,7 @@ impl Pull {
         }
     }
 
-    /// A frame of the peer is on its way.
+    /// Extends the deadline because a part of a frame has arrived, which may be an answer on a slow link.
     pub(super) fn on_arriving(&mut self, now: Instant) {
         self.deadline = self.deadline.max((now + PULL_TIMEOUT).min(self.progress_at + ARRIVING_MAX));
     }
@@ -389,7 +403,7 @@ impl Pull {
         let Some((PullTask::Compare(prefix), _)) = self.asked.remove(&request) else { return };
         self.record_progress(now);
         if !prefix.is_empty() {
-            self.answer_bytes = self.answer_bytes.max(Some(listed_bytes(&differences.documents)));
+            self.comparison_answer_bytes = self.comparison_answer_bytes.max(Some(listed_bytes(&differences.documents)));
         }
         if prefix.len() + 1 >= PREFIX_BYTES_MAX {
             return;
@@ -418,7 +432,7 @@ impl Pull {
         for document in missing {
             bytes += heads_bytes(&document);
             documents.push(document);
-            if bytes >= DOCUMENTS_BYTES {
+            if bytes >= FETCH_REQUEST_BYTES {
                 bytes = 0;
                 self.add(PullTask::documents(std::mem::take(&mut documents)));
             }
@@ -454,7 +468,7 @@ impl Pull {
             Some(landmarks) => {
                 found.insert(id, landmarks);
             }
-            // A push may have named the document again, without heads.
+            // Keep an entry without heads: a push has added it, and the search for heads says nothing about that.
             None => documents.retain(|(other, theirs)| *other != id || theirs.is_empty()),
         }
 
@@ -497,7 +511,8 @@ impl Pull {
         self.persisting.contains_key(&ticket)
     }
 
-    /// The replica has finished with a window, and the scope now has `documents_held` documents.
+    /// The replica has finished with a window, which is `complete` if it has stored all changes. The scope now has
+    /// `documents_held` documents.
     pub(super) fn on_delivered(&mut self, ticket: Ticket, complete: bool, documents_held: u64, now: Instant) {
         let Some(continuation) = self.persisting.remove(&ticket) else { return };
         self.is_complete &= complete;

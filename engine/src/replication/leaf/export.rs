@@ -50,7 +50,8 @@ pub struct Holding {
     pub heads: Vec<ChangeHash>,
     /// Ancestors, in case the heads are unknown.
     pub earlier: Vec<ChangeHash>,
-    /// Enough actors to detect a purge. The last one is the holder's latest, if it has edited.
+    /// A sample of the document's actors. If the cluster has purged one, the holder has a purged document. The last one
+    /// is the holder's latest, if it has edited.
     pub actors: Vec<Bytes>,
     /// The rank of the holder's base. Of two bases, the higher one wins.
     base: Rank,
@@ -69,9 +70,10 @@ impl Holding {
 pub struct Export {
     /// Each element is one encoded change, or one part of a base.
     pub changes: Vec<Bytes>,
-    /// Continue with [`StoredDocument::export_from`].
+    /// If not all changes have fitted, the position at which [`StoredDocument::export_from`] continues.
     pub next: Option<u32>,
-    /// The result depends only on the receiver's heads.
+    /// The sender has found all of the receiver's heads in its log, and needed no [`Holding::earlier`]. The export then
+    /// suits any receiver with those heads.
     #[serde(skip)]
     pub is_exact: bool,
 }
@@ -114,6 +116,7 @@ impl StoredDocument {
     pub fn is_recreated<D: Document>(&self, scan: Scan<'_>) -> Option<bool> {
         let mut document = self.content::<D>(scan)?;
         let lineage = catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()?;
+        // A creation is named by its top-level map, and only the original map has the operation counter 0.
         Some(lineage.creations.iter().any(|creation| creation.counter != 0))
     }
 
@@ -150,9 +153,12 @@ impl StoredDocument {
 
         let is_own = |actor: &&Actor| actor.is_of_leaf(node, &self.id);
         let foreign = log.actors().find(|actor| !is_own(actor));
-        let actors = [foreign, log.actors().find(is_own), log.actors().filter(is_own).last()];
+        let first_own = log.actors().find(is_own);
+        let latest_own = log.actors().filter(is_own).last();
+        let actors = [foreign, first_own, latest_own];
         let actors = actors.into_iter().flatten().map(|Actor(actor)| actor.clone()).collect();
 
+        // The server may not know unsent heads. Offer a sample of older changes, and the heads before the unsent ones.
         let mut earlier = log.landmarks();
         earlier.extend(self.unsent.iter().flat_map(|unsent| &unsent.before));
         Some(Holding { heads: record.heads.clone(), earlier, actors, base: record.base })
@@ -175,6 +181,7 @@ impl StoredDocument {
             return self.export_from(scan, 0, bytes_max);
         }
 
+        // Try the log after the latest snapshot first. It cannot answer for a holder that is further behind.
         let known = [&holding.heads[..], &holding.earlier].concat();
         for ScannedLog { stored, log, .. } in self.logs::<D>(scan) {
             let is_exact = log.knows_all(&holding.heads);

@@ -59,7 +59,7 @@ impl<D: Document> Documents<D> {
     /// Starts to load the log. Returns true if it is there at once, because the document is new.
     pub(super) fn start_log(&mut self, store: &mut Store, key: DocKey) -> bool {
         let Some(open) = self.cache.get_mut(&key) else { return false };
-        // With a pending batch, a task has replaced rows, and the index does not describe them yet.
+        // A batch that is not durable yet may replace rows, and the index still describes the old ones.
         if open.pending_batch(store).is_some() || open.awaits_rows() {
             return false;
         }
@@ -136,7 +136,8 @@ impl<D: Document> Documents<D> {
             open.image = ImageLookup::Found(image);
         }
 
-        // A log in memory may have admitted changes that do not follow a later snapshot.
+        // If the log is in memory, the snapshot must end no later than that log starts. The log may have admitted
+        // changes that are concurrent with a later snapshot, and those cannot be applied to it.
         let cut_before = match &open.log {
             Some(log) => log.start() + 1,
             None => open.start_before.unwrap_or(usize::MAX),
@@ -145,7 +146,8 @@ impl<D: Document> Documents<D> {
             record.as_ref().is_some_and(|record| snapshot.is_usable::<D>(record))
                 && (snapshot.cut.changes() as usize) < cut_before
         };
-        // `outdated_snapshots` collects writes that are stored with the document's next change or snapshot.
+
+        // Snapshots that do not fit are removed, but only with the document's next change or snapshot.
         let mut usable = Vec::new();
         for entry in &entries {
             match Snapshot::read(&key, std::slice::from_ref(entry)).filter(fits) {
@@ -257,10 +259,10 @@ impl<D: Document> Documents<D> {
         let may_be_flat = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
         let image = if D::COMPACTS && may_be_flat && !open.needs_whole_log { found_image } else { ImageLookup::Absent };
 
-        let number = store.outbox.next_number();
-        open.begin_job(number);
+        let job_number = store.outbox.next_number();
+        open.begin_job(job_number);
         let mut update = ContentUpdate {
-            number,
+            number: job_number,
             genesis: store.genesis(&open.id),
             start,
             image,
@@ -310,15 +312,15 @@ impl<D: Document> Documents<D> {
         cut: Option<Cut>,
     ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
-        let number = store.outbox.next_number();
-        let start = Start::Content(open.begin_job(number).expect("the content is ready"));
+        let job_number = store.outbox.next_number();
+        let start = Start::Content(open.begin_job(job_number).expect("the content is ready"));
         let candidates = open.unapplied.drain(..).map(|(_, chunk)| chunk).collect();
         let genesis = store.genesis(&open.id);
         let log_len = open.log.as_ref().map_or(0, Log::len);
         let preparation = if cut.is_none() { Preparation::for_first_waiter(store, open).map(Box::new) } else { None };
 
         Some(Box::new(ContentUpdate {
-            number,
+            number: job_number,
             genesis,
             start,
             image: ImageLookup::Skipped,
@@ -338,9 +340,11 @@ impl<D: Document> Documents<D> {
         updated: Updated<D>,
         stats: &mut Stats,
     ) -> Result<(), Unreadable> {
-        let Updated { number, log_len, outcome, refused, snapshot, image, compacts, prepared } = updated;
+        let Updated { number: job_number, log_len, outcome, refused, snapshot, image, compacts, prepared } = updated;
         let Some(open) = self.cache.get_mut(&key) else { return Ok(()) };
-        let is_current = matches!(open.state(), ContentState::InJob(job) if *job == number);
+
+        // Ignore the result unless the document still waits for this very job.
+        let is_current = matches!(open.state(), ContentState::InJob(job) if *job == job_number);
         planted!(store.faults(), StaleVerdict, let is_current = open.is_in_job());
         if !is_current {
             sometimes!("verdict too late");
@@ -357,6 +361,8 @@ impl<D: Document> Documents<D> {
         let is_log_unchanged = open.log.as_ref().is_some_and(|log| log.len() == log_len);
         open.prepared = if is_log_unchanged { prepared } else { None };
         let may_have_image = open.record.as_ref().is_some_and(|record| record.quarantined == 0);
+
+        // `verified` counts the leading changes that have had their trial, so that later loads can trust them.
         let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
         if let Some(record) = &mut open.record {
             record.verified = verified;
@@ -372,7 +378,8 @@ impl<D: Document> Documents<D> {
             store.write(image.write(&key));
         }
 
-        // After a quarantine, the staged record updates `verified` once it is durable.
+        // The index must not call a refused change verified before its quarantine is durable. So in that case
+        // `verified` reaches the index with the record that `quarantine` writes.
         if refused.is_empty() {
             store.set_verified(&key, verified);
         }

@@ -57,8 +57,8 @@ impl<D: Document> Retained<D> {
     }
 
     /// Whether an actor's number, end or flag is purged. `None` unless this node replicates the scope.
-    pub(crate) fn is_number_purged(&self, scope: &Scope, actor: u128) -> Option<bool> {
-        self.scopes.get(scope).map(|state| state.purged.covers((actor, actor)))
+    pub(crate) fn is_number_purged(&self, scope: &Scope, number: u128) -> Option<bool> {
+        self.scopes.get(scope).map(|state| state.purged.covers((number, number)))
     }
 
     /// Whether the document has a change of a purged actor. False if its log is not in memory.
@@ -78,14 +78,15 @@ impl<D: Document> Retained<D> {
         let Some(log) = document.log() else { return };
         if !open.replayed_of_tombstone(&key).is_empty() {
             let flag = log.actors().filter_map(number_of).min().map(flag_of);
-            self.purge_new_actors(store, document.id().scope(), flag.into_iter());
+            self.purge_new_numbers(store, document.id().scope(), flag.into_iter());
         }
     }
 
     /// Removes a tombstone and purges its actors, if it is still at the index position `sequence`. The sweep has found
     /// that position stable on every member, so none of them can bring the document back.
     ///
-    /// `replayed` is `None` until the content has been looked at.
+    /// `replayed` is `None` in the first call. A flagged document gets a second call, with the actors whose late edits
+    /// its content has replayed.
     pub(crate) fn purge_tombstone(
         &mut self,
         store: &mut Store,
@@ -96,8 +97,8 @@ impl<D: Document> Retained<D> {
     ) {
         let Some((log, record)) = open.get(&key).and_then(|open| open.log().zip(open.record())) else { return };
         // The actor of a change in quarantine may be forged, and belong to another document.
-        let is_clean = log.heads() == log.live_heads() && !store.index().is_hidden(&key);
-        if record.sequence != sequence || !record.deleted || !is_clean {
+        let has_quarantined = log.heads() != log.live_heads();
+        if record.sequence != sequence || !record.deleted || has_quarantined || store.index().is_hidden(&key) {
             return;
         }
 
@@ -124,9 +125,9 @@ impl<D: Document> Retained<D> {
         self.purged_documents += 1;
     }
 
-    /// Like [`Retained::purge_actors`], but skips the actors that are purged already.
-    fn purge_new_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
-        let added: Vec<u128> = actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).collect();
+    /// Like [`Retained::purge_actors`], but skips the numbers that are purged already.
+    fn purge_new_numbers(&mut self, store: &mut Store, scope: &Scope, numbers: impl Iterator<Item = u128>) {
+        let added: Vec<u128> = numbers.filter(|number| self.is_number_purged(scope, *number) == Some(false)).collect();
         if !added.is_empty() {
             self.purge_actors(store, scope, added, None);
         }
@@ -138,24 +139,25 @@ impl<D: Document> Retained<D> {
         planted!(store.faults(), ReplayUnrecorded, return);
         let ends: Vec<u128> =
             actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).map(end_of).collect();
-        self.purge_new_actors(store, scope, ends.into_iter());
+        self.purge_new_numbers(store, scope, ends.into_iter());
     }
 
-    /// Purges these actors, and announces them to all peers, with the document that they have written.
+    /// Purges actors' own numbers, ends or flags, and announces them to all peers, with the actors' document.
     pub(crate) fn purge_actors(
         &mut self,
         store: &mut Store,
         scope: &Scope,
-        actors: Vec<u128>,
+        numbers: Vec<u128>,
         document: Option<DocKey>,
     ) {
-        let ranges: Vec<ActorRange> = actors.into_iter().map(|number| (number, number)).collect();
+        let ranges: Vec<ActorRange> = numbers.into_iter().map(|number| (number, number)).collect();
         self.learn_purged(store, scope, &ranges, &[]);
         let documents = document.into_iter().collect();
         store.outbox.emit(Effect::Purged { to: None, scope: scope.clone(), ranges, documents });
     }
 
-    /// Adds purged actors, and queues `documents` for a check. Returns the ranges that were new.
+    /// Adds ranges to the set, and returns those that were new. Queues `documents`, which a peer has purged, so that
+    /// the local copies are checked for purged actors.
     pub(crate) fn learn_purged(
         &mut self,
         store: &Store,
@@ -275,12 +277,14 @@ impl<D: Document> Retained<D> {
             return true;
         }
 
-        // A purge names only actors that it has seen, so it has seen their first changes.
+        // The purging node held at least the first change of each actor. If every head is such a change, it held the
+        // whole log.
         record.heads.iter().all(|head| log.author_of(head).is_some_and(|(_, seq)| seq == 1))
     }
 
-    /// Purges the actors whose first change is among the `left_out` ones, which the document's history has dropped, and
-    /// the actors that those changes have `replayed`. It does so only if the document is deleted.
+    /// Call when a document's history has lost the changes `left_out`. If the document is deleted, purges the actors
+    /// that a purge of its tombstone would no longer find: those that begin in these changes, and those that these
+    /// changes have `replayed`.
     ///
     /// Such an actor could otherwise deliver a recreation of the document again, which the delete no longer covers.
     pub(crate) fn purge_left_out(
@@ -305,7 +309,8 @@ impl<D: Document> Retained<D> {
         let actors = &mut self.scopes.get_mut(document.id().scope())?.actors;
         let used = actors.used_in(document.log()?, store.author().generation());
 
-        // A peer may be purging an old tombstone now. A new actor shows that the purge did not see this edit.
+        // A peer may be purging an old tombstone now; half the retention leaves a margin. A new actor is not among the
+        // purged ones, which shows that the purge did not see this edit.
         if let Some(record) = document.record()
             && record.deleted
             && record.sequence <= self.timeline.older_than(retention.of(document.id().collection()) / 2)

@@ -1,7 +1,10 @@
 //! Stability rounds: which of a node's changes every member holds, so that no concurrent change can arrive any more.
 //!
-//! A node enters round `r + 1` once it holds everything that each expected member held on entering round `r`. It learns that
-//! from its neighbours' reports: a node that holds all of a neighbour's data also holds all that the neighbour has collected.
+//! A node has *collected* round `r` from a member once it holds all that the member held on entering `r`. It enters
+//! round `r + 1` once it has collected `r` from every expected member.
+//!
+//! It need not sync with each of them. Peers send *reports* of what they have collected, and a node that holds all of a
+//! peer's data has collected the same.
 //!
 //! A node's *index position* is the sequence number of its latest update. Let `p` be that position on entering round
 //! `r`.
@@ -15,9 +18,7 @@
 //! A restored, retired or joining server is outside this argument. The recovery part handles its changes.
 //!
 //! A report lists the members one by one, or sums them up in a [`Tally`]. Both say the same: the sender holds what those
-//! members held on entering a round.
-//!
-//! A node has *collected* a round from a member once it holds what that member held on entering the round.
+//! members held on entering a round. Large clusters add tallies up along a spanning tree, and send the total down.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -61,6 +62,7 @@ pub(crate) struct Rounds {
     entered_ms: u64,
     /// Index positions on entering the latest rounds, the latest first.
     positions: VecDeque<u64>,
+    /// The greatest stable index position.
     stable: u64,
     /// The other expected members.
     members: BTreeSet<NodeId>,
@@ -70,10 +72,10 @@ pub(crate) struct Rounds {
     /// must hear from its peers before it purges anything.
     #[serde(skip)]
     collected: BTreeMap<NodeId, u64>,
-    /// This round is collected from every member, whatever `collected` says.
+    /// The last round that was collected from every member. A tally raises it without an update of `collected`.
     #[serde(skip)]
-    floor: Option<u64>,
-    /// The last tally of each child that this node has counted.
+    collected_from_all: Option<u64>,
+    /// The last tally of each child that this node has collected.
     #[serde(skip)]
     subtrees: BTreeMap<NodeId, Tally>,
     /// The sum of the ids in `members`. `None` until this run has set them.
@@ -89,7 +91,7 @@ impl Rounds {
         self.subtrees.retain(|node, _| members.contains(node));
         if !members.is_subset(&self.members) {
             // Nothing is collected from a new member yet.
-            self.floor = None;
+            self.collected_from_all = None;
         }
         self.members_sum = Some(members.iter().copied().map(number_of).fold(0, u128::wrapping_add));
         self.members = members;
@@ -108,7 +110,7 @@ impl Rounds {
 
     /// Whether this node, or a member that it has synced with, has left round 0.
     pub(crate) fn has_begun(&self) -> bool {
-        self.round > 0 || self.floor > Some(0) || self.collected.values().any(|round| *round > 0)
+        self.round > 0 || self.collected_from_all > Some(0) || self.collected.values().any(|round| *round > 0)
     }
 
     pub(crate) const fn round(&self) -> u64 {
@@ -119,7 +121,7 @@ impl Rounds {
         &self.members
     }
 
-    /// The members whose data this node has fetched in this run.
+    /// The members whose data this node has fetched in this run: those from which it has collected any round.
     pub(super) fn fetched(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().copied().filter(|node| self.collected_from(node).is_some())
     }
@@ -139,7 +141,7 @@ impl Rounds {
         collected.chain([(me, self.round)]).collect()
     }
 
-    /// Sums up this node and what it has counted of its children.
+    /// Sums up this node and what it has collected from its children.
     pub(crate) fn subtree(&self, me: NodeId, children: impl Iterator<Item = NodeId>) -> Tally {
         let mut tally = Tally { members: number_of(me), round: self.round };
         for child in children.filter_map(|child| self.subtrees.get(&child)) {
@@ -151,11 +153,14 @@ impl Rounds {
 
     /// The last round that this node has collected from all members.
     pub(crate) fn all(&self, me: NodeId) -> Option<Tally> {
-        Some(Tally { members: self.members_sum?.wrapping_add(number_of(me)), round: self.floor?.min(self.round) })
+        Some(Tally {
+            members: self.members_sum?.wrapping_add(number_of(me)),
+            round: self.collected_from_all?.min(self.round),
+        })
     }
 
-    /// Whether counting the report is worth a full sync. Unless this node `needs_lists`, a list is worth one only for a
-    /// member that it has never fetched from, or if it has been left behind.
+    /// Whether collecting the report is worth a full sync. Unless this node `needs_lists`, a list is worth one only for
+    /// a member that it has never fetched from, or if it has been left behind.
     pub(crate) fn is_news(&self, from: NodeId, report: &Report, me: NodeId, needs_lists: bool) -> bool {
         for &(node, round) in &report.list {
             let known = self.collected_from(&node);
@@ -171,13 +176,13 @@ impl Rounds {
         {
             return true;
         }
-        report.all.is_some_and(|all| self.is_of_all(&all, me) && self.floor < Some(all.round))
+        report.all.is_some_and(|all| self.is_of_all(&all, me) && self.collected_from_all < Some(all.round))
     }
 
-    /// This node must hold everything that the peer held when it sent `report`. Returns whether it has now
-    /// [fetched](Rounds::fetched) from more members.
+    /// Collects all that the peer `from` has collected. This node must hold everything that the peer held when it sent
+    /// `report`. Returns whether it has now [fetched](Rounds::fetched) from more members.
     pub(super) fn collect(&mut self, from: NodeId, report: &Report, me: NodeId, clock_ms: u64) -> bool {
-        let had_fetched_all = self.floor.is_some();
+        let had_fetched_all = self.collected_from_all.is_some();
         let collected_before = self.collected.len();
 
         for &(node, round) in &report.list {
@@ -195,11 +200,11 @@ impl Rounds {
         if let Some(all) = report.all
             && self.is_of_all(&all, me)
         {
-            self.floor = self.floor.max(Some(all.round));
+            self.collected_from_all = self.collected_from_all.max(Some(all.round));
             self.catch_up(me, all.round, me, clock_ms);
         }
 
-        !had_fetched_all && (self.floor.is_some() || self.collected.len() > collected_before)
+        !had_fetched_all && (self.collected_from_all.is_some() || self.collected.len() > collected_before)
     }
 
     /// Jumps to a reported round that has left this node behind. No member has waited for its earlier positions, so
@@ -214,13 +219,14 @@ impl Rounds {
 
     /// The members from which this node has yet to collect the current round.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        // A floor at this round spares a look at each member.
-        let candidates = (self.floor < Some(self.round)).then_some(&self.members);
+        // If this round is collected from all, there is no need to look at each member.
+        let candidates = (self.collected_from_all < Some(self.round)).then_some(&self.members);
         candidates.into_iter().flatten().copied().filter(|node| self.collected.get(node) < Some(&self.round))
     }
 
     /// Enters the next round at this index position, unless a member is awaited. Returns whether it did.
     pub(super) fn advance(&mut self, position: u64, clock_ms: u64, faults: Faults) -> bool {
+        // Counting to two suffices, even for the planted bug that overlooks one member.
         let awaited = self.awaited().take(2).count();
         planted!(faults, TrimmedEarly, let awaited = awaited.saturating_sub(1));
         if awaited > 0 {
@@ -229,7 +235,7 @@ impl Rounds {
 
         self.round = self.round.saturating_add(1);
         self.entered_ms = clock_ms;
-        self.floor = self.floor.max(Some(self.round - 1));
+        self.collected_from_all = self.collected_from_all.max(Some(self.round - 1));
         self.positions.push_front(position);
         self.positions.truncate(STABLE_EVERYWHERE_AFTER_ROUNDS + 1);
 
@@ -261,12 +267,12 @@ impl Rounds {
     /// Call after data loss.
     pub(super) fn forget_collected(&mut self) {
         self.collected.clear();
-        self.floor = None;
+        self.collected_from_all = None;
         self.subtrees.clear();
     }
 
     fn collected_from(&self, node: &NodeId) -> Option<u64> {
-        self.collected.get(node).copied().max(self.floor)
+        self.collected.get(node).copied().max(self.collected_from_all)
     }
 
     /// Whether the tally counts this node and each expected member exactly once.

@@ -2,7 +2,7 @@
 //!
 //! It holds one *record* for each document: its heads, its counts, and the sequence number of its latest update.
 //!
-//! A document takes about 135 bytes. A key of more than 22 bytes, several heads, a base and quarantined changes cost
+//! A document takes about 135 bytes. A name of more than 22 bytes, several heads, a base and quarantined changes cost
 //! extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at once.
 //!
 //! | Module | Job |
@@ -15,8 +15,13 @@
 //!
 //! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
 //!
-//! A *fingerprint* hashes a document's key and heads, and a *sum* adds up the fingerprints of a range of keys. A key
-//! starts with the *tag*, a hash of its scope.
+//! A document's *name* is what clients call its key. Its *key* here is a [`DocKey`]: the *tag*, a hash of its scope,
+//! followed by a hash of the name. A *fingerprint* hashes a key and its heads, and a *sum* adds up the fingerprints of
+//! a range of keys.
+//!
+//! The change feed is the records in the order of their sequence numbers. Purging a tombstone takes a delete out of it,
+//! so the feed is complete only after `feed_start`. If a peer's purge removes a document that is still live here,
+//! readers have seen no delete at all, so `dropped` keeps one for them.
 
 mod catalog;
 mod deadlines;
@@ -130,6 +135,7 @@ impl Index {
         key.0.starts_with(&self.scope_tag(scope))
     }
 
+    /// Stops using the wall clock for the deadlines that this node has stored before this uptime.
     pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.catalog.trust_clock_from(uptime_ms);
     }
@@ -161,7 +167,7 @@ impl Index {
 
     /// Inserts or replaces a document's record, which must be durable.
     pub(super) fn update(&mut self, key: DocKey, record: DocumentRecord) {
-        let before = self.root(record.id.scope());
+        let root_before = self.root(record.id.scope());
         match self.catalog.find(&key) {
             Some(number) => {
                 self.totals.subtract(self.catalog.records(), self.catalog.entry(number));
@@ -174,7 +180,7 @@ impl Index {
         self.totals.add(record.id.scope(), &key, &record.heads, record.deleted);
         self.totals.quarantined += u64::from(record.quarantined);
         let totals = self.totals.scope_mut(record.id.scope());
-        totals.unsettled.note(record.modified(), record.sequence, before, totals.tree.root());
+        totals.unsettled.note(record.modified(), record.sequence, root_before, totals.tree.root());
     }
 
     /// Removes a document for good. If it was live, the feed reports `deleted` in its place.
@@ -194,7 +200,7 @@ impl Index {
         self.remove(key);
     }
 
-    /// Adds a delete to the feed. If there are too many, returns the sequence number of the oldest.
+    /// Adds a delete to the feed. If there are too many, returns the sequence number of the oldest, which must go.
     fn add_dropped(&mut self, summary: Summary) -> Option<u64> {
         self.sequence = self.sequence.max(summary.sequence);
         self.dropped.insert(summary.sequence, summary);
@@ -294,14 +300,16 @@ impl Index {
     }
 
     /// The scope's [settled root](unsettled), and the sequence number up to which it includes every update.
-    /// That root leaves out the changes that their authors have dated in the time slot `slot` or later.
+    ///
+    /// That root leaves out the changes that their authors have dated in the time slot `slot` or later. Two servers can
+    /// thus agree on it while the latest pushes are still on their way.
     pub(crate) fn settled(&self, scope: &Scope, slot: i64) -> Option<(Settled, u64)> {
         let totals = self.totals.scopes.get(scope)?;
         let (settled, left_out) = totals.unsettled.settle(totals.tree.root(), slot);
         Some((settled, left_out.map_or(self.sequence, |first| first.saturating_sub(1))))
     }
 
-    /// The sums of the children of `prefix`.
+    /// Splits the name hashes that begin with `prefix` by their next byte, and returns the sum of each part.
     pub(crate) fn split(&self, scope: &Scope, prefix: &[u8]) -> Vec<Sum> {
         let mut sums = vec![Sum::default(); FANOUT];
         if prefix.is_empty() {

@@ -1,6 +1,8 @@
 //! Preserves counters across moves.
 //!
-//! A move deletes an object and reinserts it from JSON, where counters are plain numbers.
+//! A move deletes an object and reinserts it from JSON, where counters are plain numbers. So the writer first
+//! notes the JSON text of each object that has counters. If `{"hits":3}` had the counter `hits`, then any object that
+//! it inserts with exactly that text gets a counter there too.
 //!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
@@ -20,26 +22,28 @@ pub(super) struct CounterFields(BTreeMap<String, BTreeSet<String>>);
 impl CounterFields {
     pub(super) fn from_document(doc: &impl ReadDoc) -> Self {
         let mut known: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        walk(doc, &ObjId::Root, &mut |object, _, field| {
-            let value = read::map(doc, std::slice::from_ref(object), 0).unwrap_or_default();
-            known.entry(text(&value)).or_default().insert(field.to_owned());
+        for_each_counter(doc, &ObjId::Root, &mut |object, _, field| {
+            let depth = 0;
+            let value = read::map(doc, std::slice::from_ref(object), depth).unwrap_or_default();
+            known.entry(json_text(&value)).or_default().insert(field.to_owned());
         });
         Self(known)
     }
 
+    /// The fields that were counters in an object with the same JSON.
     pub(super) fn fields(&self, object: &Map<String, Value>) -> Option<&BTreeSet<String>> {
-        if self.0.is_empty() { None } else { self.0.get(&text(object)) }
+        if self.0.is_empty() { None } else { self.0.get(&json_text(object)) }
     }
 }
 
-fn text(object: &Map<String, Value>) -> String {
+fn json_text(object: &Map<String, Value>) -> String {
     serde_json::to_string(object).unwrap_or_default()
 }
 
-/// Relative pointers to all counters in `container`.
+/// Relative JSON pointers to all counters in `container`. Merging two copies of an object needs them.
 pub(super) fn within(doc: &impl ReadDoc, container: &ObjId) -> BTreeSet<String> {
     let mut pointers = BTreeSet::new();
-    walk(doc, container, &mut |_, parent, field| {
+    for_each_counter(doc, container, &mut |_, parent, field| {
         let mut pointer = parent.to_owned();
         pointer_push(&mut pointer, field);
         pointers.insert(pointer);
@@ -47,8 +51,8 @@ pub(super) fn within(doc: &impl ReadDoc, container: &ObjId) -> BTreeSet<String> 
     pointers
 }
 
-/// Calls `found` with each counter's object, parent pointer and field.
-fn walk(doc: &impl ReadDoc, container: &ObjId, found: &mut impl FnMut(&ObjId, &str, &str)) {
+/// Calls `found` with each counter's object, the JSON pointer of that object, and the counter's field.
+fn for_each_counter(doc: &impl ReadDoc, container: &ObjId, found: &mut impl FnMut(&ObjId, &str, &str)) {
     let mut next = vec![(container.clone(), String::new())];
     while let Some((container, pointer)) = next.pop() {
         let below = |field: &str| {

@@ -4,13 +4,16 @@
 //! compared the client's array with its own, as for a PUT. Suppose that A holds `[a, b]`, B holds `[a]`, and both
 //! receive `[a, b, c]`. Both add `c`. B, the *copier*, also adds a copy of the `b` that A, the *holder*, already had.
 //!
-//! Two equal values of an array are *one value* if two attempts of a request have each added one, or if one attempt has
-//! added it only because its server lacked the one that the other server held. That relation is transitive: the retries
-//! of several requests can each copy a value, or a copy. For each such class of values:
+//! A *value* is what one operation has written, and has that operation's id. An *element* is what a client sees at one
+//! index. It *shows* several values if the merge has united equal, concurrent writes.
+//!
+//! The search links two equal values if two attempts of a request have each added one, like the two `c`. It also links
+//! a copy with its original, like the two `b`. The retries of other requests can copy these again. All values that are
+//! connected by links form a *class*, which the clients meant to exist only once. In each class:
 //!
 //! - A value is revived if a client has removed another one and could not see it.
-//! - Of the rest, the first stays and the others are doubled. The order is the same on every replica, so replicas that
-//!   know different requests do not remove each other's choice.
+//! - Of the rest, the one with the lowest `Precedence` stays, and the others are doubled. That order is the same on
+//!   every replica, so replicas that know different requests do not remove each other's choice.
 //!
 //! An element goes if all its values are revived or doubled, and it has no conflict.
 //!
@@ -32,16 +35,18 @@ impl Repeat {
     /// The edit that removes the surplus elements, and the key that lets it happen once.
     pub(in crate::documents::automerge) fn removal(&self, state: &FullState) -> Option<(Edit, IdempotencyKey)> {
         let mut search = SurplusSearch { repeat: self, state, pointer: String::new(), found: Vec::new() };
-        search.object(&read::document(state));
+        search.visit_object(&read::document(state));
         if search.found.is_empty() {
             return None;
         }
 
         // The key depends only on the removed values, so every server derives the same one.
-        let name: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
-        let name = postcard::to_stdvec(&name).expect("ids have a fixed size");
-        let key =
-            IdempotencyKey::recorded(*blake3::derive_key("knot 2026 correction", &name).first_chunk()?, CORRECTION);
+        let removed_ids: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
+        let removed_ids = postcard::to_stdvec(&removed_ids).expect("ids have a fixed size");
+        let key = IdempotencyKey::recorded(
+            *blake3::derive_key("knot 2026 correction", &removed_ids).first_chunk()?,
+            CORRECTION,
+        );
         if state.receipts.has_key(key) {
             return None;
         }
@@ -62,29 +67,29 @@ struct SurplusSearch<'a> {
 }
 
 impl SurplusSearch<'_> {
-    fn object(&mut self, object: &Object) {
+    fn visit_object(&mut self, object: &Object) {
         for (key, item) in &object.fields {
-            self.below(key, |search| search.item(item));
+            self.below(key, |search| search.visit_item(item));
         }
     }
 
-    fn item(&mut self, item: &Item) {
+    fn visit_item(&mut self, item: &Item) {
         match &item.content {
-            Content::Object(object) => self.object(object),
-            Content::Array(array) => self.array(item, array),
+            Content::Object(object) => self.visit_object(object),
+            Content::Array(array) => self.visit_array(item, array),
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
 
-    fn array(&mut self, item: &Item, array: &Array) {
-        let surplus = self.surplus(item, array);
+    fn visit_array(&mut self, item: &Item, array: &Array) {
+        let surplus = self.surplus_in_array(item, array);
         for (index, element) in array.elements.iter().enumerate() {
             let is_surplus = shown(element).all(|id| surplus.contains(&id)) && !element.item.is_contested();
             self.below(&index.to_string(), |search| {
                 if is_surplus {
                     search.found.push((search.pointer.clone(), shown(element).collect()));
                 } else {
-                    search.item(&element.item);
+                    search.visit_item(&element.item);
                 }
             });
         }
@@ -99,9 +104,10 @@ impl SurplusSearch<'_> {
     }
 
     /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
-    fn surplus(&self, item: &Item, array: &Array) -> BTreeSet<Id> {
+    fn surplus_in_array(&self, item: &Item, array: &Array) -> BTreeSet<Id> {
         let merged = &self.state.merged;
-        // Each attempt can have gone to another array of those that were created concurrently.
+        // If servers have created the array concurrently, the attempts may have written to different lists. `stored`
+        // has the lists that the array shows, and `rivals` those that it hides.
         let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
         let values: BTreeSet<Id> = lists.flat_map(|list| merged.children(*list)).collect();
         let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| self.has_added(attempt, *id));
@@ -125,14 +131,14 @@ impl SurplusSearch<'_> {
         let mut surplus = BTreeSet::new();
         for equal in equals.values().filter(|equal| equal.iter().any(is_added)) {
             for class in self.classes(equal) {
-                surplus.extend(self.surplus_of(&class, &|id| shapes.contains_key(&id)));
+                surplus.extend(self.surplus_in_class(&class, &|id| shapes.contains_key(&id)));
             }
         }
         surplus
     }
 
     /// The shown values of a class, except the first that is not revived.
-    fn surplus_of(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
+    fn surplus_in_class(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
         let FullState { merged, history, repeats, .. } = self.state;
         let removals = class.iter().filter_map(|id| merged.node(*id)).flat_map(|node| &node.overwritten_by);
         let removals: Vec<Id> = removals.map(|by| by.id).filter(|by| !repeats.is_correction(*by)).collect();
@@ -143,10 +149,12 @@ impl SurplusSearch<'_> {
         shown.filter(|id| Some(*id) != kept).collect()
     }
 
-    /// Sorts equal values into the classes of those that are one value. Leaves out the classes with a single value.
+    /// Sorts equal values into their classes. Leaves out the classes with a single value.
     fn classes(&self, equal: &[Id]) -> Vec<Vec<Id>> {
         let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
-        for (one, other) in self.state.repeats.pairs.iter().flat_map(|[one, other]| self.matches(one, other, equal)) {
+        for (one, other) in
+            self.state.repeats.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
+        {
             links.entry(one).or_default().push(other);
             links.entry(other).or_default().push(one);
         }
@@ -166,8 +174,9 @@ impl SurplusSearch<'_> {
         classes
     }
 
-    /// Pairs the equal values that two attempts have added. The rest of one are copies of what the other one held.
-    fn matches(&self, one: &KeyedChange, other: &KeyedChange, equal: &[Id]) -> Vec<(Id, Id)> {
+    /// The links that two attempts create among `equal` values. The attempt that has added more of them is the copier.
+    /// Each of its values links to one that the holder has added or, once those run out, to one that the holder had.
+    fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &[Id]) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());
@@ -179,6 +188,7 @@ impl SurplusSearch<'_> {
 
     /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
     fn has_added(&self, attempt: &KeyedChange, id: Id) -> bool {
+        // Only an insertion creates a list position.
         attempt.wrote(id) && (attempt.is_difference || self.state.merged.position(id).is_some())
     }
 
@@ -189,7 +199,8 @@ impl SurplusSearch<'_> {
         }
 
         let was_held = self.has_seen(holder, id) && !holder.wrote(id) && !self.has_seen_removal(holder, id);
-        // If the first attempt has seen the removal, its client means to add the value again.
+        // The copier lacked the value if it never arrived there, or was removed there. A removal counts only if the
+        // copier is the retry: if it preceded the first attempt, the client means to add the value again.
         let was_lacking =
             !self.has_seen(copier, id) || (self.has_seen_removal(copier, id) && holder.wall <= copier.wall);
         was_held && was_lacking
@@ -205,7 +216,7 @@ impl SurplusSearch<'_> {
     }
 }
 
-/// The live values that an element shows. Concurrent insertions or writes can be equal.
+/// The values that an element shows: the winners, and the concurrent losers that have the same JSON.
 fn shown(element: &Element) -> impl Iterator<Item = Id> {
     let Item { stored, rivals, .. } = &element.item;
     let equal = rivals.iter().filter(|rival| rival.was_equal && rival.removed_by.is_none());

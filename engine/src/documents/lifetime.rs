@@ -1,12 +1,17 @@
 //! How long a change keeps its document alive. `docs/decisions/expiry.md` states the laws.
 //!
-//! A change records its lifetime in its message, before the editor: `ttl=30000,ends=1798761630000 by ann`. Earlier
-//! releases store and forward such a change like any other.
+//! A change records its lifetime in its *message*, the free text of an Automerge change, before the name of the user
+//! who made the edit. Earlier releases store and forward such a change like any other.
 //!
-//! A change without a lifetime removes the deadline, unless its message begins with `ttl=keep`.
+//! | Message | The change | `DeadlineEffect` |
+//! |---|---|---|
+//! | `ttl=30000 by ann` | sets a deadline in 30 s | `Sets` |
+//! | `ttl=20000,of=30000,keeps=7 by ann` | repeats the deadline that change 7 has set, 10 s later | `Continues` |
+//! | `ttl=keep by ann` | knows of no deadline, and leaves a concurrent one alone | `Keeps` |
+//! | `by ann` | removes the deadline | `Removes` |
+//! | `ttl=0`, with expiry as the editor | marks the delete that follows it as an expiry | `Expires` |
 //!
-//! The *message* is the free text of an Automerge change. Its full form is `ttl=N[,of=N][,keeps=N][,ends=N]`, with one
-//! number for each field of [`Lifetime`].
+//! The full form is `ttl=N[,of=N][,keeps=N][,ends=N]`, with one number for each field of [`Lifetime`].
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -17,7 +22,8 @@ use crate::time::Wall;
 const TTL_PREFIX: &str = "ttl=";
 const KEEP: &str = "ttl=keep";
 const FULL_PREFIX: &str = ",of=";
-const KEEPS_PREFIX: &str = ",keeps=";
+/// Precedes the deadline's *origin*: the change that has set it.
+const ORIGIN_PREFIX: &str = ",keeps=";
 const ENDS_PREFIX: &str = ",ends=";
 
 /// What an edit does to its document's expiry.
@@ -56,7 +62,7 @@ impl Lifetime {
     pub(crate) const ENDED: Self = Self { ttl_ms: 0, full_ms: 0, keeps: None, ends: None };
 }
 
-/// The message of a change that is not a delete. `keeps_deadline` counts only without a lifetime.
+/// The message of a change that is not a delete. Without a lifetime, `keeps_deadline` selects `ttl=keep`.
 pub(super) fn message(lifetime: Option<Lifetime>, keeps_deadline: bool, editor: Option<&Editor>) -> Option<String> {
     if lifetime.is_none() && !keeps_deadline {
         return editor.map(Editor::message);
@@ -65,7 +71,7 @@ pub(super) fn message(lifetime: Option<Lifetime>, keeps_deadline: bool, editor: 
     let Some(Lifetime { ttl_ms, full_ms, keeps, ends }) = lifetime else { return Some(format!("{KEEP}{editor}")) };
 
     let full = if full_ms == ttl_ms { String::new() } else { format!("{FULL_PREFIX}{full_ms}") };
-    let keeps = keeps.map(|origin| format!("{KEEPS_PREFIX}{origin}")).unwrap_or_default();
+    let keeps = keeps.map(|origin| format!("{ORIGIN_PREFIX}{origin}")).unwrap_or_default();
     let ends = ends.map(|ends| format!("{ENDS_PREFIX}{}", ends.0)).unwrap_or_default();
     Some(format!("{TTL_PREFIX}{ttl_ms}{full}{keeps}{ends}{editor}"))
 }
@@ -84,7 +90,7 @@ fn parse(message: &[u8]) -> Option<(Lifetime, &[u8])> {
     let (fields, rest) = text.split_once(' ').unwrap_or((text, ""));
 
     let (fields, ends) = take_last(fields, ENDS_PREFIX)?;
-    let (fields, keeps) = take_last(fields, KEEPS_PREFIX)?;
+    let (fields, keeps) = take_last(fields, ORIGIN_PREFIX)?;
     let (fields, full_ms) = take_last(fields, FULL_PREFIX)?;
     let ttl_ms = fields.parse().ok()?;
 

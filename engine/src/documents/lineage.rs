@@ -6,6 +6,12 @@
 //! *lineage* therefore names the operations behind each value. It also says which late changes were replayed already,
 //! so that none counts twice.
 //!
+//! For example, a laptop changes `x` from 1 to 2 while the cluster sets it to 3 and back to 1. The replay finds the 1
+//! that the laptop saw, but with another fingerprint, and so learns of the concurrent writes.
+//!
+//! The replay reads a [`Lineage`] from the document, and stores a [`ReplayRecord`] in its new change. Later lineages
+//! include that record in `replayed` and `keys`.
+//!
 //! A *creation* is a change that creates the document, for the first time or after a delete. A *key* is a request's
 //! idempotency key. An edit is *listed* if it waits for an operator as an unplaced edit.
 
@@ -24,7 +30,7 @@ pub(crate) type EditHash = [u8; 4];
 /// Equal only for values that the same writes have made. Trimming does not change it.
 pub(crate) type Fingerprint = [u8; 8];
 
-/// The edit hash that a replay records for a late increment whose request had no key.
+/// If a late increment had no key, a replay derives one from its change, and records it with this edit hash.
 pub(crate) const UNKEYED_INCREMENT: EditHash = [0, 0, 0, 1];
 
 /// Where a document and its values come from, and which changes were replayed on it. The default knows nothing.
@@ -32,16 +38,19 @@ pub(crate) const UNKEYED_INCREMENT: EditHash = [0, 0, 0, 1];
 pub struct Lineage {
     /// The creations whose fields the document shows.
     pub(crate) creations: Vec<OperationId>,
-    /// By JSON pointer, the whole document included. Within arrays, only the counters.
+    /// The origin of each value by its JSON pointer, the whole document included. Inside an array, only counters have
+    /// an entry.
     pub(crate) values: BTreeMap<String, Provenance>,
     /// The values that have lost a conflict, each with the pointer of its field, element or array.
     pub(crate) losers: Vec<(String, Fingerprint)>,
     /// The sequence number of each actor's last change, even if it is trimmed.
     pub(crate) merged: BTreeMap<ActorBytes, u64>,
+    /// How far each actor's late changes were replayed. Those changes themselves never enter the history.
     pub(crate) replayed: BTreeMap<ActorBytes, Replayed>,
     /// The idempotency keys that the document remembers.
     pub(crate) keys: BTreeMap<KeyHash, EditHash>,
-    /// The requests since the snapshot that have inserted an array element which is now removed, with their changes.
+    /// The requests since the snapshot whose inserted array element is now removed, each with the actor and sequence
+    /// number of its change. Values show no trace of them, yet a retry elsewhere may have inserted the element too.
     pub(crate) undone: BTreeMap<KeyHash, (ActorBytes, u64)>,
     /// The fields and arrays that each request since the snapshot has written or removed, as JSON pointers. It is
     /// empty before [`Document::watch_increments`](super::Document::watch_increments).
@@ -56,6 +65,7 @@ pub struct Lineage {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incremented {
     pub(crate) operation: OperationId,
+    /// The operation that created the incremented value.
     pub(crate) counter: OperationId,
     pub(crate) by: i64,
 }
@@ -64,7 +74,7 @@ pub(crate) struct Incremented {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct OperationId {
     pub(crate) actor: ActorBytes,
-    /// Zero for the creation of a document that its author had never seen.
+    /// The operation's number. Zero stands for a *first* creation, which follows no delete and has no operation.
     pub(crate) counter: u32,
 }
 
@@ -95,11 +105,12 @@ pub(crate) struct Replayed {
     pub(crate) fields: u64,
     /// The last change whose increments were replayed. Only the actor's own server does that, so that they count once.
     pub(crate) increments: u64,
-    /// The last change that may have been listed instead.
+    /// The last change that may have met a conflict, and so was listed instead of replayed.
     pub(crate) conflicts: u64,
 }
 
-/// A replay records this beside the key of a request if it may have listed a part of that request.
+/// Derives a second key, which a replay records beside `key` if it may have listed a part of that request. A retry
+/// that finds both is refused, because the request has neither fully applied nor failed.
 pub(crate) fn partly_replayed(key: &KeyHash) -> KeyHash {
     blake3::derive_key("knot 2026 partly replayed", key).first_chunk().copied().unwrap_or_default()
 }
@@ -116,6 +127,7 @@ impl Lineage {
 }
 
 impl OperationId {
+    /// Whether two ids can name one creation. The default id has lost its actor, so it matches every first creation.
     pub(crate) fn may_be_same_creation(&self, other: &Self) -> bool {
         let is_either_trimmed = *self == Self::default() || *other == Self::default();
         self == other || (is_either_trimmed && self.counter == other.counter)

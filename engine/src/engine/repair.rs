@@ -154,7 +154,7 @@ pub(super) enum InEvent<'a> {
         document: DocumentId,
         landmarks: Option<Vec<ChangeHash>>,
     },
-    /// Part of a frame has arrived.
+    /// Part of a frame has arrived, so the answer that a pull awaits may be slow rather than lost.
     Arriving(SessionId),
     /// Ask all peers for their roots.
     Confirm,
@@ -367,8 +367,10 @@ impl Repair {
         if theirs == ours || theirs.count == 0 { held_until } else { held_until.max(state.agreed_at) }
     }
 
-    /// Like [`Repair::agreed_at`], but no later than the question that the peer has answered with that root. This node
-    /// therefore also has all that the peer had at that time.
+    /// The latest time at which this node provably had all that the peer had.
+    ///
+    /// [`Repair::agreed_at`] cannot prove that, because the peer may have accepted writes since its report. Here only
+    /// the answers to [`InEvent::Confirm`] count, and each only up to the time at which this node asked.
     pub(super) fn confirmed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
         let state = self.peers.get(peer, scope)?;
         let (theirs, asked_at) = state.answered?;
@@ -381,7 +383,7 @@ impl Repair {
         if theirs == ours {
             Some(now)
         } else if theirs.count == 0 {
-            // The root history matches an empty root at any time.
+            // The root history treats an empty root as always held, which does not mean that the two nodes agreed.
             None
         } else {
             self.history.held_until(scope, &theirs, now)
@@ -528,7 +530,8 @@ impl Repair {
             }
         }
 
-        // While the scope changes, an old report may differ only by newer writes, so it does not count.
+        // In a quiet scope, the peer's last report counts as a mismatch at every tick. While the scope changes, an old
+        // report may differ only by newer writes. It then counts only if it came after the last change or tick.
         let changed_at = self.history.changed_at(scope);
         let is_quiet = now.since(changed_at) >= ROOT_STABLE_AFTER * 2;
         let reports_count_from = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
@@ -619,11 +622,8 @@ impl Repair {
 
         // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
         let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
-        let first = if may_ask {
-            hints::question(cx, &self.history, &scope, state, now)
-        } else {
-            PullTask::Compare(Vec::new())
-        };
+        let first =
+            if may_ask { hints::question(cx, &self.history, &scope, state, now) } else { compare_whole_scope() };
         self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
     }
 
@@ -681,7 +681,7 @@ impl Repair {
             }
         }
 
-        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), PullTask::Compare(Vec::new()), now);
+        let pull = Pull::new(peer, session, scope.clone(), Purpose::FullSync(sync), compare_whole_scope(), now);
         self.pulls.begin(cx, pull);
         self.drive_pulls(cx, now);
     }
@@ -709,7 +709,7 @@ impl Repair {
             state.is_fetched |= is_complete && pull.has_compared_sums;
         }
 
-        // Hints alone cost too little for a backoff.
+        // Hints alone cost too little for a backoff. The statistics count a pull only once it goes beyond them.
         let went_beyond_hints = pull.is_counted;
         let has_expired = !pull.is_done();
         let is_fruitless = has_expired || (went_beyond_hints && !pull.has_fetched());
@@ -840,6 +840,11 @@ impl Repair {
     fn schedule_tick(&mut self, now: Instant) {
         schedule_by(&mut self.tick, now + ROOT_TICK);
     }
+}
+
+/// The task that compares the sums under the empty key prefix.
+const fn compare_whole_scope() -> PullTask {
+    PullTask::Compare(Vec::new())
 }
 
 #[cfg(test)]

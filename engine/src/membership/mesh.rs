@@ -18,9 +18,10 @@ use super::entry::Entry;
 use crate::identity::NodeId;
 use crate::time::Instant;
 
-/// The first member after each ring point becomes a neighbour. Point 0 is the node itself.
+/// Numbers for [`ring_point`]. The first member of this zone after each point becomes a neighbour.
 const ZONE_POINTS: [u8; 3] = [0, 1, 2];
-const FAR_POINTS: [u8; 2] = [0, 3];
+/// The first member of any zone after each of these points becomes a neighbour too.
+const CLUSTER_POINTS: [u8; 2] = [0, 3];
 /// Limit on pending on-demand streams.
 const REQUESTS_MAX: usize = 256;
 const UPDATE_DELAY: Duration = Duration::from_millis(500);
@@ -36,13 +37,12 @@ pub(super) struct Mesh {
     neighbours: BTreeSet<NodeId>,
     /// Targets of on-demand streams.
     requested: BTreeSet<NodeId>,
-    failed_pings: u64,
-    /// Whether any datagram has arrived.
-    datagrams: bool,
+    pings_of_failed_members: u64,
+    has_received_datagram: bool,
     /// Since when every received view has differed.
-    differs: Option<Instant>,
+    views_differ_since: Option<Instant>,
     /// When differing views last triggered a sync.
-    compared: Option<Instant>,
+    last_sync_at: Option<Instant>,
 }
 
 impl Mesh {
@@ -77,8 +77,8 @@ impl Mesh {
     pub(super) fn update(&mut self, core: &mut Core, now: Instant) {
         // Hysteresis avoids flapping at the threshold.
         let full = core.config.full_mesh;
-        let most = if self.partial { full - full / 4 } else { full };
-        let partial = core.live() > most;
+        let live_max = if self.partial { full - full / 4 } else { full };
+        let partial = core.live() > live_max;
 
         let was_partial = std::mem::replace(&mut self.partial, partial);
         if self.partial || was_partial {
@@ -98,7 +98,7 @@ impl Mesh {
     }
 
     pub(super) fn record_datagram(&mut self) {
-        self.datagrams = true;
+        self.has_received_datagram = true;
     }
 
     /// Samples gossip targets. The first is known to be reachable.
@@ -106,7 +106,7 @@ impl Mesh {
         let mut targets = BTreeSet::new();
         for draw in 0..count {
             // If datagrams work at all, they probably also reach members that this node has never contacted.
-            let accepts_unverified = self.datagrams && draw > 0;
+            let accepts_unverified = self.has_received_datagram && draw > 0;
             let position = core.random.index(core.table.len());
             let mut candidates = core.table.iter_from_position(position);
             if let Some(target) =
@@ -118,34 +118,37 @@ impl Mesh {
         targets
     }
 
-    /// Takes a member's view in a partial mesh, and returns whether to sync with it. Probes rarely repeat a target
-    /// here, so differences count across members.
+    /// Records whether a member's view differs from this node's, and returns whether to sync with that member.
+    ///
+    /// A brief difference is only gossip on its way. A large cluster rarely probes one member twice in a row, so the
+    /// wait is shared: any differing view starts it, and any equal view ends it.
     pub(super) fn compare_view(&mut self, core: &Core, differs: bool, now: Instant) -> bool {
         if !differs {
-            self.differs = None;
+            self.views_differ_since = None;
             return false;
         }
 
-        let since = *self.differs.get_or_insert(now);
-        let has_just_synced = self.compared.is_some_and(|compared| now.since(compared) < MESH_SYNC_INTERVAL);
+        let since = *self.views_differ_since.get_or_insert(now);
+        let has_just_synced = self.last_sync_at.is_some_and(|at| now.since(at) < MESH_SYNC_INTERVAL);
         if now.since(since) < DIFFERS_FOR || has_just_synced || !core.is_running() {
             return false;
         }
 
-        self.compared = Some(now);
-        self.differs = None;
+        self.last_sync_at = Some(now);
+        self.views_differ_since = None;
         true
     }
 
     /// Makes the next differing view trigger a sync.
     pub(super) fn request_sync(&mut self) {
-        self.differs = Some(Instant::ZERO);
+        // Backdate the difference, so that the wait is over.
+        self.views_differ_since = Some(Instant::ZERO);
     }
 
     /// Counts a ping of a failed member, and returns whether to dial that member too.
     pub(super) fn should_retry_stream(&mut self) -> bool {
-        self.failed_pings += 1;
-        self.partial && self.failed_pings.is_multiple_of(STREAM_RETRY_EVERY)
+        self.pings_of_failed_members += 1;
+        self.partial && self.pings_of_failed_members.is_multiple_of(STREAM_RETRY_EVERY)
     }
 }
 
@@ -165,12 +168,13 @@ fn pick_neighbours(core: &Core) -> BTreeSet<NodeId> {
         picked.extend(core.table.iter().filter(|entry| is_zone_peer(entry)).map(Entry::node));
     }
 
-    for number in FAR_POINTS {
+    for number in CLUSTER_POINTS {
         picked.extend(core.table.next_after(&ring_point(&me, number), Entry::is_live));
     }
     picked
 }
 
+/// A place on the ring of ids: the node's own for number 0, and otherwise a hash of its id and the number.
 fn ring_point(node: &NodeId, number: u8) -> NodeId {
     if number == 0 {
         return *node;

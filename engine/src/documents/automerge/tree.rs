@@ -13,11 +13,21 @@
 //! For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers `x`, but not `y`. That
 //! write is *stranded*, and reads list the object as a conflict.
 //!
-//! Concurrent values *unite* if they read as one, as two objects in one field do. A *legacy* write comes from an
-//! earlier release. An *attempt* is one of the changes that carry out a retried request.
+//! # Concurrent writes that read as one
 //!
-//! An *atom* is a scalar, or an empty map or list. An element's *identity* is a hash that equal concurrent insertions
-//! share.
+//! Such writes *unite*, as two objects in one field do. This tree stores them apart, with what a read needs to unite
+//! them:
+//!
+//! | Two servers each | The tree records |
+//! |---|---|
+//! | create the list `[a]` in one field | equal *shapes*: hashes of the values as they were written |
+//! | turn `[a]` into `[a, b]` | two positions with one *identity*, a hash that names the element |
+//! | insert an element for one retried request | one identity too, and the values inside as *twins* |
+//! | increment different counters for one retried request | one increment as a *repeat* of the other |
+//!
+//! Each change that carries out a retried request is an *attempt*. A *legacy* write comes from an earlier release. An
+//! *atom* is a scalar, or an empty map or list. A parameter `seen` tells whether the author of the change that is being
+//! applied had seen an operation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +50,7 @@ pub(super) struct Tree {
     tagged: BTreeMap<(Id, Digest), Vec<Id>>,
 }
 
+/// The ids of all values that were written to each field of a map.
 pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
 
 /// One written value.
@@ -76,8 +87,8 @@ pub(super) struct IncrementTally {
     pub(super) sum: i64,
     /// Each author's latest increment, unless it is covered.
     pub(super) uncovered: BTreeMap<Author, Writer>,
-    /// Increments that repeat another attempt of their request: the amount, and the counters that the other attempts
-    /// went to. They do not count where this counter unites with one of those.
+    /// The repeats by their ids, each with its amount and the counters that the other attempts have incremented. If
+    /// this counter unites with one of those, a read leaves the amount out, so that the request counts once.
     pub(super) repeats: BTreeMap<Id, (i64, Vec<Id>)>,
 }
 
@@ -89,6 +100,7 @@ enum Children {
     Positions(Vec<Id>),
 }
 
+/// A place in a list, created by an insertion or a move. It stays when its element is removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) list: Id,
@@ -96,8 +108,8 @@ pub(super) struct Position {
     /// Insertions with one identity are one element.
     pub(super) identity: Digest,
     pub(super) tag: Tag,
-    /// How many of the elements that the list was created with precede this position, itself included. It aligns lists
-    /// that unite.
+    /// How many of the list's initial elements precede this position, itself included. If `[a, b]` has become
+    /// `[a, x, b]`, the segments are 1, 1 and 2. A read interleaves lists that unite by sorting on this number.
     pub(super) segment: u32,
     /// For a marker, the insertions of the element that it moves.
     pub(super) moves: Vec<Id>,
@@ -110,7 +122,7 @@ pub(super) struct Position {
 /// Whether another insertion can have a position's identity. A position that can share it is *tagged*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Tag {
-    /// Only in a list that unites with this one.
+    /// The identity is unique in this list. Only another list's insertion can share it, if the two lists unite.
     #[default]
     None,
     /// A concurrent insertion with this identity is the same element.
@@ -252,6 +264,7 @@ impl Tree {
         Some(())
     }
 
+    /// Marks a value and its twins as overwritten. Returns `None` if the value does not exist.
     pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
         for id in self.nodes.get(&id)?.twins.clone().into_iter().chain([id]) {
             if let Some(node) = self.nodes.get_mut(&id) {
@@ -275,7 +288,7 @@ impl Tree {
         let position = self.positions.get(&id)?;
         let attempts = self.tagged.get(&(position.list, position.identity))?.clone();
         for attempt in attempts.into_iter().filter(|attempt| *attempt != id) {
-            // Equal values are written by equal runs of operations.
+            // Both attempts write the same run of operations, so twins are equally far from their insertions.
             let twin = |value: &Id| {
                 let twin = attempt.plus(value.counter.checked_sub(id.counter)?)?;
                 let (node, other) = (self.nodes.get(value)?, self.nodes.get(&twin)?);
@@ -332,7 +345,7 @@ impl Tree {
         Some(())
     }
 
-    /// Records that an increment repeats one of the counter `original`.
+    /// Records an increment as a repeat: another attempt of its request has incremented the counter `original`.
     pub(super) fn repeat(&mut self, Increment { id, counter, by }: Increment, original: Id) {
         if let Some(node) = self.nodes.get_mut(&counter) {
             let tally = node.tally.get_or_insert_default();
@@ -384,20 +397,20 @@ impl Tree {
 
     /// The positions of a list in list order, those of removed elements included.
     pub(super) fn sequence(&self, list: Id) -> Vec<(Id, &Position)> {
-        let mut edges: Vec<(Id, &Position)> =
+        let mut positions: Vec<(Id, &Position)> =
             self.positions(list).iter().filter_map(|id| Some((*id, self.positions.get(id)?))).collect();
         // A list that was only appended to is in order already.
-        if edges.is_sorted_by(|(id, _), (_, next)| next.after == Some(*id)) {
-            return edges;
+        if positions.is_sorted_by(|(id, _), (_, next)| next.after == Some(*id)) {
+            return positions;
         }
 
         // Walk the tree depth first. The stack yields the follower with the greatest id first.
-        edges.sort_by_key(|(id, position)| (position.after, *id));
+        positions.sort_by_key(|(id, position)| (position.after, *id));
         let followers = |after: Option<Id>| {
-            let first = edges.partition_point(|(_, position)| position.after < after);
-            edges.get(first..).unwrap_or_default().iter().take_while(move |(_, position)| position.after == after)
+            let first = positions.partition_point(|(_, position)| position.after < after);
+            positions.get(first..).unwrap_or_default().iter().take_while(move |(_, position)| position.after == after)
         };
-        let mut order = Vec::with_capacity(edges.len());
+        let mut order = Vec::with_capacity(positions.len());
         let mut next: Vec<_> = followers(None).collect();
         while let Some((id, position)) = next.pop() {
             order.push((*id, *position));
@@ -449,7 +462,8 @@ impl Tree {
             return None;
         }
 
-        // Earlier releases trim a stranded write if both it and the overwrites are theirs, so that one never counts.
+        // An earlier release trims a legacy write away if all overwrites are legacy too. Such a write must not count
+        // here either, or the result would depend on which release has trimmed.
         let counts_legacy = node.overwritten_by.iter().any(|by| !by.is_legacy);
         self.uncovered_in(id, counts_legacy, hidden)
     }

@@ -14,6 +14,10 @@
 //!
 //! In the example, `Log::dropped` is 1 and `Log::kept` is 2. So a2 and a3 have the positions 1 and 2, and a4 has
 //! position 3 and index 3. `position_of` converts an offset into `Log::entries`, by adding 1.
+//!
+//! `Log::cut` chooses a cut, and `Log::since` shortens a log in memory to it. After a restart, `Log::from_cut` begins a
+//! log at the stored cut. A cut also carries *landmarks*, a few hashes of replaced changes, with which repair can still
+//! find the history that a peer shares.
 
 use std::collections::BTreeSet;
 
@@ -44,11 +48,11 @@ pub(super) struct Landmark {
 const GENESIS_POSITION: u32 = 0;
 
 /// Distance of the first in-memory landmark from the end.
-const LANDMARKS_AFTER: usize = 16;
+const FIRST_LANDMARK_DISTANCE: usize = 16;
 /// Each further landmark is this many times as far from the end.
 const LANDMARKS_GROWTH: usize = 4;
 /// Adjacent changes may be concurrent, so several are named.
-const LANDMARKS_BESIDE: usize = 3;
+const LANDMARKS_PER_DISTANCE: usize = 3;
 /// Limits of a cut that comes from a peer.
 const KEPT_MAX: usize = 16_384;
 const LANDMARKS_MAX: usize = 256;
@@ -138,7 +142,8 @@ impl Kept {
             author,
             kind: if self.deletes { ChangeKind::Delete } else { ChangeKind::Edit },
             effect: DeadlineEffect::default(),
-            decision: 0,
+            decision: GENESIS_POSITION,
+            // The change claims its actor and sequence number, as every valid change does.
             contends: true,
             quarantined: None,
         }
@@ -146,8 +151,11 @@ impl Kept {
 }
 
 impl Log {
-    /// The latest possible new cut. The last `lag` changes, and all changes concurrent with them, must descend from it,
-    /// because reads compare them.
+    /// The latest possible new cut, or `None` if it would replace no more changes than the present one.
+    ///
+    /// The last `lag` changes are *recent*. They must descend from the whole cut, and so must all changes concurrent
+    /// with them, because reads compare them. In a chain of nine changes, a lag of 3 thus cuts after the sixth. If the
+    /// ninth depends only on the fourth instead, the cut ends after the fourth.
     #[must_use]
     pub fn cut(&self, lag: usize) -> Option<Cut> {
         // The live heads leave out quarantined changes, which a cut cannot represent.
@@ -155,10 +163,11 @@ impl Log {
             return None;
         }
 
-        // The recent changes have all seen `settled`. Every change outside `settled` has seen `replaceable`.
+        // A change that is no ancestor of all recent changes is itself recent, or is concurrent with a recent one.
         let last_before_recent = to_u32(self.entries.len().checked_sub(lag)?);
-        let settled = self.common_ancestors(|position| position > last_before_recent);
-        let replaceable = self.common_ancestors(|position| !settled.has(position));
+        let seen_by_all_recent = self.common_ancestors(|position| position > last_before_recent);
+        let must_follow_cut = |position: u32| !seen_by_all_recent.has(position);
+        let replaceable = self.common_ancestors(must_follow_cut);
 
         // A cut is a prefix of the log, and must be longer than the present one.
         let last = (1..position_of(self.entries.len())).take_while(|position| replaceable.has(*position)).last()?;
@@ -226,9 +235,9 @@ impl Log {
     /// Earlier changes at growing distances from the end, for a repair request; see [`Landmark`].
     pub(crate) fn landmarks(&self) -> Vec<ChangeHash> {
         let mut landmarks = Vec::new();
-        let mut back = LANDMARKS_AFTER;
+        let mut back = FIRST_LANDMARK_DISTANCE;
         while let Some(last) = self.entries.len().checked_sub(back).filter(|last| *last > self.kept) {
-            let beside = self.entries.get(last - LANDMARKS_BESIDE.min(last)..last).unwrap_or_default();
+            let beside = self.entries.get(last - LANDMARKS_PER_DISTANCE.min(last)..last).unwrap_or_default();
             landmarks.extend(beside.iter().map(|entry| entry.hash));
             back *= LANDMARKS_GROWTH;
         }
@@ -261,7 +270,8 @@ impl Log {
     pub(crate) fn from_cut(genesis: &ChangeHash, cut: &Cut) -> Self {
         let mut log = Self::new(genesis);
         for kept in &cut.kept {
-            // The first head depends on all non-heads. This suffices, since later changes descend from all heads.
+            // A cut stores no dependencies, so invent some that give the log the right heads. The non-heads come first,
+            // and the first head depends on them all. This suffices, since future changes descend from all heads.
             let is_first_head = kept.is_head && !log.heads.iter().any(|position| cut.is_head_at(*position));
             let deps = if is_first_head { log.heads.clone() } else { vec![GENESIS_POSITION] };
             let author = log.intern_author(&Actor(kept.actor.clone()));
@@ -285,7 +295,8 @@ impl Log {
             let actor = self.authors.get(entry.author as usize).map(|author| &author.actor);
             let author = actor.map_or(entry.author, |actor| log.intern_author(actor));
             if log.append_if_new(LogEntry { author, ..entry.clone() }, deps) {
-                // The copied `LogEntry::decision` is a position in the old log, so derive it again.
+                // `LogEntry::decision` is the position of the change that last set or removed the deadline. Positions
+                // have shifted, so derive it again.
                 log.record_effect(entry.effect);
             }
         }
@@ -377,8 +388,8 @@ impl Log {
         self.entries.len() - self.kept
     }
 
-    /// Whether [`judge`](super::judge) gives the same verdict as with the full log. An unknown dependency is assumed to
-    /// be in flight if the operation counter is beyond the cut.
+    /// Whether this log is enough to validate a change: [`judge`](super::judge) gives the same verdict as with the full
+    /// log. Otherwise the caller must load that.
     #[must_use]
     pub fn suffices_for(&self, header: &ChangeHeader) -> bool {
         if !self.is_cut() || self.contains(&header.hash) {
@@ -392,9 +403,10 @@ impl Log {
         let deps = self.positions(&header.deps);
         let has_unknown_dependency = deps.len() < header.deps.len();
         if has_unknown_dependency {
-            // A change numbers its operations on from the greatest counter among its ancestors.
-            let before = self.entries.get(..self.kept).unwrap_or_default();
-            let last_op_of_cut = before.iter().map(|entry| entry.last_op).max().unwrap_or_default();
+            // The cut has dropped that dependency, or it has yet to arrive. A change numbers its operations on from the
+            // greatest counter among its ancestors. If that lies beyond the cut, assume the second case.
+            let kept = self.entries.get(..self.kept).unwrap_or_default();
+            let last_op_of_cut = kept.iter().map(|entry| entry.last_op).max().unwrap_or_default();
             return header.start_op.saturating_sub(1) > last_op_of_cut;
         }
         self.follows_cut(&deps)
@@ -414,8 +426,10 @@ impl Log {
     }
 }
 
-/// Keeps one landmark per section. Sections are aligned powers of two, about half as long as their distance from the
-/// end.
+/// Thins out old landmarks, so that their number grows only logarithmically with the log.
+///
+/// One stays in each *section* of the log. Sections have 8 changes at a distance of 16 to 31 from the end, 16 changes
+/// at 32 to 63, and so on.
 fn thinned(landmarks: Vec<Landmark>) -> Vec<Landmark> {
     let end = landmarks.last().map_or(0, |landmark| landmark.changes);
     let section = |landmark: &Landmark| {

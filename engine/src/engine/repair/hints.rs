@@ -1,5 +1,8 @@
 //! Hints: what a pull tries before it compares sums.
 //!
+//! A *pull* is one repair of a scope from a peer. It can always find the differences by comparing *sums*, the digests
+//! of ranges of documents. The *root* is the sum of the whole scope, and the *settled* root omits the latest changes.
+//!
 //! A comparison costs about 5 kB for each range that differs, and finds one missed change among 200,000 documents with
 //! 69 kB. So a pull first asks its peer, which has three cheaper answers:
 //!
@@ -9,18 +12,18 @@
 //! | `Busy` | the peer is catching up itself | ends, up to [`BUSY_ANSWERS_MAX`] times in a row |
 //! | `News` | otherwise; it lists what has changed since the asker last had all of the peer's data | fetches that |
 //!
+//! For news, the peer remembers a *position* for each asker: the sequence number in its own change feed up to which
+//! the asker had everything.
+//!
 //! News proves nothing: the asker may have been restored since, and the peer forgets positions when it restarts. Unless
 //! the roots are equal afterwards, this pull or the next one compares sums.
 //!
-//! A *pull* is one repair of a scope from a peer. A *position* is a sequence number in the answering node's change
-//! feed.
-//!
-//! A *sum* is the digest of a range of documents, and the *root* is that of the whole scope. The *settled* root leaves
-//! out the latest changes. A pull is a *first* one until this node has caught up with the peer once in their session,
-//! which `PeerScope::is_fetched` records.
-//!
 //! The asker begins with [`question`], and its peer replies with [`answer`]. Once the asker has fetched the news,
-//! [`needs_comparison`] decides whether the pull goes on.
+//! [`needs_comparison`] decides whether the pull goes on. A pull that ends although the roots still differ has
+//! *postponed* its comparison; the next mismatches start another pull.
+//!
+//! Pulls are *initial* until this node has caught up with the peer once in their session, which
+//! `PeerScope::is_fetched` records.
 
 use std::time::Duration;
 
@@ -42,7 +45,7 @@ use crate::wire::hint::{Answer, Positions};
 const BUSY_ANSWERS_MAX: u32 = 20;
 /// A scope receives *steady* writes if it has changed within this time. Otherwise no push is on its way.
 const STEADY_FOR: Duration = Duration::from_secs(2);
-/// The updates that one page looks at. Some belong to the other scope.
+/// The updates that one page looks at. The feed mixes global and zone documents, so it may list fewer.
 const PAGE_UPDATES: usize = 8_192;
 /// The most updates to list for a peer that receives steady writes. It holds most of what it would be told, so sums are
 /// cheaper beyond this.
@@ -56,11 +59,11 @@ pub(super) fn question(
     state: &PeerScope,
     now: Instant,
 ) -> PullTask {
-    // Equal settled roots do not show that this node has all that the peer held, so they do not end a first pull.
+    // Equal settled roots do not show that this node has all that the peer held, so they do not end an initial pull.
     let is_steady = state.is_fetched && now.since(history.changed_at(scope)) < STEADY_FOR;
     let settled = if is_steady { settled_root(cx, scope, now) } else { None };
 
-    // `may_wait` allows the answer `Busy`. The opening question of a first pull must get a real answer.
+    // `may_wait` allows the answer `Busy`. The opening question of an initial pull must get a real answer.
     let is_opening_question = !state.is_fetched && state.postponed_comparisons == 0;
     let may_wait = !is_opening_question && state.postponed_comparisons < BUSY_ANSWERS_MAX;
     PullTask::Ask { settled, may_wait }
@@ -70,6 +73,7 @@ pub(super) fn question(
 fn settled_root(cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) -> Option<Settled> {
     let Wall(now_ms) = cx.membership.wall(now)?;
     let recent_ms = i64::try_from(RECENT.as_millis()).ok()?;
+    // The index groups recent changes into slots of wall time. The root names its slot, so both nodes omit the same.
     let slot = Settled::slot_of(Wall(now_ms.saturating_sub(recent_ms)));
     let (root, _) = cx.replica.index().settled(scope, slot)?;
     Some(root)
@@ -135,7 +139,7 @@ pub(super) fn needs_comparison(
 ) -> bool {
     assert!(pull.is_done(), "roots can agree only after the pull has stored what it fetched");
 
-    // Look the peer's last root up again, which updates `has_nothing_new`.
+    // The fetched news may have given this node the peer's last root. If so, `compare` sets `has_nothing_new`.
     state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
     let has_caught_up = state.has_nothing_new || (hinted == Hinted::Same && state.is_fetched);
     if has_caught_up {
@@ -143,8 +147,8 @@ pub(super) fn needs_comparison(
         return false;
     }
 
-    // After news, one more pull may find equal roots without sums. That is likely if writes keep arriving or, in a
-    // first pull, if the peer has yet to fetch this node's own news.
+    // After news, one more pull may find equal roots without sums. That is likely if writes keep arriving or, in an
+    // initial pull, if the peer has yet to fetch this node's own news.
     let may_agree_soon =
         if state.is_fetched { pull.has_fetched() } else { history.has_news_for(&pull.scope, pull.peer) };
     let may_postpone = match hinted {

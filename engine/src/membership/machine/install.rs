@@ -57,7 +57,8 @@ impl EntryDifference {
 impl Membership {
     /// Stores a member's new state, gossips it, and tells the engine and the other parts.
     ///
-    /// The status comes from `state`; `standing` supplies only accuser, refusal and age.
+    /// `standing` is the claim that has led to `state`. Its own status is ignored. It tells which node has accused the
+    /// member, whether that node's connection was refused, and how old the status is.
     pub(super) fn install(&mut self, state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
         let old = self.core.table.remove(&node);
@@ -79,6 +80,9 @@ impl Membership {
         self.core.timers.arm_by(Timer::Gossip, now + self.core.config.gossip_interval / 4);
 
         self.report(&record, &difference, &standing, now);
+
+        // The member is alive, yet its stream was silent throughout the suspicion. Retransmission backoff can stall a
+        // stream long after a partition, so close it.
         if is_stream_stuck && transition.to == Status::Alive {
             sometimes!("stuck stream closed");
             self.core.act(Action::Disconnect { peer: node });
@@ -102,6 +106,7 @@ impl Membership {
         now: Instant,
     ) {
         let transition = difference.transition;
+        // The link is the state of the connection to the member, and belongs to one boot.
         let is_link_stale = transition.is_new_boot;
         planted!(self.core.faults, LinkOutlivesBoot, let is_link_stale = false);
         if is_link_stale {
@@ -256,6 +261,7 @@ impl Membership {
         self.schedule_failed_ping(now);
     }
 
+    /// Arms the one timer for pinging failed members, by which this node notices their return.
     fn schedule_failed_ping(&mut self, now: Instant) {
         if !self.core.timers.is_armed(&Timer::Failed) {
             let first = self.core.jitter(self.core.config.failed_probe);

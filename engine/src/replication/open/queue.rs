@@ -1,5 +1,16 @@
 //! What waits for a document: requests, incoming changes, and tasks that rewrite its rows.
 //!
+//! An open document has one queue for each:
+//!
+//! | Queue | Its first item waits until |
+//! |---|---|
+//! | [`Waiter`] | the content is loaded and current |
+//! | [`Incoming`] | the log is loaded |
+//! | [`Task`] | no write, load or job of the document is in flight |
+//!
+//! Work can pass from queue to queue. A purge must also cover the actors of replayed edits, which only the content
+//! names. If there may be any, [`Task::Purge`] queues a [`Waiter::Purge`], which reads them and queues the task again.
+//!
 //! The *log* is the metadata of a document's changes, and the *content* is the result of applying them. A *ticket*
 //! names the peer's message or the leaf's transfer that waits for the outcome. An *index position* is the sequence
 //! number of a document's latest update on this node.
@@ -35,11 +46,11 @@ pub(crate) enum Waiter {
         /// The changes to report on. They are known once the log is reloaded.
         tried: Vec<ChangeHash>,
     },
-    /// Merges the unplaced edit of this number.
+    /// Replays the unplaced edit of this number, or compares it with the document again.
     Unplaced(u64),
-    /// Notes which changes were [replayed](super::replays), for a causal token or after a delete.
+    /// Copies the list of [replayed](super::replays) changes out of the content. A causal token may wait for one.
     NoteReplays,
-    /// Writes the edits that undo the double effect of a retried request, although no client is asking.
+    /// Undoes the double effect of a request that two servers have each applied, because its client retried.
     Correct,
     /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
     Purge(u64),
@@ -71,45 +82,37 @@ pub(crate) struct Incoming {
     pub(crate) origin: Origin,
 }
 
-/// Runs when the document is quiet: no write, load or job is in flight. Requests and incoming changes wait behind it.
+/// Maintenance of a document's stored rows. Requests and incoming changes wait behind a task that is ready to run.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Loads the log, which drops the document if it has purged actors.
+    /// Causes a load of the log. The replica then notices purged actors, damage, and the changes that causal tokens
+    /// wait for.
     Check,
     /// Purges the tombstone if it is still at this index position.
     Purge {
         sequence: u64,
-        /// `None` until the content has been looked at.
+        /// The actors of replayed edits. `None` until a [`Waiter::Purge`] has read them.
         replayed: Option<Vec<Actor>>,
     },
     /// Starts to trim up to `target` leading changes.
-    StartTrim {
-        target: u32,
-    },
+    StartTrim { target: u32 },
     /// Stores the base that the running trim has found.
     CommitTrim,
+    /// Replaces the stored log with a new one.
     Rebuild(Cause),
     /// Concludes the healing of a damaged document. It runs after the incoming changes.
     EndHealing,
-    /// Writes the record again, at a new feed position.
+    /// Writes the row that summarises the document again, at a new index position.
     RewriteRecord,
-    /// Drops what was derived from the log.
+    /// Drops the rows that were derived from the log, such as snapshots, because the scrub has found a difference.
     Recompute,
     /// Removes the document without a tombstone, if it still has this etag.
-    Forget {
-        ticket: Ticket,
-        etag: Option<Etag>,
-    },
-    /// On a leaf, drops the document and replays it from its creation by `creator`.
-    Recreate {
-        ticket: Ticket,
-        creator: Actor,
-    },
-    /// Purges an actor whose creation of the document a leaf has replayed.
-    PurgeCreator {
-        ticket: Ticket,
-        creator: Actor,
-    },
+    Forget { ticket: Ticket, etag: Option<Etag> },
+    /// Runs on a leaf where `creator` has created a deleted document again, while the cluster has purged it. Drops the
+    /// old history, and replays that creation.
+    Recreate { ticket: Ticket, creator: Actor },
+    /// The cluster's side of [`Task::Recreate`]: purges `creator`, so that no copy of the leaf can repeat the creation.
+    PurgeCreator { ticket: Ticket, creator: Actor },
 }
 
 impl Task {
@@ -139,7 +142,7 @@ impl Task {
 /// Why a log is rebuilt.
 #[derive(Debug)]
 pub(crate) enum Cause {
-    /// A peer has sent a base of a higher rank.
+    /// A peer has sent a base that must replace the local one, usually because the peer has trimmed further.
     Base(Box<Base>, Option<Ticket>),
     /// The log has changes of these purged actors.
     Purged(BTreeSet<Actor>, Option<Ticket>),

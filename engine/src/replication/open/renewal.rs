@@ -2,6 +2,8 @@
 //!
 //! A *lifetime* is a time to live as a change stores it. For example, a PUT asks for 60 s, and a patch without a TTL
 //! follows 20 s later. The patch records 40 s in `ttl_ms` and 60 s in `full_ms`, and names the PUT in `keeps`.
+//!
+//! Each server runs a *countdown* for such a lifetime, in its own uptime. The countdowns give the document's deadline.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use crate::time::Wall;
 /// What an edit does to the deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Renewal {
-    /// A client's choice, with the time that most members agree on.
+    /// A client's choice, and the present time if most members' clocks agree on it.
     Requested(Ttl, Option<Wall>),
     /// A replay, with the late edit's time to live in milliseconds, or `None` if it had no deadline. The later deadline
     /// counts, as for concurrent writes.
@@ -37,6 +39,9 @@ impl Renewal {
     /// Applies the renewal to the document that `record` describes. A deleted document counts as new.
     pub(crate) fn resolve(self, record: Option<&DocumentRecord>, uptime_ms: u64) -> ResolvedRenewal {
         let live = record.filter(|record| !record.deleted);
+        let has_countdowns = live.is_some_and(|record| record.countdowns.is_some());
+
+        // The lifetime that repeats the present deadline, if there is one.
         let kept = live.and_then(DocumentRecord::deadline).map(|deadline| Lifetime {
             ttl_ms: deadline.left_ms(uptime_ms),
             full_ms: deadline.ttl_ms,
@@ -48,9 +53,10 @@ impl Renewal {
             Self::Requested(Ttl::For(ttl), _) => (Some(new_lifetime(milliseconds(ttl))), true),
             Self::Requested(Ttl::IfNew(ttl), _) if live.is_none() => (Some(new_lifetime(milliseconds(ttl))), false),
             Self::Requested(Ttl::Keep | Ttl::IfNew(_), _) => (kept, false),
-            // A concurrent edit without a lifetime may yet be overwritten, so the countdowns that it suspends must end
-            // too.
-            Self::Requested(Ttl::Never, _) => (None, live.is_some_and(|record| record.countdowns.is_some())),
+            // Countdowns can exist without a deadline, while a concurrent removal of the TTL suspends them. They could
+            // run again later, so it takes a change to end them too.
+            Self::Requested(Ttl::Never, _) => (None, has_countdowns),
+            // `Forever` differs from `Never` only in that it always makes a change.
             Self::Requested(Ttl::Forever, _) => (None, true),
             Self::AtLeast(late_ms) if live.is_none() => (late_ms.map(new_lifetime), false),
             Self::AtLeast(late_ms) if outlasts(late_ms, kept) => (late_ms.map(new_lifetime), true),

@@ -3,6 +3,16 @@
 //! [`DecodeLog`] turns stored rows into a *log*, the metadata of the changes. [`ContentUpdate`] applies the changes,
 //! which gives the *content*: in the flat form if possible, and otherwise as a *full state*. A peer's change is a
 //! *candidate* until its first application, the *trial*, has succeeded. From then on it is *trusted*.
+//!
+//! An update without content in memory is a *load*. It tries the cheapest way first:
+//!
+//! 1. Apply the changes in the flat form, which declines what it cannot represent, such as concurrent changes.
+//! 2. After [`NotBuilt::NeedsImage`], the caller retries with the *image*, a stored flat form that may be past them.
+//! 3. If that fails too, build the full state, which can merge any changes.
+//! 4. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
+//!
+//! While it has the content, the job may also *compact* it into a new snapshot, take a new image, and prepare the first
+//! waiting request.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,19 +28,21 @@ use crate::replication::store::stored::{Chunks, StoredLog, content_at};
 
 /// Smaller jobs run inline, since a handoff would cost more.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
-/// The inline limit for reading headers only.
-const READ_BYTES_MAX: usize = 256 << 10;
+/// The same limit for a [`DecodeLog`], which reads only the headers of changes.
+const DECODE_INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// The job that brings content up to its log. It applies the trusted changes, and then verifies the candidates.
 #[derive(Debug)]
 pub(crate) struct ContentUpdate<D> {
-    /// Identifies the job. Its verdict counts only while the document waits for this number.
+    /// Identifies the job. Its result counts only while the document waits for this number.
     pub(super) number: u64,
+    /// The name from which the document's empty first change derives.
     pub(super) genesis: DocumentId,
     pub(super) start: Start<D>,
     pub(super) image: ImageLookup,
+    /// The encoded changes to apply.
     pub(super) chunks: Chunks,
-    /// The log length covered, including quarantined changes.
+    /// How many changes of the log the content reflects afterwards, counting the quarantined ones that it skips.
     pub(super) log_len: usize,
     /// Where to compact afterwards.
     pub(super) cut: Option<Cut>,
@@ -51,7 +63,7 @@ pub(super) enum Start<D> {
 /// What a load knows about the document's image.
 #[derive(Debug, Default)]
 pub(super) enum ImageLookup {
-    /// If the flat form declines a change, the load fails with [`NotBuilt::NeedsImage`] and starts again.
+    /// The load has not looked for one yet. It may fail with [`NotBuilt::NeedsImage`].
     #[default]
     Skipped,
     /// There is no image, or it would be of no use.
@@ -119,7 +131,7 @@ impl DecodeLog {
     }
 
     pub(crate) fn is_small(&self) -> bool {
-        self.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= READ_BYTES_MAX
+        self.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= DECODE_INLINE_BYTES_MAX
     }
 }
 
@@ -200,7 +212,8 @@ impl<D: Document> ContentUpdate<D> {
         updated
     }
 
-    /// Loads a small document in the flat form, which is quick even with unverified changes.
+    /// Loads a small document in the flat form, which is quick enough for the engine's task even with candidates.
+    /// It neither compacts nor prepares. `None` leaves the work to [`Self::run`].
     pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
         if !self.start.is_load() {
             return None;
@@ -228,14 +241,15 @@ impl<D: Document> ContentUpdate<D> {
         }
     }
 
-    /// Whether the update is quick enough for the engine's task. A trial never is.
+    /// Whether [`Self::run`] is quick enough for the engine's task. With candidates, it never is.
     pub(crate) fn is_small(&self) -> bool {
-        let held = match &self.start {
+        // The start costs time only if it must be compacted or decoded.
+        let start_bytes = match &self.start {
             Start::Content(document) if self.cut.is_some() => document.weight(),
             Start::Snapshot(snapshot) | Start::Log(Some(snapshot)) => snapshot.kept.len(),
             Start::Content(_) | Start::Log(None) => 0,
         };
-        let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + held;
+        let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + start_bytes;
         self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX
     }
 }

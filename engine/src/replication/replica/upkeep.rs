@@ -7,6 +7,13 @@
 //! Two parts do the work: `retained` drops old history, and `recovery` replays late edits and heals damage. Both only
 //! queue work for a document, so a method then calls `advance` to process that document's queues. A *waiter* is one
 //! queued request. A *hold* makes a document's requests wait for a replay, for a limited time.
+//!
+//! The engine drives two cycles:
+//!
+//! - **Dropping history.** `set_members` names the members to wait for, and `collect` counts their reports. Timers then
+//!   call `advance_rounds`, and `sweep`, which queues the trims and purges that the rounds allow.
+//! - **Recovery.** Healing and replays must first see all that the peers hold, so the replica asks for a full sync with
+//!   `want_sync`. The engine runs it and calls `on_synced`, which does a bounded amount of work, and may ask again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -193,6 +200,7 @@ impl<D: Document> Replica<D> {
     /// A [witness](Synced::has_witness) has reported. It can resolve the doubts that earlier syncs have left.
     pub(crate) fn on_witness(&mut self, scope: &Scope) {
         let Some(state) = self.retained.scope(scope) else { return };
+        // Another sync adds nothing if one is pending, or if the last one already had a witness.
         if state.sync_wanted().is_some() || state.has_witness() {
             return;
         }
@@ -214,7 +222,7 @@ impl<D: Document> Replica<D> {
     pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced, now: Instant, stats: &mut Stats) {
         self.retained.on_synced(scope, synced);
 
-        // Decide each damaged document, now that the peers have nothing more of it.
+        // The peers have nothing more of the damaged documents, so each is now either healed or lost.
         let (damaged, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
         if has_more {
             self.retained.want_sync(scope);
@@ -226,7 +234,7 @@ impl<D: Document> Replica<D> {
             }
         }
 
-        // Only its uplink knows when a leaf's document is current.
+        // A replay needs a current document. A leaf gets those from its cluster, so a sync with peers proves nothing.
         if !self.store.author().is_leaf() {
             self.replay_where(scope, |id| id.scope() == scope, now, stats);
         }
@@ -241,7 +249,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Replays the pending unplaced edits of the documents that are current.
+    /// Replays the waiting late edits of each document that `is_current`, which means that it lacks no known change.
     pub(crate) fn replay_where(
         &mut self,
         scope: &Scope,

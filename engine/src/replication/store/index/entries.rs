@@ -1,4 +1,6 @@
 //! The fixed-size part of every record, in numbered slots without gaps.
+//!
+//! A *record* summarises one document. The index keeps all records in memory, so their layout is compact.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -19,19 +21,26 @@ pub(super) type EntryNumber = u32;
 /// The fields that every record has. [`DocumentRecords`](super::records::DocumentRecords) keeps the rare ones.
 #[derive(Debug)]
 pub(super) struct IndexEntry {
+    /// The hash of the document's id, under which its rows are stored.
     pub(super) key: DocKey,
+    /// The number that the index has given to the collection.
     pub(super) collection: u32,
     pub(super) name: Name,
     /// The document's only head. It is meaningless unless `has_one_head` is set.
     pub(super) head: ChangeHash,
+    /// The sequence number of the document's latest update on this node.
     pub(super) sequence: u64,
     pub(super) modified: Wall,
+    /// The length of the log, including trimmed changes.
     pub(super) changes: u32,
+    /// How many leading changes are known to apply.
     pub(super) verified: u32,
     pub(super) deleted: bool,
-    /// Whether a live document was revived, or a deleted one has expired. Sharing one flag keeps the entry small.
+    /// For a live document, whether an edit has won against a concurrent delete. For a deleted one, whether it has
+    /// expired. Sharing one flag keeps the entry small.
     pub(super) is_revived_or_expired: bool,
     pub(super) has_one_head: bool,
+    /// Whether a snapshot has replaced trimmed changes.
     pub(super) has_base: bool,
 }
 

@@ -10,12 +10,12 @@
 //! A *check* fetches what the other replicas hold of the due documents. It begins after their deadlines, so it brings
 //! every renewal that a live replica accepted in time. Each delete then requires the etag from before the check.
 //!
+//! An edit that neither sets nor removes the time to live *keeps* the deadline. Frequent edits of that kind would
+//! change the etag during every check. So overdue ones are [`held`] until the document is deleted or renewed.
+//!
 //! Replicas take turns in the order of their ids, so that usually only one checks and deletes. A cluster that is too
 //! large for a *full mesh*, in which all members are connected, spaces the turns further apart, because each check
 //! must open sessions there.
-//!
-//! Frequent edits would keep changing that etag. So an edit that keeps a deadline which has passed is [`held`] until
-//! the document is deleted or renewed.
 //!
 //! A deadline is measured in this node's *uptime*, the running time of all its runs. Downtime does not count there, so
 //! a node can be configured to go by the wall clock too, as far as most members agree on it.
@@ -45,16 +45,20 @@ const STAGGER: Duration = Duration::from_millis(300);
 /// In a full mesh, no replica waits for more than this many others.
 const STAGGERED_MAX: u32 = 3;
 /// Beyond a full mesh, the nth replica waits n² times this long.
-const STAGGER_WIDE: Duration = Duration::from_secs(1);
-/// A change can record that it keeps the deadline. These releases would not show the editor of such a change.
+const STAGGER_PARTIAL_MESH: Duration = Duration::from_secs(1);
+/// A change records that it keeps the deadline, or a merge would take it for a removal. These releases would not show
+/// the editor of such a change, so nodes omit that record while a member runs one of them.
 const EARLIER_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
+/// Edits cause a new look at the members' versions at most this often.
 const VERSIONS_POLL: Duration = Duration::from_secs(1);
-/// Author and reader may each differ from most clocks by the tolerance of `agreed_wall`, and those may have drifted.
+/// By the wall clock, a document is due only this long after its deadline. The clock that set the deadline and this
+/// node's may each differ a little from those of the majority, which may also have drifted.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 /// The wall clock is ignored for this long after a start. Wrong clocks can be corrected meanwhile, and clients can
 /// renew.
 const CLOCK_SETTLES: Duration = Duration::from_secs(60);
-/// A crash loses the uptime since it was last saved: this part of the time to the first deadline, within bounds.
+/// A crash loses the uptime since it was last saved, which delays expiry. The interval between saves is the time to
+/// the first deadline divided by this number, within the bounds below.
 const SAVES_PER_WAIT: u32 = 8;
 const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL_MAX: Duration = Duration::from_secs(600);
@@ -81,10 +85,11 @@ pub(super) enum InEvent {
     /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
     TrustClocks(bool),
     SessionOpened(NodeId),
-    /// The replica is about to get an edit that keeps the deadline. See [`Expirer::review_versions`].
+    /// The replica is about to get an edit that keeps the deadline. See [`Expirer::update_deadline_recording`].
     DeadlineKept,
     /// An edit would keep a deadline that has passed.
     OverdueEdit(Box<QueuedEdit>),
+    /// The pull from `peer` for the check with this number has ended. Unless it is complete, the peer is asked again.
     Checked {
         peer: NodeId,
         scope: Scope,
@@ -101,10 +106,11 @@ pub(super) enum InEvent {
 
 #[derive(Debug, Default)]
 pub(super) struct Expirer {
+    /// When the driver turned expiry on. Until then, this node deletes nothing.
     enabled_at: Option<Instant>,
     trusts_clocks: bool,
     /// When the members' versions were last looked at.
-    versions_at: Option<Instant>,
+    versions_checked_at: Option<Instant>,
     /// When to save the uptime.
     save_at: Option<Instant>,
     /// The state of each scope, in the order of [`Context::scopes`].
@@ -115,9 +121,10 @@ pub(super) struct Expirer {
     /// The replicas to open a session to.
     dials: Vec<NodeId>,
     /// The earliest time for further dials.
-    dial_at: Instant,
+    next_dial_at: Instant,
     /// The last number given to a check or a delete.
     last_number: u64,
+    /// The number of documents that this run has deleted.
     expired: u64,
 }
 
@@ -158,6 +165,7 @@ struct NextPhase {
 
 /// The other replicas of a scope.
 struct Replicas {
+    /// How many are not retired, whether live or not.
     expected: usize,
     /// Those that have not failed or left.
     live: BTreeSet<NodeId>,
@@ -181,12 +189,12 @@ impl Expirer {
         match event {
             InEvent::Enable => {
                 self.enabled_at = Some(now);
-                self.review_versions(cx, now);
+                self.update_deadline_recording(cx, now);
             }
             InEvent::DeadlineKept => {
-                let is_stale = self.versions_at.is_some_and(|at| now.since(at) >= VERSIONS_POLL);
+                let is_stale = self.versions_checked_at.is_some_and(|at| now.since(at) >= VERSIONS_POLL);
                 if is_stale {
-                    self.review_versions(cx, now);
+                    self.update_deadline_recording(cx, now);
                 }
             }
             InEvent::TrustClocks(trusts) => self.trusts_clocks = trusts,
@@ -215,6 +223,7 @@ impl Expirer {
             return;
         }
 
+        // After a jump of the wall clock, the stored deadlines go only by the uptime.
         let has_jumped = cx.membership.has_clock_jumped();
         planted!(cx.faults, OwnClockTrusted, let has_jumped = false);
         if has_jumped {
@@ -240,8 +249,8 @@ impl Expirer {
         scopes: &[Scope],
         now: Instant,
     ) -> ExpiryStatus {
-        let first_ms = scopes.iter().filter_map(|scope| replica.first_deadline_ms(scope, now)).min().unwrap_or(0);
-        let overdue = Duration::from_millis(first_ms.min(0).unsigned_abs());
+        let due_in_ms = scopes.iter().filter_map(|scope| replica.first_deadline_ms(scope, now)).min().unwrap_or(0);
+        let overdue = Duration::from_millis(due_in_ms.min(0).unsigned_abs());
 
         let lacks_replicas = |scope: &Scope| {
             replica.first_deadline_ms(scope, now).is_some()
@@ -257,9 +266,9 @@ impl Expirer {
 
     /// Sets the timers for the first deadline of an idle scope.
     fn schedule(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) {
-        let Some(first_ms) = cx.replica.first_deadline_ms(scope, now) else { return };
+        let Some(due_in_ms) = cx.replica.first_deadline_ms(scope, now) else { return };
         let mut wait =
-            if first_ms > 0 { Duration::from_millis(first_ms.unsigned_abs()) + GRACE } else { Duration::ZERO };
+            if due_in_ms > 0 { Duration::from_millis(due_in_ms.unsigned_abs()) + GRACE } else { Duration::ZERO };
 
         let save_after = (wait / SAVES_PER_WAIT).clamp(SAVE_INTERVAL_MIN, SAVE_INTERVAL_MAX);
         schedule_by(&mut self.save_at, now + save_after);
@@ -325,6 +334,7 @@ impl Expirer {
         now: Instant,
     ) {
         if take_due(&mut self.save_at, now) && !cx.has_left {
+            // The uptime is stored with the progress of retention.
             cx.replica.save_history(now);
         }
         self.held.handle_timeout(cx, now);
@@ -337,9 +347,9 @@ impl Expirer {
     }
 
     /// Lets changes say that they keep a deadline, unless a member runs one of the [`EARLIER_VERSIONS`].
-    fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+    fn update_deadline_recording(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         cx.replica.record_kept_deadlines(!has_earlier_member(cx.membership));
-        self.versions_at = Some(now);
+        self.versions_checked_at = Some(now);
     }
 
     /// Takes one step of the state machine in the module doc.
@@ -377,7 +387,7 @@ impl Expirer {
         if cx.membership.is_full_mesh() {
             STAGGER * rank.min(STAGGERED_MAX)
         } else {
-            STAGGER_WIDE * rank.saturating_pow(2)
+            STAGGER_PARTIAL_MESH * rank.saturating_pow(2)
         }
     }
 
@@ -390,9 +400,9 @@ impl Expirer {
         let may_use_clock = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
         let clock = if may_use_clock { self.clock(cx.membership, now) } else { None };
         planted!(cx.faults, OwnClockTrusted, let clock = cx.membership.wall(now));
-        let clock = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
+        let clock_cutoff = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
 
-        let documents = cx.replica.expired(scope, delay, clock, CHECKED_MAX, now);
+        let documents = cx.replica.expired(scope, delay, clock_cutoff, CHECKED_MAX, now);
         self.last_number += 1;
         (!documents.is_empty()).then(|| Check { number: self.last_number, documents, answered: BTreeSet::new() })
     }
@@ -422,7 +432,8 @@ impl Expirer {
         planted!(cx.faults, ExpiryUnchecked, let is_done = true);
         if is_done {
             // Every live replica has answered after the deadlines, and none had a renewal.
-            return self.delete(cx, scope, check.documents, false, now);
+            let has_deleted = false;
+            return self.delete(cx, scope, check.documents, has_deleted, now);
         }
 
         self.dial_unconnected(cx, &awaited, now);
@@ -435,13 +446,13 @@ impl Expirer {
 
     /// Asks for sessions to the awaited replicas. Membership dials this node's neighbours by itself.
     fn dial_unconnected(&mut self, cx: &Context<'_, impl Document>, awaited: &[NodeId], now: Instant) {
-        if now < self.dial_at {
+        if now < self.next_dial_at {
             return;
         }
 
         let needs_dial = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
         self.dials = awaited.iter().filter(needs_dial).take(DIALS_MAX).copied().collect();
-        self.dial_at = if self.dials.is_empty() { now } else { now + DIAL_INTERVAL };
+        self.next_dial_at = if self.dials.is_empty() { now } else { now + DIAL_INTERVAL };
     }
 
     /// Deletes the next documents of `left`. A delete fails if its document has changed since the check began.
@@ -526,9 +537,15 @@ impl ScopeExpiry {
 }
 
 impl Replicas {
-    /// At least half of all replicas are live, this node included. A node that has met none since its start may run on
-    /// an old disk.
+    /// Whether this node may delete: it is the only replica, or at least half of all replicas are live.
     fn has_quorum(&self) -> bool {
-        self.expected == 0 || self.has_met_one && 2 * (self.live.len() + 1) > self.expected
+        if self.expected == 0 {
+            return true;
+        }
+
+        // A node that has met no replica since its start may run on an old disk, which lacks renewals.
+        let live_with_this_node = self.live.len() + 1;
+        let all_with_this_node = self.expected + 1;
+        self.has_met_one && 2 * live_with_this_node >= all_with_this_node
     }
 }

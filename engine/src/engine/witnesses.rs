@@ -1,14 +1,14 @@
 //! Decides which peers can confirm doubtful documents, and which must not receive them.
 //!
 //! A store that has lost commits holds *doubtful* documents: they look intact, but a lost commit may have changed them.
-//! Each [retention](super::retention) report says whether its sender has such documents, and whether it has never
-//! fetched the receiver's data. A peer that says neither is a *witness*, and a full sync with it ends the doubts.
+//! A *witness* is a peer that has fetched this node's data before, and has no doubts itself. A full sync with a witness
+//! ends the doubts. Until then, this node withholds the scope from peers that have never fetched it.
 //!
-//! A report also says whether its sender may lack documents of its zone, as an empty replacement does.
+//! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. A report is a list of
+//! members and their stability rounds, so each flag travels as an extra entry with a reserved node id.
 //!
-//! A report is a list of members and their rounds. These flags travel as extra entries with reserved node ids.
-//!
-//! The *sources* of a scope are the servers from which this node has ever fetched it.
+//! One flag concerns another gap. An empty replacement of a server lacks the documents of its zone while the members
+//! that hold them are down. A node tells that from its *sources*: the servers from which it has ever fetched a scope.
 
 use std::collections::BTreeMap;
 
@@ -19,22 +19,20 @@ use crate::membership::Membership;
 use crate::replication::{Replica, RoundList};
 use crate::wire::Wanted;
 
-/// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
+// The report entries that stand for the fields of `SenderFlags`. Earlier releases ignore them.
 const HAS_NEVER_FETCHED: (NodeId, u64) = (NodeId([0xff; 16]), 0);
-/// A report entry: the sender has doubtful documents in this scope.
 const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
-/// A report entry of the global scope: the sender's zone has [unfetched] members.
 const LACKS_ZONE: (NodeId, u64) = (NodeId([0xfd; 16]), 0);
 
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), SenderFlags>,
-    /// What this node lacked after the last event.
+    /// What this node lacked at the last call of [`Witnesses::take_changed_flags`].
     own_gaps: Gaps,
 }
 
-/// What this node may lack. The arrays are in the order of [`Context::scopes`].
+/// What this node may lack. The arrays have one entry for the global scope, and one for that of the zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Gaps {
     has_doubts: [bool; 2],
@@ -45,8 +43,11 @@ struct Gaps {
 /// What a report says about its sender.
 #[derive(Debug)]
 pub(super) struct SenderFlags {
+    /// The sender has never fetched the receiver's data of this scope.
     pub(super) has_never_fetched: bool,
+    /// The sender has doubtful documents in this scope.
     pub(super) has_doubts: bool,
+    /// The sender's zone has [unfetched] members. Only the report of the global scope says so.
     pub(super) lacks_zone: bool,
 }
 
@@ -137,11 +138,11 @@ impl Witnesses {
 
     /// Whether a connected peer that holds the scope can confirm the local documents.
     pub(super) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
-        // If a node has lost its id with its data, no peer has fetched from the new id. The peers of its first sync
-        // hold what is left.
+        // A node with damage in its very first run has lost its id together with its data. No peer has fetched from
+        // the new id, so none is a witness. Unless documents are doubtful, any peer that holds the scope will do.
         let is_first_run = cx.membership.me().record.incarnation.starts == 1;
-        let is_starting_over = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
-        cx.holders(scope).iter().any(|(peer, _)| is_starting_over || self.is_witness(*peer, scope))
+        let accepts_any_holder = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
+        cx.holders(scope).iter().any(|(peer, _)| accepts_any_holder || self.is_witness(*peer, scope))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Hints: the messages that let a repair skip the costly comparison of all ranges. They share one frame kind.
 //!
-//! A node first asks its peer what has changed since it last held all of that peer's data. The answer lists those
-//! documents, the *news*. The question can carry a *settled root*, which leaves out the latest changes. If the peer's
-//! is equal, the two differ only by pushes in flight. `engine/repair/hints.rs` has the protocol.
+//! The *asker* wants to know what has changed since it last held all the data of its peer, the *responder*. The answer
+//! lists those documents, the *news*. The question can carry a *settled root*, which leaves out the latest changes. If
+//! the responder's is equal, the two differ only by pushes in flight. `engine/repair/hints.rs` has the protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ const KIND: u8 = 14;
 /// The first [`WIRE_VERSION`](super::WIRE_VERSION) that has these messages.
 pub(crate) const FIRST_VERSION: u16 = 2;
 
-/// A part of the answering node's change feed: the sequence numbers above `after`, up to `until`.
+/// A part of the responder's change feed: the sequence numbers above `after`, up to `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Positions {
     pub(crate) after: u64,
@@ -25,28 +25,28 @@ pub(crate) struct Positions {
 /// A question or an answer about one scope. An answer repeats the `request` or `number` of its question.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Hint {
-    /// Asks what the receiver has that the sender lacks. With `may_wait`, the answer can be [`Answer::Busy`].
+    /// Asks what the responder has that the asker lacks. With `may_wait`, the answer can be [`Answer::Busy`].
     Ask { request: u32, settled: Option<Settled>, may_wait: bool },
     /// Asks for the next page of [`Answer::News`].
     AskMore { request: u32, rest: Positions },
     /// Answers [`Self::Ask`] or [`Self::AskMore`].
     Answer { request: u32, answer: Answer },
-    /// Asks for the receiver's root.
+    /// Asks for the responder's root.
     AskRoot { number: u64 },
     /// Answers [`Self::AskRoot`].
     Root { number: u64, root: Sum },
-    /// From now on, each page of changes that a repair receives on this session should have at most about this size.
+    /// Asks the responder to keep each later page of changes on this session to about this size. It has no answer.
     LimitWindows { bytes: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// The sender is fetching this scope itself.
+    /// The responder is fetching this scope itself.
     Busy,
     /// The settled roots are equal.
     Same,
-    /// The documents that have changed since the receiver last had all of the sender's data. There are none if the
-    /// sender knows no such time.
+    /// One page of the news, with the responder's root. `rest` is the part of its feed that is left for further pages.
+    /// `documents` is empty if the responder does not know when the asker last had all its data.
     News { root: Sum, documents: Vec<DocumentHeads>, rest: Option<Positions> },
 }
 

@@ -13,6 +13,14 @@
 //!
 //! A *chunk* is one encoded change. A *run* stores many rows of a column at once. An operation's *predecessors* are the
 //! operations whose values it replaces, removes or increments.
+//!
+//! Three functions return a change's metadata, its [`ChangeHeader`]. They differ in how far they trust the bytes:
+//!
+//! | Function | Checks size and checksum | Checks all columns | Lets Automerge decode |
+//! |---|---|---|---|
+//! | `parse` | yes | yes | yes |
+//! | `header` | yes | yes | no |
+//! | `reread` | yes | no | no |
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -71,7 +79,7 @@ const VALUE_TYPES: [u64; 8] = [0, 1, 2, 3, 4, 5, 6, 8];
 
 /// Validates untrusted bytes, and only then lets Automerge decode them.
 pub(super) fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
-    let header = read(bytes)?;
+    let header = read_checking_columns(bytes)?;
     let change = catch_unwind(AssertUnwindSafe(|| Change::try_from(bytes)))
         .map_err(|_panic| Malformed::Columns)?
         .map_err(|_error| Malformed::Columns)?;
@@ -80,12 +88,12 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Change, ChangeHeader), Malformed> {
     }
 
     let hash = ChangeHash(change.hash().0);
-    Ok((change, checked(bytes, hash, header)?))
+    Ok((change, with_verified_hash(bytes, hash, header)?))
 }
 
 /// Like [`parse`] for bytes that Automerge is known to decode.
 pub(super) fn header(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
-    checked(bytes, hash(bytes), read(bytes)?)
+    with_verified_hash(bytes, hash(bytes), read_checking_columns(bytes)?)
 }
 
 /// Like [`parse`] for previously validated bytes. The checksum shows that their columns are still valid.
@@ -95,13 +103,13 @@ pub(super) fn reread(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
 
 /// Like [`reread`] for bytes whose hash has just been computed.
 pub(super) fn reread_with(bytes: &[u8], hash: ChangeHash) -> Result<ChangeHeader, Malformed> {
-    let (header, _columns) = read_outline(bytes)?;
-    checked(bytes, hash, header)
+    let (header, _columns) = split_change(bytes)?;
+    with_verified_hash(bytes, hash, header)
 }
 
-/// Validates a snapshot's change and counts its operations.
+/// Validates a chunk in which a snapshot stores values, and counts its operations.
 pub(super) fn operations(bytes: &[u8]) -> Option<u64> {
-    let (header, columns) = read_parts(bytes)?;
+    let (header, columns) = split_chunk(bytes)?;
     columns.check(header.refers_to.len() as u64).map(|()| header.ops)
 }
 
@@ -116,8 +124,8 @@ pub(super) fn length(bytes: &[u8]) -> Option<usize> {
     let _chunk_type = reader.take(1)?;
     let body_bytes = usize::try_from(reader.unsigned()?).ok()?;
 
-    let header_bytes = bytes.len() - reader.0.len();
-    body_bytes.checked_add(header_bytes)
+    let prefix_bytes = bytes.len() - reader.0.len();
+    body_bytes.checked_add(prefix_bytes)
 }
 
 /// Skips to a change's message, without validating the change.
@@ -141,7 +149,7 @@ pub(super) fn has_checksum(bytes: &[u8], hash: ChangeHash) -> bool {
 }
 
 /// Verifies the checksum, and completes the header with its hash.
-fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<ChangeHeader, Malformed> {
+fn with_verified_hash(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<ChangeHeader, Malformed> {
     if !has_checksum(bytes, hash) {
         return Err(Malformed::Checksum);
     }
@@ -149,22 +157,23 @@ fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<Chang
 }
 
 /// Reads the header and checks all columns. Leaves the hash zeroed.
-fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
-    let (header, columns) = read_outline(bytes)?;
+fn read_checking_columns(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
+    let (header, columns) = split_change(bytes)?;
     columns.check(header.refers_to.len() as u64).ok_or(Malformed::Columns)?;
     columns.check_names().ok_or(Malformed::Columns)?;
     Ok(header)
 }
 
-/// Reads the header and locates the columns. Leaves the hash zeroed.
-fn read_outline(bytes: &[u8]) -> Result<(ChangeHeader, Columns<'_>), Malformed> {
+/// Like [`split_chunk`], with two rules from which snapshots are exempt: a change has a limited size, and depends at
+/// least on the genesis.
+fn split_change(bytes: &[u8]) -> Result<(ChangeHeader, Columns<'_>), Malformed> {
     if bytes.len() > CHANGE_BYTES_MAX {
         return Err(Malformed::TooLong);
     }
-    read_parts(bytes).filter(|(header, _)| !header.deps.is_empty()).ok_or(Malformed::NotAChange)
+    split_chunk(bytes).filter(|(header, _)| !header.deps.is_empty()).ok_or(Malformed::NotAChange)
 }
 
-/// What follows the header, if the bytes are exactly one change chunk.
+/// What follows the length, if the bytes are exactly one change chunk.
 pub(super) fn body(bytes: &[u8]) -> Option<ByteReader<'_>> {
     let mut reader = ByteReader(bytes);
     if reader.take(MAGIC.len())? != MAGIC {
@@ -179,7 +188,8 @@ pub(super) fn body(bytes: &[u8]) -> Option<ByteReader<'_>> {
     (declared_bytes == reader.0.len() as u64).then_some(reader)
 }
 
-fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
+/// Reads the header and locates the columns. Leaves the hash zeroed.
+fn split_chunk(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
     let mut reader = body(bytes)?;
     let deps = read_deps(&mut reader)?;
     let actor = read_actor(&mut reader)?;
@@ -202,7 +212,7 @@ fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
 
 fn read_deps(reader: &mut ByteReader<'_>) -> Option<Vec<ChangeHash>> {
     let deps = (0..reader.count()?)
-        .map(|_| reader.take(32)?.first_chunk().copied().map(ChangeHash))
+        .map(|_| reader.take(size_of::<ChangeHash>())?.first_chunk().copied().map(ChangeHash))
         .collect::<Option<Vec<_>>>()?;
     let ascending = deps.iter().zip(deps.iter().skip(1)).all(|(a, b)| a < b);
     ascending.then_some(deps)
@@ -458,7 +468,7 @@ impl<'a> ByteReader<'a> {
                 let overlong =
                     shift > 0 && ((byte == 0 && previous & 0x40 == 0) || (byte == 0x7f && previous & 0x40 != 0));
                 // Extend the sign of a negative number.
-                if byte & 0x40 != 0 && shift < 57 {
+                if byte & 0x40 != 0 && shift + 7 < 64 {
                     value |= -1 << (shift + 7);
                 }
                 return (!overlong).then_some(value);

@@ -1,15 +1,16 @@
 //! Finds the operations of an edit. That is the part of an edit which can grow with the document.
 //!
-//! A job can do this away from the engine's task, and return a [`Plan`]. The engine then only fills in the author. If
-//! the document has changed in the meantime, the plan is ignored.
+//! To *write* an edit is to find its operations, and to *seal* them is to encode them as a change. The engine's task
+//! does both for a quick edit. A slow one takes three steps:
 //!
-//! A *job* is work that the driver runs on another thread. A [`Signature`] holds what the change records besides the
-//! edit, and carries the plan. A *node* is one field or element here.
+//! 1. `takes_long` estimates the work in *nodes*, which are fields and elements here.
+//! 2. A job calls `plan_for_any_author`, which writes the edit for a placeholder author and returns a [`Plan`].
+//! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or `seal_planned`
+//!    then only fills in the author. If the document has changed in the meantime, they ignore the plan.
 //!
-//! An edit that the flat form declines needs the *full state*. That includes the *plain tree*, which is what earlier
-//! releases read. To show them a move, a change must also hold a *copy* of the moved value.
-//!
-//! To *write* an edit is to find its operations, and to *seal* them is to encode them as a change.
+//! An edit that the flat form declines needs the *full state*, which has two trees of values. This release reads the
+//! *merged* tree, and earlier releases read the *plain* tree. To show them a move, a change must also hold a *copy* of
+//! the moved value. If a change grows too large, the writer falls back to another [`Style`].
 
 use std::borrow::Cow;
 
@@ -90,15 +91,16 @@ impl Plan {
 
 impl AutomergeDocument {
     /// Writes the edit in the first [`Style`] that fits into a change, or else in the last.
-    pub(super) fn plan_for_any_author(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Plan {
+    pub(super) fn plan_for_any_author(&mut self, by: Signature<'_>, edit: &Edit, recreates: bool) -> Plan {
         if self.is_plain_creation(by, edit) {
             return Plan { key: None, found: PlannedOperations::Creation(creation(by, edit).map(Cow::into_owned)) };
         }
 
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        // An edit that only moves the deadline needs operations too. That is decided later, so assume that it does.
+        // An edit that changes no value still needs operations if it renews the deadline. The engine decides that only
+        // after the job, so assume that it does.
         let by = Signature { renews: true, ..by };
-        let request = self.request(by, edit, receipt.as_ref(), deleted, ANY_AUTHOR);
+        let request = self.request(by, edit, receipt.as_ref(), recreates, ANY_AUTHOR);
 
         let mut style = Style::Exact;
         let written = loop {
@@ -115,17 +117,25 @@ impl AutomergeDocument {
         }
     }
 
-    /// Whether the operations do not fit into one change. It seals a long list on trial, because the engine's task
-    /// would otherwise find that out, and have to write the next style itself.
+    /// Whether the operations do not fit into one change.
+    ///
+    /// Only sealing shows the size, so this seals a long list as a test. Otherwise the engine's task would
+    /// meet the failure, and have to write the next style itself.
     fn is_too_large(&mut self, by: Signature<'_>, written: &Result<Written, EditRefused>) -> bool {
         let Ok(written) = written else { return matches!(written, Err(EditRefused::TooLarge)) };
+        if written.len() <= QUICK_OPS_MAX {
+            return false;
+        }
+
         let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
-        written.len() > QUICK_OPS_MAX && self.seal(by, "", &written.encode_by(ANY_AUTHOR, false, None)).is_err()
+        let recreates = false;
+        let message = "";
+        self.seal(by, message, &written.encode_by(ANY_AUTHOR, recreates, None)).is_err()
     }
 
     /// Seals a plan with many operations, without applying it. `None` leaves the edit to the usual path. See
     /// [`Document::edit_unapplied`].
-    pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
+    pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, recreates: bool) -> Option<Authored> {
         let (_style, written) = self.planned(by)?;
         let written = written.as_ref().ok()?;
         let is_large = written.len() > QUICK_OPS_MAX || by.faults.prepares_all();
@@ -138,11 +148,12 @@ impl AutomergeDocument {
         }
 
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        let operations = written.encode_by(op::author(&by.actor.0)?, deleted, receipt);
+        let operations = written.encode_by(op::author(&by.actor.0)?, recreates, receipt);
         self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
     }
 
-    /// Describes an edit whose operations follow the document's last one. Both forms of a document take this type.
+    /// Bundles an edit with the id of its first operation. Despite its name, the result serves a full state too.
+    /// A `receipt` records the idempotency key in the change, so that a retry is recognised.
     pub(super) fn request<'a>(
         &mut self,
         by: Signature<'_>,
@@ -191,6 +202,7 @@ impl AutomergeDocument {
         self.write_full(by, request, Style::Exact)
     }
 
+    /// Fails with `TooLarge` wherever this style does not apply, so that the caller tries the next.
     fn write_whole_arrays(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
         // A recreation has no old arrays. A replay must not overwrite the elements that its author had left alone.
         if request.recreates || by.replays.is_some() {
@@ -204,7 +216,7 @@ impl AutomergeDocument {
     fn write_merged_only(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
         let written = self.write_full(by, request, Style::MergedOnly)?;
 
-        // This style is for copies that do not fit. If the edit itself does not, earlier releases would never catch up.
+        // A later change must bring the plain tree up to date, so the edit without its copies must fit into one.
         if (written.len() + written.overwrites()) as u64 > CHANGE_OPS_MAX {
             return Err(EditRefused::TooLarge);
         }
@@ -216,7 +228,8 @@ impl AutomergeDocument {
         let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
         let mut root = if recreates { Object::default() } else { self.view() };
         let mut editing = Editing::default();
-        // While the rules of an earlier release apply, the client has read their result, so the edit starts from that.
+        // Concurrent changes of an earlier release read as that release merged them, which is `joined`. The client has
+        // seen that value, so the edit starts from it.
         if !recreates && let Some(joined) = &self.joined {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
@@ -249,6 +262,7 @@ impl AutomergeDocument {
         if self.is_unwritten() {
             return edit.is_some_and(|(edit, _)| is_large(edit));
         }
+        // An unbuilt document has only its encoded changes, and must apply them first.
         if self.built.is_unbuilt() && self.built.source().weight() > QUICK_UNBUILT_BYTES_MAX {
             return true;
         }

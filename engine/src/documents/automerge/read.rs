@@ -6,7 +6,8 @@
 //!
 //! - The live values of a field or element form groups that [*unite*](Kinship): each reads as one value. The group with
 //!   the greatest id wins, and the others are *rivals*, which reads list as conflicts.
-//! - A stranded value is a rival too.
+//! - A stranded value is a rival too. If A deletes an object while B sets a field in it, the object stays deleted, and
+//!   reads list it as a conflict.
 //! - Insertions with one *identity* hash are one element. A move gives it a further position, a *marker*. It is shown
 //!   at the first of its markers in list order, or else at the first of its insertions. Taking the first keeps the
 //!   order of an array that several servers have written alike.
@@ -36,17 +37,17 @@ pub(super) fn document(state: &FullState) -> Object {
 
     let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
     let roots: Vec<Id> = shown.map(|life| life.root).collect();
-    let mut object = ViewReader { tree, hidden: &|_| false }.object(&roots);
+    let mut object = ViewReader { tree, is_seen_by_recreation: &|_| false }.object(&roots);
 
     // If a life was deleted and replaced, the writes that the new creation had not seen become rivals.
     for life in lives.iter().rev() {
         let Some(removed_by) = replacing(life).map(|other| other.root).max() else { continue };
-        let hidden = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
-        let reader = ViewReader { tree, hidden: &hidden };
+        let is_seen_by_recreation = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
+        let reader = ViewReader { tree, is_seen_by_recreation: &is_seen_by_recreation };
         for (key, values) in tree.fields(life.root) {
             let rivals = descending(values).into_iter().filter_map(|id| {
-                let counts_legacy = true;
-                let written_by = tree.uncovered_at(id, counts_legacy, &hidden)?;
+                let includes_legacy_writes = true;
+                let written_by = tree.uncovered_at(id, includes_legacy_writes, &is_seen_by_recreation)?;
                 Some(reader.rival(&[id], written_by, Some(removed_by)))
             });
             object.add_rivals(key, rivals.collect());
@@ -80,18 +81,26 @@ enum Kinship {
     Alone(Id),
 }
 
+/// What holds a set of concurrent values. Objects unite more readily in a field: see [`Kinship`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ValueSlot {
+    Field,
+    Element,
+}
+
 struct ViewReader<'a> {
     tree: &'a Tree,
     /// Writes that count as covered, because a recreation of the document has seen them.
-    hidden: &'a dyn Fn(Id) -> bool,
+    is_seen_by_recreation: &'a dyn Fn(Id) -> bool,
 }
 
-/// The result of [`Position::key`], which all insertions of one element share. It begins with their identity.
+/// The result of [`Position::key`], which all insertions of one element share: their identity, and whether that has
+/// passed to a new element since this one was removed. The flag keeps the two apart if the removed one comes back.
 type ElementKey = (Digest, bool);
 
 /// An element while its list is read.
 #[derive(Default)]
-struct Gathered {
+struct ElementParts {
     values: Vec<Id>,
     /// The insertions that have a live value. The one that is shown comes first.
     insertions: Vec<Id>,
@@ -101,10 +110,10 @@ struct Gathered {
 }
 
 impl ViewReader<'_> {
-    /// Reads the union of `maps`, of which the greatest is first.
+    /// Reads the union of `maps`, of which the one with the greatest id is first.
     fn object(&self, maps: &[Id]) -> Object {
         let mut object = Object::default();
-        let mut read = |key: &Arc<str>, values: &[Id]| match self.field_or_element(values, false) {
+        let mut read = |key: &Arc<str>, values: &[Id]| match self.field_or_element(values, ValueSlot::Field) {
             Ok(item) => drop(object.fields.insert(Arc::clone(key), item)),
             Err(rivals) => object.add_rivals(key, rivals),
         };
@@ -120,11 +129,12 @@ impl ViewReader<'_> {
         object
     }
 
-    /// Reads the union of `lists`, of which the greatest is first.
+    /// Reads the union of `lists`, of which the one with the greatest id is first.
     fn array(&self, lists: &[Id]) -> Array {
         let mut sequence: Vec<(Id, &Position)> = lists.iter().flat_map(|list| self.tree.sequence(*list)).collect();
         if lists.len() > 1 {
-            // The lists were created with the same elements. `segment` counts those, and so aligns the lists.
+            // The lists were created with the same elements, which divide each into segments. The stable sort puts
+            // together what the lists hold in the same segment.
             sequence.sort_by_key(|(_, position)| position.segment);
         }
 
@@ -135,8 +145,8 @@ impl ViewReader<'_> {
         let mut gathered: Vec<_> = gathered.into_iter().collect();
         gathered.sort_by_key(|(_, element)| element.shown_at);
         let mut array = Array::default();
-        for ((identity, _), Gathered { values, insertions, markers, shown_at }) in gathered {
-            match (self.field_or_element(&values, true), shown_at.and_then(|index| sequence.get(index))) {
+        for ((identity, _), ElementParts { values, insertions, markers, shown_at }) in gathered {
+            match (self.field_or_element(&values, ValueSlot::Element), shown_at.and_then(|index| sequence.get(index))) {
                 (Ok(item), Some((id, position))) => {
                     let position = (*id, position.list);
                     let values = item.stored.clone();
@@ -152,8 +162,8 @@ impl ViewReader<'_> {
     }
 
     /// Groups the insertions by element, and shows each element at its first live insertion.
-    fn gather_insertions(&self, sequence: &[(Id, &Position)]) -> BTreeMap<ElementKey, Gathered> {
-        let mut gathered: BTreeMap<ElementKey, Gathered> = BTreeMap::new();
+    fn gather_insertions(&self, sequence: &[(Id, &Position)]) -> BTreeMap<ElementKey, ElementParts> {
+        let mut gathered: BTreeMap<ElementKey, ElementParts> = BTreeMap::new();
         for (index, (id, position)) in sequence.iter().enumerate() {
             if position.values.is_empty() {
                 continue;
@@ -170,7 +180,7 @@ impl ViewReader<'_> {
     }
 
     /// Shows each moved element at its first marker that no later move has superseded.
-    fn apply_moves(&self, sequence: &[(Id, &Position)], gathered: &mut BTreeMap<ElementKey, Gathered>) {
+    fn apply_moves(&self, sequence: &[(Id, &Position)], gathered: &mut BTreeMap<ElementKey, ElementParts>) {
         for (index, (id, marker)) in sequence.iter().enumerate() {
             if !marker.superseded_by.is_empty() {
                 continue;
@@ -191,8 +201,10 @@ impl ViewReader<'_> {
         }
     }
 
-    /// Reads all values of a field or element. Returns only rivals if none is live.
-    fn field_or_element(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
+    /// Reads all values of a field or element as the winner with its rivals.
+    ///
+    /// `Err` is no failure: no value is live, so the field or element is absent, and only its stranded values are left.
+    fn field_or_element(&self, values: &[Id], slot: ValueSlot) -> Result<Item, Vec<Rival>> {
         if matches!(values, [only] if self.tree.node(*only).is_some_and(Node::is_live)) {
             return Ok(self.item(values));
         }
@@ -202,7 +214,7 @@ impl ViewReader<'_> {
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.tree.node(*id)?))) {
             if node.is_live() {
                 live.push((id, node));
-            } else if let Some(written_by) = self.tree.stranded_in(id, self.hidden) {
+            } else if let Some(written_by) = self.tree.stranded_in(id, self.is_seen_by_recreation) {
                 stranded.push(self.rival(&[id], written_by, node.overwritten_by.iter().map(|by| by.id).max()));
             }
         }
@@ -212,7 +224,7 @@ impl ViewReader<'_> {
             [] => return Err(stranded),
             [(only, _)] => self.item(&[*only]),
             _ => {
-                let mut groups = groups(live, is_element).into_iter();
+                let mut groups = groups(live, slot).into_iter();
                 let mut item = self.item(&groups.next().unwrap_or_default());
                 item.rivals.extend(groups.filter_map(|group| Some(self.rival(&group, *group.first()?, None))));
                 item
@@ -227,13 +239,18 @@ impl ViewReader<'_> {
         Ok(item)
     }
 
+    /// Reads a group that has lost. `written_by` is the write that makes it a conflict, and `removed_by` the operation
+    /// that has overwritten it, if any.
     fn rival(&self, group: &[Id], written_by: Id, removed_by: Option<Id>) -> Rival {
-        let counts_legacy = false;
-        let is_current = group.iter().any(|id| self.tree.uncovered_at(*id, counts_legacy, self.hidden).is_some());
+        // A rival is current if it holds an uncovered write that does not come from an earlier release.
+        let includes_legacy_writes = false;
+        let is_current = group
+            .iter()
+            .any(|id| self.tree.uncovered_at(*id, includes_legacy_writes, self.is_seen_by_recreation).is_some());
         Rival { item: self.item(group), written_by, removed_by, is_current, was_equal: false }
     }
 
-    /// Reads a group of values that unite, of which the greatest is first.
+    /// Reads a group of values that unite, of which the one with the greatest id is first.
     fn item(&self, group: &[Id]) -> Item {
         let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
         let content = match nodes().next().map_or(&Atom::Null, |node| &node.atom) {
@@ -274,9 +291,9 @@ impl ViewReader<'_> {
 }
 
 /// Sorts concurrent values into groups that unite. The winner is first.
-fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
+fn groups(mut live: Vec<(Id, &Node)>, slot: ValueSlot) -> Vec<Vec<Id>> {
     live.sort_by_key(|(id, _)| Reverse(*id));
-    let mut kinships = kinships_of(&live, is_element);
+    let mut kinships = kinships_of(&live, slot);
     let joined = join_counters_without_start(&mut kinships, &live);
 
     let mut indexes: BTreeMap<Kinship, usize> = BTreeMap::new();
@@ -289,8 +306,9 @@ fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
         }
     }
 
-    // The group of the counters without a start beats a plain number. If that number won, its first increment would
-    // make them join it, and so add their amounts too.
+    // Move the group of the counters without a start to the front if an integer would win. For example, A adds 2 to a
+    // missing field while B sets it to 10. If 10 won, adding 1 would make it a counter, which A's would then join: the
+    // field would jump from 10 to 13.
     if let Some(joined) = joined
         && live.first().is_some_and(|(_, greatest)| start(greatest).is_some())
         && let Some(up_to_joined) = indexes.get(&joined).and_then(|index| groups.get_mut(..=*index))
@@ -301,11 +319,11 @@ fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
 }
 
 /// The kinship of each of these concurrent values.
-fn kinships_of(live: &[(Id, &Node)], is_element: bool) -> Vec<Kinship> {
+fn kinships_of(live: &[(Id, &Node)], slot: ValueSlot) -> Vec<Kinship> {
     let counter_starts: BTreeSet<i64> =
         live.iter().filter(|(_, node)| is_counter(node)).filter_map(|(_, node)| start(node)).collect();
     let kinship = |id: Id, node: &Node| match (&node.atom, node.shape) {
-        (Atom::Map, _) if !is_element || node.is_legacy => Kinship::Map,
+        (Atom::Map, _) if slot == ValueSlot::Field || node.is_legacy => Kinship::Map,
         (Atom::Map | Atom::List, Some(shape)) => Kinship::Shape(shape),
         (Atom::Integer(start), _) if counter_starts.contains(start) => Kinship::Start(*start),
         // A legacy counter stays alone, because earlier releases did not record a counter's start.

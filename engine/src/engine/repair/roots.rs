@@ -1,7 +1,14 @@
 //! The earlier roots of each local scope: the recent ones, and the last that each peer has shared.
 //!
 //! A peer that reports an earlier local root is only behind, so this node need not fetch from it. The report also gives
-//! the peer's *position*: the sequence number of the local change feed up to which it has every update.
+//! the peer's *position*: the sequence number of the local change feed up to which it has every update. When the peer
+//! asks what it lacks, this node lists the documents that have changed after that position.
+//!
+//! For example, a scope reaches the roots `a`, `b` and `c` at the sequence numbers 10, 11 and 12. A peer reports `b`,
+//! so its position is 11. This node keeps that pair as its *agreement* with the peer. It therefore still recognises `b`
+//! if the peer returns after `b` has left the recent roots.
+//!
+//! A root is a [`Sum`], whose `count` is the number of documents. Nothing here survives a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +35,7 @@ struct Roots {
     /// The last agreement with each peer. It outlasts their session.
     agreements: BTreeMap<NodeId, Agreement>,
     /// The sequence number at the start of this run, if the scope had documents then.
-    started_at: Option<u64>,
+    sequence_at_start: Option<u64>,
 }
 
 /// A root, with the time and the sequence number at which the scope reached it.
@@ -48,9 +55,10 @@ struct Agreement {
 }
 
 impl RootHistory {
+    /// Records the root with which this run begins.
     pub(super) fn start(&mut self, scope: &Scope, root: Sum, sequence: u64, now: Instant) {
         self.add(scope, root, sequence, now);
-        self.0.entry(scope.clone()).or_default().started_at = (root.count > 0).then_some(sequence);
+        self.0.entry(scope.clone()).or_default().sequence_at_start = (root.count > 0).then_some(sequence);
     }
 
     /// Records the current root, which includes the updates up to `sequence`.
@@ -76,7 +84,8 @@ impl RootHistory {
         }
     }
 
-    /// Forgets the roots. The positions stay, because they are only hints.
+    /// Forgets the roots after this node has dropped data: a peer with an earlier root may now hold more than it does.
+    /// The positions stay, because they only speed up a repair.
     pub(super) fn clear(&mut self, scope: &Scope) {
         if let Some(Roots { recent, agreements, .. }) = self.0.get_mut(scope) {
             recent.clear();
@@ -86,11 +95,14 @@ impl RootHistory {
         }
     }
 
+    /// When the scope reached its current root.
     pub(super) fn changed_at(&self, scope: &Scope) -> Instant {
         self.0.get(scope).and_then(|roots| roots.recent.back()).map(|last| last.since).unwrap_or_default()
     }
 
-    /// Returns `other` if the scope had both roots, and `other` later. Otherwise returns `root`.
+    /// Picks the newer of two roots that one peer has reported, because a datagram can arrive out of order.
+    ///
+    /// Their order is known only if the local scope has had both. Otherwise this returns `root`.
     pub(super) fn later(&self, scope: &Scope, root: Sum, other: Option<Sum>, now: Instant) -> Sum {
         if let Some(other) = other
             && other != root
@@ -103,7 +115,8 @@ impl RootHistory {
         root
     }
 
-    /// When the scope last had `root`. The empty root always matches.
+    /// When the scope last had `root`, or `None` if this node does not remember it. Every scope has once been empty,
+    /// so the empty root counts as held until the oldest recent one began.
     pub(super) fn held_until(&self, scope: &Scope, root: &Sum, now: Instant) -> Option<Instant> {
         let Roots { recent, agreements, .. } = self.0.get(scope)?;
 
@@ -117,7 +130,9 @@ impl RootHistory {
         }
 
         let agreed = agreements.values().filter_map(|agreement| agreement.root).filter(|(agreed, _)| agreed == root);
-        agreed.map(|(_, until)| until).max().or((root.count == 0).then_some(until))
+        let agreed_until = agreed.map(|(_, until)| until).max();
+        let empty_until = (root.count == 0).then_some(until);
+        agreed_until.or(empty_until)
     }
 
     /// Like [`RootHistory::held_until`] for a root that `peer` has reported. Remembers a recent one for that peer.
@@ -126,6 +141,7 @@ impl RootHistory {
         let roots = self.0.get_mut(scope)?;
 
         if root.count == 0 {
+            // The peer is empty, so it no longer has the state that was agreed.
             roots.agreements.remove(&peer);
         } else if let Some(recent) = roots.recent.iter().rev().find(|recent| recent.root == root) {
             let sequence = recent.sequence;
@@ -143,12 +159,12 @@ impl RootHistory {
     ///
     /// Just after a restart, this guesses that the peer has all of the last run.
     pub(super) fn position(&self, scope: &Scope, peer: NodeId) -> Option<u64> {
-        let Roots { recent, agreements, started_at } = self.0.get(scope)?;
+        let Roots { recent, agreements, sequence_at_start } = self.0.get(scope)?;
         if let Some(agreement) = agreements.get(&peer) {
             return Some(agreement.sequence);
         }
 
-        let start = (*started_at)?;
+        let start = (*sequence_at_start)?;
         let has_just_started = recent.back()?.sequence <= start + UPDATES_SINCE_START_MAX;
         has_just_started.then_some(start)
     }
@@ -161,6 +177,7 @@ impl RootHistory {
 }
 
 impl Roots {
+    /// The agreement with `peer`, which is created if necessary.
     fn agreement(&mut self, peer: NodeId) -> &mut Agreement {
         if self.agreements.len() >= AGREEMENTS_MAX && !self.agreements.contains_key(&peer) {
             let oldest = self.agreements.iter().min_by_key(|(_, agreement)| agreement.sequence);

@@ -1,7 +1,8 @@
 //! The tree of rounds: how a large cluster learns that all members have entered a round.
 //!
-//! Lists of all members would cost each node as much as the cluster is large. So the nodes form a tree on their
-//! sessions, and send [tallies](Tally) of a fixed size along it:
+//! A node enters the next stability round once all members have entered its current one. A small cluster exchanges
+//! *lists* with the round of every member. A large one sends [tallies](Tally) of a fixed size instead: the sum of some
+//! members' ids, with the lowest round among them. The nodes add these up along a tree of their sessions:
 //!
 //! 1. The member with the lowest id is the *top*. Each node tells its neighbours its hops to the top, and takes the
 //!    nearest of them as its parent.
@@ -20,8 +21,7 @@
 //! wrong sum, which nobody accepts. The nodes go back to lists if an earlier release takes part, or if a round is
 //! overdue although no member is down.
 //!
-//! A *tally* is the sum of some members' ids, with the lowest stability round among them. A *branch* is what a node
-//! tells one neighbour: its route to the top, and the tally that goes in that direction.
+//! A *branch* is what a node tells one neighbour: its route to the top, and the tally that goes in that direction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,8 @@ use crate::identity::NodeId;
 use crate::replication::{Rounds, Tally};
 use crate::wire::history::Branch;
 
-/// A cluster of 10,000 needs about 7. Without a top, the nodes count their hops up to here.
+/// A cluster of 10,000 needs about 7 hops. If the top is gone, nodes take each other as parents and their hops keep
+/// rising. This limit ends such a loop.
 const HOPS_MAX: u8 = 32;
 /// The nodes go back to lists once a round has taken this much longer than its two intervals.
 pub(super) const LISTS_AFTER: Duration = Duration::from_secs(30);
@@ -46,7 +47,7 @@ pub(super) struct SpanningTree {
     route_to_top: Option<(NodeId, u8)>,
     parent: Option<NodeId>,
     /// Whether a neighbour runs an earlier release, which takes no part in the tree.
-    borders_on_earlier: bool,
+    has_earlier_neighbour: bool,
 }
 
 impl SpanningTree {
@@ -60,8 +61,8 @@ impl SpanningTree {
     }
 
     /// Keeps the parent unless another neighbour is nearer to the top.
-    pub(super) fn choose_parent(&mut self, me: NodeId, rounds: &Rounds, borders_on_earlier: bool) {
-        self.borders_on_earlier = borders_on_earlier;
+    pub(super) fn choose_parent(&mut self, me: NodeId, rounds: &Rounds, has_earlier_neighbour: bool) {
+        self.has_earlier_neighbour = has_earlier_neighbour;
 
         let top = rounds.first(me);
         if top == me {
@@ -87,27 +88,29 @@ impl SpanningTree {
     /// Whether the tree may lack members, because an earlier release is among them or in the way to the top.
     pub(super) fn borders_earlier_release(&self) -> bool {
         let above = self.parent.and_then(|parent| self.heard.get(&parent));
-        self.borders_earlier_release_below() || above.is_some_and(|branch| branch.borders_earlier_release)
+        self.subtree_borders_earlier_release() || above.is_some_and(|branch| branch.borders_earlier_release)
     }
 
     pub(super) const fn has_route_to_top(&self) -> bool {
         self.route_to_top.is_some()
     }
 
-    /// What to tell `peer`. A node that has lost data has no `rounds` to report.
+    /// What to tell `peer`: the parent gets the tally of this subtree, and a child that of all members. A node that has
+    /// lost data has no `rounds` to report.
     pub(super) fn branch(&self, me: NodeId, peer: NodeId, rounds: Option<&Rounds>) -> Branch {
-        let plain = Branch { route_to_top: self.route_to_top, ..Branch::default() };
+        let route_only = Branch { route_to_top: self.route_to_top, ..Branch::default() };
+        let is_child = self.heard.get(&peer).is_some_and(|branch| branch.subtree.is_some());
         if self.parent == Some(peer) {
             let subtree = rounds.map(|rounds| self.subtree(me, rounds));
-            Branch { subtree, borders_earlier_release: self.borders_earlier_release_below(), ..plain }
-        } else if self.heard.get(&peer).is_some_and(|branch| branch.subtree.is_some()) {
+            Branch { subtree, borders_earlier_release: self.subtree_borders_earlier_release(), ..route_only }
+        } else if is_child {
             Branch {
                 all: rounds.and_then(|rounds| rounds.all(me)),
                 borders_earlier_release: self.borders_earlier_release(),
-                ..plain
+                ..route_only
             }
         } else {
-            plain
+            route_only
         }
     }
 
@@ -124,7 +127,7 @@ impl SpanningTree {
         self.heard.iter().filter(|(peer, branch)| branch.subtree.is_some() && self.parent != Some(**peer))
     }
 
-    fn borders_earlier_release_below(&self) -> bool {
-        self.borders_on_earlier || self.children().any(|(_, branch)| branch.borders_earlier_release)
+    fn subtree_borders_earlier_release(&self) -> bool {
+        self.has_earlier_neighbour || self.children().any(|(_, branch)| branch.borders_earlier_release)
     }
 }

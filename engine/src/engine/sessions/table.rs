@@ -1,7 +1,17 @@
 //! The table of sessions: their peers, routes and queues, and which one is active for each peer.
 //!
-//! A peer can have several sessions. The protocols send only on the *active* one, and another may *stand by* to replace
-//! it.
+//! A session is *direct*, or a circuit through a third member. The parent module takes it through these states:
+//!
+//! | State | In the table |
+//! |---|---|
+//! | opening | The entry has no `peer` yet. |
+//! | foreign | The handshake has shown another cluster id, so the session carries no data. Most skip this state. |
+//! | active | The protocols send on it. A peer has at most one such session. |
+//! | standby | The peer has another active session, which this one may replace. |
+//! | closed | The entry is removed. |
+//!
+//! A direct session can connect and then *stall*, so that no data arrives. The driver reports that, and the engine then
+//! prefers a circuit to that peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,6 +26,7 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct SessionEntry {
     pub(super) route: Route,
+    /// Whether this node has opened the session.
     pub(super) outbound: bool,
     /// The peer that a circuit must lead to.
     pub(super) expected_peer: Option<NodeId>,
@@ -23,15 +34,15 @@ pub(super) struct SessionEntry {
     pub(super) peer: Option<(NodeId, Boot)>,
     /// The peer has another cluster id, and neither side has adopted the other's yet.
     pub(super) foreign: bool,
-    /// Both ends know [hints](crate::wire::hint::Hint).
+    /// Both ends speak a wire version with [hints](crate::wire::hint::Hint), the messages that shorten a repair.
     pub(super) takes_hints: bool,
     pub(super) bytes: ByteCounts,
     /// Unsent bytes in the driver.
-    queued: usize,
+    queued_bytes: usize,
     /// When the session became active.
-    since: Option<Instant>,
+    active_since: Option<Instant>,
     /// When a frame last arrived, or the driver last needed the session. Root announcements do not count.
-    used: Option<Instant>,
+    last_used: Option<Instant>,
 }
 
 impl SessionEntry {
@@ -59,8 +70,8 @@ impl SessionEntry {
 pub(in crate::engine) struct Sessions {
     sessions: BTreeMap<SessionId, SessionEntry>,
     /// The active session of each peer.
-    by_peer: BTreeMap<NodeId, SessionId>,
-    /// Members whose direct streams carry no data.
+    active: BTreeMap<NodeId, SessionId>,
+    /// The members whose direct sessions are known to stall.
     pub(super) avoided: BTreeSet<NodeId>,
     /// The number of sessions to which the engine has given an id.
     opened: u64,
@@ -69,12 +80,12 @@ pub(in crate::engine) struct Sessions {
 impl Sessions {
     /// The active session of `peer`.
     pub(in crate::engine) fn of(&self, peer: NodeId) -> Option<SessionId> {
-        self.by_peer.get(&peer).copied()
+        self.active.get(&peer).copied()
     }
 
     /// The connected peers with their active sessions, in the order of their ids.
     pub(in crate::engine) fn peers(&self) -> impl Iterator<Item = (NodeId, SessionId)> {
-        self.by_peer.iter().map(|(peer, session)| (*peer, *session))
+        self.active.iter().map(|(peer, session)| (*peer, *session))
     }
 
     pub(in crate::engine) fn len(&self) -> usize {
@@ -82,33 +93,38 @@ impl Sessions {
     }
 
     pub(in crate::engine) fn queued_max(&self) -> usize {
-        self.sessions.values().map(|session| session.queued).max().unwrap_or(0)
+        self.sessions.values().map(|session| session.queued_bytes).max().unwrap_or(0)
     }
 
     pub(in crate::engine) fn queued(&self, session: SessionId) -> usize {
-        self.sessions.get(&session).map_or(0, |session| session.queued)
+        self.sessions.get(&session).map_or(0, |session| session.queued_bytes)
     }
 
     /// Counts a frame that the driver is about to queue.
     pub(in crate::engine) fn queue(&mut self, session: SessionId, bytes: usize) {
         if let Some(session) = self.sessions.get_mut(&session) {
-            session.queued += bytes;
+            session.queued_bytes += bytes;
             session.bytes.sent += bytes as u64;
         }
     }
 
+    /// The driver has sent frames, and reports that `queued` bytes are left.
     pub(in crate::engine) fn drained(&mut self, session: SessionId, queued: usize) {
         if let Some(session) = self.sessions.get_mut(&session) {
-            session.queued = queued;
+            session.queued_bytes = queued;
         }
     }
 
+    /// When the session was last in use.
     pub(in crate::engine) fn used(&self, session: SessionId) -> Option<Instant> {
-        self.sessions.get(&session).and_then(|session| session.used)
+        self.sessions.get(&session).and_then(|session| session.last_used)
     }
 
     pub(in crate::engine) fn age(&self, session: SessionId, now: Instant) -> Duration {
-        self.sessions.get(&session).and_then(|session| session.since).map_or(Duration::ZERO, |since| now.since(since))
+        self.sessions
+            .get(&session)
+            .and_then(|session| session.active_since)
+            .map_or(Duration::ZERO, |since| now.since(since))
     }
 
     pub(in crate::engine) fn takes_hints(&self, session: SessionId) -> bool {
@@ -128,7 +144,7 @@ impl Sessions {
         self.sessions.get(&session).is_some_and(|session| session.route != Route::Circuit)
     }
 
-    /// Whether `peer` has a direct session that is not known to stall.
+    /// Whether a circuit can pass through the active session of `peer`: it is direct, and not known to stall.
     pub(in crate::engine) fn can_carry(&self, peer: NodeId) -> bool {
         self.of(peer).is_some_and(|session| self.is_direct(session)) && !self.avoided.contains(&peer)
     }
@@ -141,6 +157,7 @@ impl Sessions {
         self.avoided.contains(&peer) && self.all_of(peer).into_iter().all(|session| self.is_direct(session))
     }
 
+    /// Whether `peer` is on a circuit that no direct session should replace, because that would stall.
     pub(super) fn stays_on_circuit(&self, peer: NodeId) -> bool {
         self.avoided.contains(&peer) && self.of(peer).is_some_and(|session| !self.is_direct(session))
     }
@@ -184,15 +201,15 @@ impl Sessions {
     }
 
     pub(super) fn set_active(&mut self, peer: NodeId, id: SessionId, now: Instant) {
-        self.by_peer.insert(peer, id);
+        self.active.insert(peer, id);
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.since = Some(now);
-            session.used = Some(now);
+            session.active_since = Some(now);
+            session.last_used = Some(now);
         }
     }
 
     pub(super) fn clear_active(&mut self, peer: NodeId) {
-        let was_active = self.by_peer.remove(&peer).is_some();
+        let was_active = self.active.remove(&peer).is_some();
         assert!(was_active, "the protocols hear only once that a session has ended");
     }
 
@@ -207,7 +224,7 @@ impl Sessions {
 
     pub(super) fn note_use(&mut self, session: SessionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&session) {
-            session.used = Some(now);
+            session.last_used = Some(now);
         }
     }
 
@@ -228,12 +245,13 @@ impl Sessions {
         established.map(|(other, _)| *other).find(|other| *other != id && Some(*other) != active)
     }
 
-    /// Whether the session is so young that a new one counts as simultaneous with it.
+    /// Whether the session is so young that a second one means that both ends have dialed at the same time.
     pub(super) fn is_fresh(&self, session: SessionId, now: Instant) -> bool {
-        let since = self.sessions.get(&session).and_then(|session| session.since);
+        let since = self.sessions.get(&session).and_then(|session| session.active_since);
         since.is_some_and(|since| now.since(since) < COLLISION_WINDOW)
     }
 
+    /// Whether `node` has opened the session. It must be one of the two ends: the peer, or this node, `me`.
     pub(super) fn is_opened_by(&self, session: SessionId, node: NodeId, me: NodeId) -> bool {
         self.is_outbound(session) == (node == me)
     }

@@ -1,4 +1,11 @@
 //! Turns a local edit into changes of the loaded content. [`append`](super::append) then adds them to the log.
+//! The replica calls these methods in order:
+//!
+//! 1. `answer_to_retry` recognises a request that the document already holds, which skips to the last step.
+//! 2. `check_edit` tests the preconditions.
+//! 3. `edit` creates the changes, and usually applies them to the content.
+//! 4. `check_own` validates each change before it is appended. `apply_later` then queues an unapplied one.
+//! 5. `answer_when_durable` releases the answer after the fsync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -29,8 +36,11 @@ pub(crate) struct Attribution<'a> {
     pub(crate) wall: Wall,
     pub(crate) editor: Option<&'a Editor>,
     pub(crate) key: Option<IdempotencyKey>,
+    /// Names the late edit that this one repeats, if it is a replay.
     pub(crate) replays: Option<&'a ReplayRecord>,
+    /// What the edit does to the document's deadline.
     pub(crate) renewal: Renewal,
+    /// The operations, if a job has computed them in advance.
     pub(crate) plan: Option<&'a Plan>,
 }
 
@@ -116,7 +126,8 @@ impl<D: Document> Documents<D> {
             && open.is_ready()
             && let Some(log) = &open.log
         {
-            open.unapplied.push((log.len() - 1, chunk));
+            let log_index = log.len() - 1;
+            open.unapplied.push((log_index, chunk));
         }
     }
 
@@ -148,9 +159,11 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Call after a delete. If the document is still live, a *correction* may have to repeat the delete: removing the
-    /// duplicates of a retried request is an edit, and can revive it. Lists and feeds read no content, so a correction
-    /// cannot wait for the next request.
+    /// Call after a delete. Queues a *correction* if the document is still live.
+    ///
+    /// A correction is an edit that undoes the double effect of a retried request. Like any edit, it beats a concurrent
+    /// delete, and the next correction must then repeat that delete. It cannot wait for a request to load the content,
+    /// because lists and feeds would show the document meanwhile.
     pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
         let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
         if let Some(id) = record.filter(|record| !record.deleted).map(|record| record.id.clone()) {
@@ -166,12 +179,12 @@ fn unchanged(heads: &[ChangeHash]) -> Edited {
 
 /// Checks the precondition, and then whether this kind of edit needs an existing document.
 fn may_edit(
-    state: Option<&DocumentRecord>,
+    record: Option<&DocumentRecord>,
     edit: &Edit,
     precondition: &Precondition,
     recreates: bool,
 ) -> Result<(), EditError> {
-    let current = state.filter(|record| !record.deleted).map(|record| etag(&record.heads));
+    let current = record.filter(|record| !record.deleted).map(|record| etag(&record.heads));
     let passes_if_match = precondition.if_match.as_ref().is_none_or(|wanted| etag_matches(wanted, current));
     let passes_if_none_match =
         precondition.if_none_match.as_ref().is_none_or(|unwanted| !etag_matches(unwanted, current));
@@ -179,7 +192,7 @@ fn may_edit(
         return Err(EditError::Precondition { current });
     }
 
-    match (edit, state) {
+    match (edit, record) {
         (Edit::Put(_), _) => Ok(()),
         (Edit::MergePatch(_) | Edit::Increment { .. }, _) if recreates => Ok(()),
         (_, Some(record)) if record.deleted => Err(EditError::Gone),

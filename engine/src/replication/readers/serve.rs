@@ -1,14 +1,15 @@
 //! The responding side of repair: sends changes in bounded windows.
 //!
-//! The responder is stateless between windows; the peer echoes a cursor. For documents, the cursor includes the missing
-//! ranges, so each log is scanned once. A response holds one window, one piece of a log and a [`LogScan`] in memory.
-//! Window and piece may each exceed `window_bytes` by one change.
+//! Each request gets one *window*, a page of changes, and a cursor if more are left. The peer repeats its request with
+//! that cursor, so the responder keeps no state between windows. There are two kinds of request:
 //!
-//! A peer asks either for a range of keys, and gets the rows as they are stored, or for documents, each with the heads
-//! that it holds. Each such document has up to two [stages](Stage): a scan finds the changes that the peer lacks, and
-//! then these are sent.
+//! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
+//! - For documents, the peer names the heads that it holds. Each document has up to two [stages](Stage). A [`LogScan`]
+//!   reads the log backwards, one *piece* with each load, to find the changes that the peer lacks. Then the responder
+//!   loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
 //!
-//! A *window* is one page of changes. A change's `order` is its index in the log.
+//! A response holds one window, one piece and the scan in memory. Window and piece may each exceed `window_bytes` by
+//! one change. A change's `order` is its index in the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -92,6 +93,7 @@ pub(crate) struct LoadedRows<'a> {
 /// The responses in progress.
 #[derive(Debug, Default)]
 pub(crate) struct RepairResponses {
+    /// Each response under a local number, which its loads carry. `request` is the number that the peer has chosen.
     in_flight: BTreeMap<u64, RepairResponse>,
     /// The sessions whose peers have asked for smaller windows.
     window_limits: BTreeMap<SessionId, usize>,
@@ -127,7 +129,7 @@ impl RepairResponse {
                     let asked = self.left.pop_front()?;
                     if let Some(record) = store.index().record(&asked.key) {
                         let log = open.log(&asked.key);
-                        self.current = begin(record, log, asked, store.faults());
+                        self.current = begin_document(record, log, asked, store.faults());
                     }
                 }
                 Some(CurrentDocument { key, stage: Stage::Scan(scan), .. }) => match scan.next_piece() {
@@ -288,31 +290,33 @@ impl RepairResponses {
     ) {
         let Some(response) = self.in_flight.get_mut(&number) else { return };
         match &mut response.current {
+            // Only a range request loads rows without a current document.
             None => {
                 self.finish_range(store, number, entries, complete);
                 return;
             }
             Some(CurrentDocument { stage: Stage::Scan(scan), .. }) => {
+                // The scan ends at the start of the log. If no previous piece had a missing change, this one has all.
                 let is_last_piece = complete && scan.next_piece().is_some_and(|(from, _)| from == 0);
-                let holds_all_missing = is_last_piece && scan.found_nothing();
+                let piece_has_all_missing = is_last_piece && scan.found_nothing();
                 sometimes!("piece too large", !complete);
                 if scan.read::<D>(entries, complete, response.window_bytes).is_err() {
                     return self.skip_unreadable(store, open, number, trimming, stats);
                 }
 
                 // Send these rows at once, instead of loading them again.
-                if holds_all_missing {
+                if piece_has_all_missing {
                     response.end_stage();
                     response.fill_window(entries);
                 }
             }
             Some(CurrentDocument { stage: Stage::Send(missing), .. }) => {
-                let before = missing.first();
+                let unsent_before = missing.first();
                 response.fill_window(entries);
 
                 // If the window had room and the rows have added nothing, the wanted ones are corrupt or gone.
                 let missing = response.current.as_ref().and_then(CurrentDocument::missing);
-                if !response.is_full && missing.and_then(MissingRanges::first) == before {
+                if !response.is_full && missing.and_then(MissingRanges::first) == unsent_before {
                     return self.skip_unreadable(store, open, number, trimming, stats);
                 }
                 response.is_full |= !complete;
@@ -352,8 +356,9 @@ impl RepairResponses {
         let Some(RepairResponse { session, request, window_bytes, .. }) = self.in_flight.remove(&number) else {
             return;
         };
-        // The load has counted keys instead of names. The allowance lets ordinary names take all rows that were read.
-        let (changes, taken) = by_document(store, entries, window_bytes + window_bytes / 2);
+        // The load's limit has counted the keys of the rows, but a window carries the names of their documents, which
+        // can be longer. With half a window of slack, all loaded rows fit unless the names are unusually long.
+        let (changes, taken) = group_by_document(store, entries, window_bytes + window_bytes / 2);
         let has_more = !complete || taken < entries.len();
         sometimes!("range cut", has_more);
 
@@ -399,22 +404,22 @@ impl CurrentDocument {
 
 /// Chooses the first stage for a document. `log` is the one in memory, if any. Returns `None` if the peer is up to
 /// date.
-fn begin(
+fn begin_document(
     record: DocumentRecord,
     log: Option<&Log>,
     asked: RequestedDocument,
     faults: Faults,
 ) -> Option<CurrentDocument> {
     let RequestedDocument { key, id, heads, missing } = asked;
-    let is_current = record.heads.iter().all(|head| heads.contains(head));
-    planted!(faults, AnyHeadServed if record.heads.iter().any(|head| heads.contains(head)), let is_current = true);
+    let peer_has_all = record.heads.iter().all(|head| heads.contains(head));
+    planted!(faults, AnyHeadServed if record.heads.iter().any(|head| heads.contains(head)), let peer_has_all = true);
 
     let stage = if let Some(missing) = missing
         && missing.is_valid(record.changes)
     {
         // An earlier window has found the missing changes.
         Stage::Send(missing)
-    } else if is_current {
+    } else if peer_has_all {
         return None;
     } else if heads.is_empty() {
         Stage::Send(MissingRanges::all(record.changes))
@@ -434,7 +439,7 @@ fn begin(
 }
 
 /// Groups the leading entries that fit `bytes_max`, at least one. Also returns their number.
-fn by_document(store: &Store, entries: &[(Bytes, Bytes)], bytes_max: usize) -> (Vec<DocumentChanges>, usize) {
+fn group_by_document(store: &Store, entries: &[(Bytes, Bytes)], bytes_max: usize) -> (Vec<DocumentChanges>, usize) {
     let mut grouped: Vec<DocumentChanges> = Vec::new();
     let mut last_key = None;
     let mut bytes = 0;

@@ -1,13 +1,17 @@
 //! Works through the queues of one document, until all that is left waits for storage or a job.
 //!
-//! There are three queues: *tasks*, which are maintenance such as a trim; incoming changes of peers; and *waiters*, the
-//! requests that need the document's value. A *job* is slow work that the driver runs on another thread.
+//! Each step takes the first of these that has work:
 //!
-//! A damaged document is *hidden* from clients. To *salvage* it is to rebuild its log from the intact rows.
+//! 1. *Maintenance*: the salvage of a damaged log, the removal of purged actors' changes, or a queued *task* such as a
+//!    trim. It runs once the document is *quiet*, with none of its writes, loads or jobs in flight.
+//! 2. An incoming change of a peer, or a *waiter*: a request that needs the document's content. The open document
+//!    chooses between these two queues.
 //!
-//! A document is *quiet* while none of its writes, loads or jobs is in flight. A *compaction* replaces its older
-//! changes in memory with a snapshot. A *correction* is an edit that undoes the double effect of a retried request. A
-//! *review* is an operator's request to release or drop quarantined changes.
+//! Clients queue edits and reads as waiters, and operators queue *reviews* of quarantined changes. The replica queues
+//! the other waiters for itself. A job may have *prepared* the slow part of a waiter's work.
+//!
+//! A damaged document is *hidden* from clients. A *correction* is an edit that undoes the double effect of a retried
+//! request.
 
 use super::Replica;
 use super::job::Work;
@@ -27,7 +31,8 @@ impl<D: Document> Replica<D> {
     pub(super) fn advance(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
         while self.step(key, now, stats) {}
 
-        // A compaction starts only when nothing else waits. It may need a load, and so further steps.
+        // A compaction replaces the older changes in memory with a snapshot. It starts only when nothing else waits,
+        // and may need a load, and so further steps.
         if let Some(update) = self.open.compact(&mut self.store, key) {
             self.run_job(key, Work::Update(update), stats);
         }
@@ -67,7 +72,8 @@ impl<D: Document> Replica<D> {
 
     /// Takes one step towards serving the first waiter. Returns false if the document is blocked.
     fn step_request(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
-        // A request waits for a damage report that may unhide its document, and for a pending replay.
+        // The request waits in two cases. A new state of the document's damage is being stored, which may unhide it.
+        // Or late edits of the document await their replay, so that the content still lacks them.
         let may_be_healed = self.index().is_hidden(&key) && self.recovery.healing.is_saving(&key);
         let (recovery, mut cx) = self.recovery();
         if may_be_healed || recovery.unplaced.holds_back(&mut cx, key, now) {
@@ -113,7 +119,8 @@ impl<D: Document> Replica<D> {
             }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Unplaced(number) => self.replay_unplaced(key, number, now, stats),
-            // A causal token may wait for a change that was replayed, and only the content records that.
+            // A replay repeats a late change under another actor, and only the content names the original. Copy those
+            // names out, for a later purge and for the causal tokens that wait for an original.
             Waiter::NoteReplays => {
                 self.open.note_replays(&key);
                 self.retained.flag_replays(&mut self.store, &self.open, key);
@@ -128,6 +135,7 @@ impl<D: Document> Replica<D> {
                 let replayed = Some(self.open.replayed_of_tombstone(&key));
                 self.open.append_task(&key, Task::Purge { sequence, replayed });
             }
+            // The scrub is a background check that compares the content with the stored log.
             Waiter::Scrub => {
                 let (recovery, mut cx) = self.recovery();
                 recovery.scrub.read(&mut cx, key, prepared.and_then(|prepared| prepared.into_scrubbed()));
@@ -225,7 +233,8 @@ impl<D: Document> Replica<D> {
         let Self { store, open, retained, recovery, leaf, .. } = self;
         let cx = &mut RecoveryContext { store, open, retained };
         match task {
-            // The log is loaded now. If it lacks a change that a causal token awaits, look for its replay.
+            // This task only serves to load the log. If a waiting causal token names a change that is not there, the
+            // change may have been replayed, so queue `Waiter::NoteReplays`.
             Task::Check => {
                 if let Some(durable_changes) = self.judge_awaited(key) {
                     self.open.want_replays(key, durable_changes);
@@ -252,6 +261,7 @@ impl<D: Document> Replica<D> {
         for task in self.open.take_tasks(&key) {
             match task {
                 Task::Rebuild(_) | Task::Forget { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => {
+                    // Tell the transfer or repair that waits for this task.
                     self.store.outbox.fail_part(task.ticket());
                 }
                 Task::CommitTrim => self.retained.abandon_trim(),
@@ -271,19 +281,19 @@ impl<D: Document> Replica<D> {
         self.fail_waiters(key, &EditError::Unreadable, &ReviewError::Unreadable);
     }
 
-    pub(super) fn fail_waiters(&mut self, key: DocKey, edit: &EditError, review: &ReviewError) {
+    pub(super) fn fail_waiters(&mut self, key: DocKey, edit_error: &EditError, review_error: &ReviewError) {
         for waiter in self.open.take_waiters(&key) {
-            self.fail_waiter(&waiter, edit, review);
+            self.fail_waiter(&waiter, edit_error, review_error);
         }
     }
 
     /// Answers an edit or a review with the given error, and a read as unreadable.
-    fn fail_waiter(&mut self, waiter: &Waiter, edit: &EditError, review: &ReviewError) {
+    fn fail_waiter(&mut self, waiter: &Waiter, edit_error: &EditError, review_error: &ReviewError) {
         let (recovery, mut cx) = self.recovery();
         match *waiter {
-            Waiter::Edit(QueuedEdit { id, .. }) => cx.store.outbox.event(Event::Edited(id, Err(edit.clone()))),
+            Waiter::Edit(QueuedEdit { id, .. }) => cx.store.outbox.event(Event::Edited(id, Err(edit_error.clone()))),
             Waiter::Read { id, .. } => cx.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable))),
-            Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
+            Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review_error.clone()))),
             Waiter::Unplaced(number) => recovery.unplaced.retry(&mut cx, number),
             Waiter::NoteReplays | Waiter::Correct | Waiter::Purge(_) => {}
             Waiter::Scrub => recovery.scrub.skip(),

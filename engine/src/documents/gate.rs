@@ -16,10 +16,13 @@
 //! **Equivocation** is the exception. Automerge cannot hold two changes with one (actor, seq). If several pass the
 //! rules above, the lowest hash wins, regardless of arrival order or trial results. The losers and their descendants
 //! are quarantined, even if already applied. Honest nodes never equivocate. Trial results are ignored because a replica
-//! may not have run the trial.
+//! may not have run the trial. A loser gets the reason [`Quarantine::SequenceGap`].
 //!
 //! Callers name a change by its *index*, which counts from the start of the full log. Inside a [`Log`], a change has a
 //! *position*: 0 is the genesis, and `i + 1` is the `i`th entry in memory. A change is *live* unless it is quarantined.
+//!
+//! For example, a cut after 100 changes keeps entries for 2 of them, and drops 98. The next change has index 100 and
+//! position 3.
 
 mod cut;
 mod deadlines;
@@ -88,6 +91,7 @@ struct LogEntry {
     /// An index into [`Log::authors`].
     author: u32,
     kind: ChangeKind,
+    /// What the change does to the document's deadline.
     effect: DeadlineEffect,
     /// The last position among it and its ancestors that has set or removed the deadline. Zero if none is known.
     decision: u32,
@@ -150,6 +154,7 @@ impl Log {
         let deps = self.positions(&header.deps);
         assert!(deps.len() == header.deps.len(), "change {} is pushed before its dependencies", header.hash);
 
+        // Of the valid changes with one actor and `seq`, only the one with the lowest hash stays live.
         let contends = self.check_rules(header, &deps).is_none();
         let rivals = if contends { self.rivals(header) } else { Vec::new() };
         let has_lost = self.loses_to_any(header, &rivals);
@@ -175,7 +180,7 @@ impl Log {
         self.record_seen_authors(&entry, &header.refers_to);
         self.append(entry, deps);
 
-        if has_lost { Vec::new() } else { self.demote(&rivals, Quarantine::SequenceGap) }
+        if has_lost { Vec::new() } else { self.quarantine_with_descendants(&rivals, Quarantine::SequenceGap) }
     }
 
     /// Updates [`LogAuthor::has_seen`] for an entry that is about to be appended.
@@ -220,7 +225,7 @@ impl Log {
     /// Quarantines a change and its descendants. Returns the newly affected indexes.
     pub fn quarantine(&mut self, index: usize, why: Quarantine) -> Vec<usize> {
         let Some(in_memory) = index.checked_sub(self.dropped) else { return Vec::new() };
-        self.demote(&[position_of(in_memory)], why)
+        self.quarantine_with_descendants(&[position_of(in_memory)], why)
     }
 
     /// The number of changes, including those before a cut but not the genesis.
@@ -306,9 +311,10 @@ impl Log {
     /// Approximate heap bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
+        const WORDS_PER_HASH: usize = 3;
         const ACTOR_ALLOCATION_BYTES: usize = 64;
         let positions = self.deps.capacity()
-            + 3 * self.by_hash.len()
+            + WORDS_PER_HASH * self.by_hash.len()
             + self.by_actor.capacity()
             + self.heads.capacity()
             + self.live_heads.capacity();
@@ -329,7 +335,9 @@ impl Log {
         self.entry_of(hash).is_some_and(|entry| entry.kind == ChangeKind::Delete)
     }
 
-    /// Whether this log has a change of `other`, even before its cut.
+    /// Whether this log has the change `hash` of the log `other`. True if `other` has no entry for it.
+    ///
+    /// A cut drops hashes, so this goes by the actor and sequence number.
     pub(crate) fn includes(&self, other: &Self, hash: &ChangeHash) -> bool {
         let Some(entry) = other.entry_of(hash) else { return true };
         other.authors.get(entry.author as usize).is_some_and(|author| self.greatest_seq(&author.actor) >= entry.seq)
@@ -406,15 +414,15 @@ impl Log {
         same.map(|(position, _)| position)
     }
 
-    /// Quarantines `losers` and their descendants. Returns the indexes of those that were live.
-    fn demote(&mut self, losers: &[u32], why: Quarantine) -> Vec<usize> {
-        let mut demoted = Vec::new();
-        if losers.is_empty() {
-            return demoted;
+    /// Quarantines the changes at `positions` and their descendants. Returns the indexes of those that were live.
+    fn quarantine_with_descendants(&mut self, positions: &[u32], why: Quarantine) -> Vec<usize> {
+        let mut affected = Vec::new();
+        if positions.is_empty() {
+            return affected;
         }
 
         for position in 1..position_of(self.entries.len()) {
-            let reason = if losers.contains(&position) {
+            let reason = if positions.contains(&position) {
                 why
             } else if self.is_any_quarantined(self.deps_at(position)) {
                 Quarantine::Ancestor
@@ -426,12 +434,12 @@ impl Log {
                 && entry.quarantined.is_none()
             {
                 entry.quarantined = Some(reason);
-                demoted.push(index + self.dropped);
+                affected.push(index + self.dropped);
             }
         }
 
         self.recompute_live_heads();
-        demoted
+        affected
     }
 
     fn recompute_live_heads(&mut self) {
@@ -591,8 +599,8 @@ impl Ancestry<'_> {
             return true;
         }
 
-        // A cut omits the edges between its changes. A change that is concurrent with the cut has passed this rule on
-        // the full log.
+        // A cut omits the edges between its changes, so all of them count as ancestors. That is too generous only for a
+        // change that is concurrent with the cut, and such a change has already passed this rule on the full log.
         let is_ancestor = |position: u32| position as usize <= self.log.kept || ancestors.has(position);
         (1..).zip(&self.log.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
     }

@@ -3,16 +3,20 @@
 //! The tree partitions a ring, as in El-Ansary et al., "Efficient Broadcast in Structured P2P Networks" (2003).
 //!
 //! 1. The sender splits its zone's ring of node ids into [spans]. Each other zone is one span.
-//! 2. It sends the changes to one member of each span, the *head*. It prefers its parent or child in the zone's tree, and
-//!    then a connected member, as long as they [respond](heads).
+//! 2. It sends the changes to one member of each span, the *head*. It prefers a *relative*, which is its parent or child
+//!    in the zone's tree, and then a connected member, as long as they [respond](heads).
 //! 3. The head splits the rest of its span and forwards the changes at once. They are durable at their author, so they
 //!    need not wait for the head's disk.
 //!
 //! Spans are id ranges, so nodes with different member lists still agree on which head covers a member. A span lies
-//! within its parent and excludes the sender, which rules out cycles. Repair delivers whatever times out.
+//! within the one that it was split from and excludes the sender, which rules out cycles.
+//! Repair delivers whatever times out.
 //!
-//! A *full mesh* is a cluster so small that all members keep sessions to each other. The head of a span is a server,
-//! and has nothing to do with the heads of a document.
+//! For example, node 0 of nodes 0 to 6 might send to 1 for the span 1-3, and to 4 for 4-6. Node 1 then forwards to 2
+//! and 3, and node 4 to 5 and 6. The head of a span is a server, and has nothing to do with the heads of a document.
+//!
+//! If a head has no session, the send waits in a queue while this node dials. After [`CONNECT_TIMEOUT`], it chooses a
+//! head again. A member has *failed as a head* if it has lately missed a dial or an acknowledgement.
 
 mod heads;
 mod spans;
@@ -79,7 +83,9 @@ pub(super) enum OutEvent {
 #[derive(Debug)]
 pub(super) struct Broadcast {
     pub(super) scope: Scope,
+    /// The number by which acknowledgements name this push.
     pub(super) seq: u64,
+    /// How many peers must store the changes before the client gets its answer.
     pub(super) acks_needed: usize,
     /// The zones to reach. `None` stands for all of them.
     pub(super) zones: Option<Vec<String>>,
@@ -99,6 +105,7 @@ pub(super) struct BroadcastTree {
 #[derive(Debug)]
 struct SharedContent {
     seq: u64,
+    /// Whether the recipients must acknowledge the push.
     ack: bool,
     changes: Vec<DocumentChanges>,
     bytes: usize,
@@ -130,7 +137,7 @@ impl BroadcastTree {
             InEvent::Held { peer, seq } => self.heads.on_held(peer, seq, now),
             InEvent::SessionOpened { peer, session } => {
                 for send in self.take_queued(peer) {
-                    self.send_relay(cx, peer, session, &send, now);
+                    self.send_to_head(cx, peer, session, &send, now);
                 }
             }
             InEvent::Timeout => self.on_timeout(cx, now),
@@ -152,6 +159,7 @@ impl BroadcastTree {
         ]
     }
 
+    /// Splits each zone that should get this node's changes into spans, and sends to their heads.
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
         let Broadcast { scope, seq, acks_needed, zones: only, changes } = broadcast;
         let whole_ring = Span { from: cx.node, to: cx.node };
@@ -181,12 +189,14 @@ impl BroadcastTree {
             } else if remote_fanout > 1 {
                 spans::evenly(cx, whole_ring, &zone, remote_fanout)
             } else {
+                // The push crosses to that zone once, and its head forwards it to any other members.
                 vec![Subspan { span: whole_ring, is_shared: members > 1, relative: None }]
             };
             self.send_to_spans(cx, &push, &zone, spans, now);
         }
     }
 
+    /// Passes a peer's changes on to the rest of `span`, whose head this node is.
     fn forward(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -228,7 +238,7 @@ impl BroadcastTree {
         // Without another candidate, retry the last head.
         let Some(head) = self.choose_head(cx, &send, now).or(send.tried.last().copied()) else { return };
         if let Some(session) = cx.sessions.of(head) {
-            self.send_relay(cx, head, session, &send, now);
+            self.send_to_head(cx, head, session, &send, now);
             return;
         }
 
@@ -290,7 +300,7 @@ impl BroadcastTree {
     }
 
     /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `Push`.
-    fn send_relay(
+    fn send_to_head(
         &mut self,
         cx: &mut Context<'_, impl Document>,
         head: NodeId,
@@ -305,7 +315,8 @@ impl BroadcastTree {
 
         let SharedContent { seq, ack, .. } = *send.push;
         let changes = send.push.changes.clone();
-        let frame = if send.to.is_shared {
+        let head_must_forward = send.to.is_shared;
+        let frame = if head_must_forward {
             let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
             // The frame may ask for an acknowledgement only to test whether the head responds.
             let is_probe = self.heads.probe(head, seq, round_trip, now);
@@ -320,6 +331,7 @@ impl BroadcastTree {
         }
     }
 
+    /// Retries or gives up the sends whose heads have not connected in time.
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return;

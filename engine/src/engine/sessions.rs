@@ -3,6 +3,10 @@
 //! The protocols send only on the *active* session. A second one to the same run of the peer may *stand by*, and takes
 //! over when the peer sends on it or the active one ends. The [`table`] holds the state of all sessions.
 //!
+//! After its handshake, a session passes through `on_opened`, which checks the peer and its cluster id, `establish`,
+//! which chooses between two sessions, and `activate`. It ends in `close_session` if the engine closes it, and otherwise
+//! in `on_closed`.
+//!
 //! A direct stream can connect and still carry no data. The driver notices that, and moves the pair to a circuit
 //! without giving up the direct session first:
 //!
@@ -39,7 +43,7 @@ use crate::wire::{BadFrame, Frame};
 /// Sessions opened this close together are simultaneous. Covers connecting and the handshake.
 const COLLISION_WINDOW: Duration = Duration::from_secs(7);
 /// How much longer the higher node id waits before it opens a standby circuit. Two at once would close each other.
-const CIRCUIT_COURTESY: Duration = Duration::from_secs(5);
+const HIGHER_ID_CIRCUIT_DELAY: Duration = Duration::from_secs(5);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT_CROWDED: Duration = Duration::from_secs(5);
@@ -66,7 +70,7 @@ impl<D: Document> Engine<D> {
         self.sessions.avoided.insert(peer);
 
         // A younger direct session would win against the circuit as a simultaneous one.
-        let age_min = COLLISION_WINDOW + if self.node < peer { Duration::ZERO } else { CIRCUIT_COURTESY };
+        let age_min = COLLISION_WINDOW + if self.node < peer { Duration::ZERO } else { HIGHER_ID_CIRCUIT_DELAY };
         if self.sessions.of(peer).is_some_and(|session| self.sessions.age(session, now) > age_min) {
             self.run_circuits(circuits::InEvent::Unreachable(peer), now);
         }
@@ -113,6 +117,7 @@ impl<D: Document> Engine<D> {
     pub fn keep_session(&mut self, peer: NodeId, now: Instant) {
         match self.sessions.of(peer) {
             Some(session) => self.sessions.note_use(session, now),
+            // Membership dials its neighbours anyway.
             None if self.membership.is_neighbour(&peer) => {}
             None => {
                 self.membership.call(peer, now);
@@ -128,7 +133,8 @@ impl<D: Document> Engine<D> {
         }
 
         if let Some(peer) = peer {
-            let has_best_route = self.sessions.of(peer).is_some_and(|active| self.better_addresses(active, peer) == 0);
+            let has_best_route =
+                self.sessions.of(peer).is_some_and(|active| self.count_better_addresses(active, peer) == 0);
             if has_best_route {
                 return;
             }
@@ -282,10 +288,16 @@ impl<D: Document> Engine<D> {
 
     /// Activates a session, unless the same boot of the peer already has one.
     ///
-    /// Between simultaneous sessions, a direct one wins, then the one opened by the lower node id. Otherwise the opener
-    /// decides, since only it knows why it reconnected: an outbound session replaces a worse route or closes, and an
-    /// inbound session stands by until its first frame. A circuit beside an avoided direct route stands by at both
-    /// ends.
+    /// Otherwise the first matching row applies. Two sessions *collide* if they are simultaneous and differ in their
+    /// [`CollisionRank`]. Without a collision the opener decides, since only it knows why it has connected again.
+    ///
+    /// | The new session | Result |
+    /// |---|---|
+    /// | loses a collision | It is closed. |
+    /// | was opened by the peer | It stands by until its first frame. |
+    /// | wins a collision, or has a better route | It replaces the old one. |
+    /// | is a circuit beside an avoided direct route | It stands by. |
+    /// | is any other | It is closed. |
     fn establish(&mut self, id: SessionId, peer: NodeId, now: Instant) {
         let Some(old) = self.sessions.of(peer).filter(|old| self.same_boot(*old, id)) else {
             self.activate(id, peer, now);
@@ -302,8 +314,8 @@ impl<D: Document> Engine<D> {
         }
 
         let is_outbound = self.sessions.is_outbound(id);
-        let is_better =
-            self.better_addresses(id, peer) < self.better_addresses(old, peer) && !self.sessions.stays_on_circuit(peer);
+        let is_better = self.count_better_addresses(id, peer) < self.count_better_addresses(old, peer)
+            && !self.sessions.stays_on_circuit(peer);
         let is_standby_circuit =
             self.sessions.avoided.contains(&peer) && self.sessions.is_direct(old) && !self.sessions.is_direct(id);
 
@@ -351,7 +363,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Counts the peer's addresses that rank above the session's route.
-    fn better_addresses(&self, id: SessionId, peer: NodeId) -> usize {
+    fn count_better_addresses(&self, id: SessionId, peer: NodeId) -> usize {
         let addresses = self.membership.record(&peer).map_or(&[][..], |record| &record.addresses);
         self.sessions.get(id).map_or(0, |session| session.route.better(addresses))
     }
@@ -482,6 +494,7 @@ impl<D: Document> Engine<D> {
         }
 
         let Some(peer) = self.accept_sender(id, now) else { return };
+        // Roots also travel on an otherwise unused session, so they must not keep it from becoming idle.
         if !matches!(frame, Frame::Roots(_)) {
             self.sessions.note_use(id, now);
         }

@@ -30,6 +30,7 @@ pub const ACTIONS_MAX: usize = 4 * MEMBERS_MAX;
 /// A [`TimerKind`] with its subject: a member, or the sequence number of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
+    /// Start the next probe.
     Probe,
     /// The direct phase of a probe times out.
     ProbeDirect(u32),
@@ -37,13 +38,21 @@ pub(super) enum Timer {
     ProbeEnd(u32),
     /// A probe that this node makes for another times out.
     Delegated(u32),
+    /// A suspect member's time to refute ends.
     Suspicion(NodeId),
+    /// Send queued updates.
     Gossip,
+    /// Dial a member.
     Connect(NodeId),
+    /// Dial the seed addresses.
     Seeds,
+    /// Ping the next suspect or failed member.
     Failed,
+    /// Select the neighbours with which to keep sessions.
     Mesh,
+    /// Drop a member that has failed or left from the table.
     Reap(NodeId),
+    /// Stop announcing a graceful leave.
     Leave,
 }
 
@@ -76,7 +85,7 @@ pub struct Stats {
     pub syncs: u64,
     /// Messages dropped as invalid.
     pub invalid: u64,
-    /// Claims that their subject repudiated.
+    /// Reports about a member that were rejected as implausible, or that the member itself denied.
     pub disowned: u64,
     /// Records dropped because the table was full.
     pub table_full: u64,
@@ -140,6 +149,7 @@ impl Core {
         self.evicted.remove(node);
     }
 
+    /// Queues an action for the engine.
     pub(super) fn act(&mut self, action: Action) {
         if self.actions.len() < ACTIONS_MAX {
             self.actions.push_back(action);
@@ -176,6 +186,7 @@ impl Core {
         self.table.view().wrapping_add(self.me.hash())
     }
 
+    /// [`Self::view_hash`] as messages carry it.
     pub(super) fn view(&self) -> [u8; 8] {
         self.view_hash().to_le_bytes()
     }
@@ -190,7 +201,7 @@ impl Core {
         buckets
     }
 
-    /// What this node tells others about `node`. Returns `None` for an unknown, evicted or unconfirmed member.
+    /// What this node tells others about `node`. Returns `None` for an unknown, evicted or restored member.
     pub(super) fn update_of(&self, node: &NodeId, detail: Detail, now: Instant) -> Option<Update> {
         // A peer unaware of the eviction would forward this, and the evicted node would refute it endlessly.
         if self.evicted().contains(node) {

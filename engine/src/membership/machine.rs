@@ -11,9 +11,11 @@
 //! | restored | known only from this node's previous run |
 //! | listed, reaped | in the member table; dropped from it, some time after failing or leaving |
 //! | stranger | a connected peer that is not in the table |
+//! | accuser | the member that has reported a suspicion, a failure or a forced leave |
 //! | standing | the status that an update reports, with its accuser |
 //! | incarnation | the version of a record, which its member raises to refute a suspicion |
 //! | departures | what this node remembers of members that are gone; a *missing* one is still expected |
+//! | view | the hash of a member table; if two differ, the nodes *sync* the differing parts, or *buckets* |
 //! | contest | a probe that verifies another node's report of a failure |
 
 mod accuse;
@@ -49,6 +51,8 @@ use crate::sometimes;
 use crate::time::{Instant, Wall};
 
 const TIMERS_PER_CALL_MAX: usize = 65_536;
+/// The sequence number of a ping that belongs to no probe.
+const UNAWAITED_SEQ: u32 = u32::MAX;
 /// A shorter session counts as a failed attempt, so that incompatible peers back off.
 const SHORT_SESSION: Duration = Duration::from_secs(5);
 
@@ -137,6 +141,7 @@ impl Membership {
             self.update_departures(&node, now, now);
         }
 
+        // Reconnect at once, but only to as many members as a full mesh has.
         if status != Status::Left && self.core.table.live() < self.core.config.full_mesh {
             let spread = self.core.jitter(self.core.config.connect_retry_min);
             self.core.timers.arm(Timer::Connect(node), now + spread);
@@ -191,10 +196,10 @@ impl Membership {
             Message::SyncDigest { record, answer, buckets } => {
                 self.on_digest(from, record, answer, &buckets, now);
             }
-            Message::Sync { mask, answer, updates } => {
+            Message::Sync { mask: differing_buckets, answer: wants_answer, updates } => {
                 self.apply_all(from, updates, now);
-                if answer {
-                    self.send_table(from, mask, false, now);
+                if wants_answer {
+                    self.send_table(from, differing_buckets, false, now);
                 }
             }
             Message::Leave { boot, incarnation, retired } => {
@@ -227,6 +232,7 @@ impl Membership {
             link.opened_at = Some(now);
             link.route = route;
             link.refused = false;
+            // A request to refute a version holds only for the stream that carried it.
             link.challenged = None;
             link.upgrade_failures = 0;
         } else {
@@ -236,8 +242,8 @@ impl Membership {
 
         if self.core.is_running() {
             // Both ends send a digest of their member table. Only one asks for the differences, so they sync once.
-            let answer = self.core.me.record.node < peer;
-            self.send_digest(peer, answer, now);
+            let asks_for_differences = self.core.me.record.node < peer;
+            self.send_digest(peer, asks_for_differences, now);
             self.with_prober(|prober, cx| prober.probe_by_stream(cx, peer, now));
         }
     }
@@ -280,7 +286,7 @@ impl Membership {
     /// Reports a failed [`Action::Connect`].
     pub fn on_connect_failed(&mut self, address: &Address, why: Closed, now: Instant) {
         if let Some(node) = self.dialer.on_connect_failed(&mut self.core, &mut self.mesh, address, why, now) {
-            self.run_prober(now, |prober, cx| prober.on_refused(cx, node, now));
+            self.with_prober_then_accuse(now, |prober, cx| prober.on_refused(cx, node, now));
         }
     }
 
@@ -300,8 +306,12 @@ impl Membership {
             };
             match timer {
                 Timer::Probe => self.with_prober(|prober, cx| prober.on_probe_due(cx, now)),
-                Timer::ProbeDirect(seq) => self.run_prober(now, |prober, cx| prober.on_direct_timeout(cx, seq, now)),
-                Timer::ProbeEnd(seq) => self.run_prober(now, |prober, cx| prober.on_indirect_timeout(cx, seq, now)),
+                Timer::ProbeDirect(seq) => {
+                    self.with_prober_then_accuse(now, |prober, cx| prober.on_direct_timeout(cx, seq, now))
+                }
+                Timer::ProbeEnd(seq) => {
+                    self.with_prober_then_accuse(now, |prober, cx| prober.on_indirect_timeout(cx, seq, now))
+                }
                 Timer::Delegated(seq) => self.with_prober(|prober, cx| prober.on_delegated_missed(cx, seq)),
                 Timer::Suspicion(node) => self.on_suspicion_timeout(node, now),
                 Timer::Gossip => self.on_gossip_due(now),
@@ -326,8 +336,8 @@ impl Membership {
         self.core.poll_action()
     }
 
-    /// Leaves gracefully; `retire` also leaves the expected members. [`Action::LeftDone`] follows within
-    /// [`Config::leave_timeout`].
+    /// Leaves gracefully; with `retire`, the cluster does not expect this node back.
+    /// [`Action::LeftDone`] follows within [`Config::leave_timeout`].
     pub fn leave(&mut self, retire: bool, now: Instant) {
         if self.core.phase != Phase::Running {
             return;
@@ -393,6 +403,7 @@ impl Membership {
 
         let state = MemberState { status: Status::Left, retired: true, ..entry.state() };
         let accuser = Some(self.core.me.record.node);
+        // The new status comes from `state`. The standing only adds the accuser.
         self.install(state, Standing { accuser, ..Standing::ALIVE }, now);
         Ok(())
     }
@@ -553,17 +564,17 @@ impl Membership {
     pub(crate) fn ping_if_silent(&mut self, node: NodeId, now: Instant) {
         let is_silent = |seen: Instant| now.since(seen) >= self.core.config.gossip_interval;
         if self.member(&node).is_some_and(|member| member.last_seen.is_none_or(is_silent)) {
-            let ping = Message::Ping { seq: u32::MAX, view: self.core.view(), updates: Vec::new() };
+            let ping = Message::Ping { seq: UNAWAITED_SEQ, view: self.core.view(), updates: Vec::new() };
             self.core.send(node, Via::Stream, ping);
         }
     }
 
-    /// The next member whose datagram address was rotated after repeated losses.
+    /// The next member that has left so many datagrams unanswered that this node now tries another of its addresses.
     pub fn poll_unanswered(&mut self) -> Option<NodeId> {
         self.prober.poll_unanswered()
     }
 
-    /// How often a member's datagram address was rotated.
+    /// How often this node has moved on to a member's next address for datagrams.
     #[must_use]
     pub fn datagram_turn(&self, node: &NodeId) -> usize {
         self.core.table.get(node).map_or(0, |entry| usize::from(entry.link().datagram_turn))
@@ -581,7 +592,7 @@ impl Membership {
 
     /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
     pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
-        // The loop counts the missing members that are still listed.
+        // Start with the expected members that the table no longer lists. The loop adds those that it does.
         let reaped = self.departures.missing().filter(|missing| self.core.table.get(&missing.record.node).is_none());
         let mut expected = reaped.count();
         let mut agreeing_peers = 0_usize;
@@ -642,8 +653,12 @@ impl Membership {
         call(prober, &mut ProbeContext { core, mesh, dialer, gossip, health, clock })
     }
 
-    /// Like [`Self::with_prober`], and acts on a failed probe.
-    fn run_prober(&mut self, now: Instant, call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> Option<Finding>) {
+    /// Like [`Self::with_prober`], but suspects or fails a member whose probe has gone unanswered.
+    fn with_prober_then_accuse(
+        &mut self,
+        now: Instant,
+        call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> Option<Finding>,
+    ) {
         match self.with_prober(call) {
             Some(Finding::Unanswered { node, refused }) => self.suspect(node, refused, now),
             Some(Finding::ContestLost { node, standing }) => self.fail(node, &standing, now),

@@ -1,6 +1,8 @@
-//! Remembers the members that were recently dropped from the table.
+//! Keeps gossip from bringing back members that were recently dropped from the table.
 //!
-//! A restarted peer resets its retention timers, so it may gossip members that were reaped here.
+//! A node drops, or *reaps*, a member some time after it has failed or left. A peer that restarts begins that wait
+//! again, and so may still gossip the member. This list tells such old news from a member that has really returned,
+//! which has a higher version.
 
 use std::collections::VecDeque;
 

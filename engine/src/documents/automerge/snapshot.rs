@@ -2,16 +2,19 @@
 //!
 //! The *cut* is the point in the history up to which a snapshot reaches. A full state has two trees: the *merged* tree
 //! holds what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads.
-//! A *stamp* says what a change has seen.
+//!
+//! # Format
 //!
 //! A snapshot is a chain of Automerge changes that rebuild the plain tree, so earlier releases can load it as a base.
-//! The last change is empty, and its message holds the rest of the state.
+//! The last change is empty, and its message holds the [`ExtraState`], which includes the merged tree.
+//!
+//! # What is dropped
 //!
 //! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value
 //! is dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
 //!
-//! A *life* is one creation of the document, with its own top-level map. A *tally* holds the increments of a number.
-//! *Copies* map the plain tree's values to the merged ones, and *receipts* remember idempotency keys.
+//! For example, A deletes the object `address` before the cut. If a later change of B has not seen that delete, it may
+//! write to `address.city`, so the snapshot keeps the object. Otherwise [`Pruning`] leaves it out.
 //!
 //! These terms come from [`tree`](super::tree):
 //!
@@ -20,9 +23,6 @@
 //! | position | a point in a list, which follows the one that its author saw before it |
 //! | marker | the position to which a move has taken an element |
 //! | cover | to overwrite a value together with the writes inside it that the author had seen |
-//! | stranded | of a write: inside an overwritten value, but not covered |
-//! | united | of concurrent values: read as one |
-//! | repeat | an increment that another attempt of the same request has made too |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,12 +55,16 @@ const UNPACKED_BYTES_MAX: usize = 256 << 20;
 /// The part of a state that Automerge changes cannot express.
 #[derive(Serialize, Deserialize)]
 struct ExtraState {
+    /// What the changes at the cut have seen.
     stamps: Stamps,
     merged: Pruned,
     /// Texts are left out of `merged` if the plain tree has them.
     shared_texts: Vec<Id>,
+    /// Maps the values and positions of the plain tree to the merged ones.
     copies: Copies,
+    /// The remembered idempotency keys.
     receipts: Receipts,
+    /// The late edits that the document has replayed, by their author.
     replayed: BTreeMap<Author, Replayed>,
     /// The state began at a base of an earlier release, which drops the notes that say what authors meant.
     may_lack_notes: bool,
@@ -95,7 +99,7 @@ pub(super) fn encode(state: &FullState, later: &[&HeldChange]) -> Option<Bytes> 
     let extra =
         ExtraState { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes: state.may_lack_notes };
     let message = format!("{STATE_PREFIX}{}", pack(&extra));
-    Some(changes(&plain.ops(), history.last_op(), &message).concat().into())
+    Some(encode_chain(&plain.ops(), history.last_op(), &message).concat().into())
 }
 
 /// The merged values and positions that an earlier release can still write to, because the plain tree shows them.
@@ -108,7 +112,10 @@ fn writable_by_earlier_releases(plain: &Pruned, copies: &Copies, is_settled: &dy
 /// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
 pub(super) fn plain_changes(state: &FullState, later: &[&HeldChange]) -> Option<Vec<Change>> {
     let plain = Pruning::plain(&state.plain, &settled(&state.history, later)?);
-    changes(&plain.ops(), state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
+    encode_chain(&plain.ops(), state.history.last_op(), "")
+        .iter()
+        .map(|chunk| Change::try_from(&chunk[..]).ok())
+        .collect()
 }
 
 /// Returns the test of whether all `later` changes have seen an operation.
@@ -207,14 +214,14 @@ fn packed_extra_state(change: &[u8]) -> Option<&str> {
     std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(STATE_PREFIX)
 }
 
-/// The top-level maps of all lives that the stamps name.
+/// The top-level maps that the stamps name. Each creation of the document, or *life*, has its own.
 fn roots(stamps: &Stamps) -> BTreeSet<Id> {
     stamps.iter().flat_map(|(_, stamp)| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
 }
 
 /// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`
 /// and carry the message.
-fn changes(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
+fn encode_chain(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
     let mut chain = Chain::default();
     let runs = ops.chunk_by(|op, next| op.id.plus(1) == Some(next.id));
     for run in runs.flat_map(|run| run.chunks(usize::try_from(CHANGE_OPS_MAX).unwrap_or(usize::MAX))) {
@@ -222,7 +229,8 @@ fn changes(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
     }
 
     if ops.last().map_or(0, |op| op.id.counter) < last_op {
-        // `last_op` exceeds 1 here, since a sole operation is live.
+        // The latest operations were dropped, so two fillers end at `last_op`. There is room for both: a document's only
+        // operation is never dropped.
         let first = Id { counter: last_op.saturating_sub(1).max(1), ..Id::ROOT };
         chain.push(&FILLER, first, &filler(first), "");
     }
@@ -306,16 +314,16 @@ impl Pruning<'_> {
 
     /// Keeps what is needed inside a container, at all levels.
     ///
-    /// With `keeps_all`, the container is overwritten by an unsettled operation, which may have covered writes that
-    /// a later change still sees as conflicts.
-    fn keep_contents(&mut self, container: Id, keeps_all: bool) {
+    /// `is_in_unsettled_removal` says that an unsettled operation has overwritten this container or one around it. All
+    /// contents then stay, because a later change may still see them as conflicts.
+    fn keep_contents(&mut self, container: Id, is_in_unsettled_removal: bool) {
         for (id, node) in self.tree.children(container).filter_map(|id| Some((id, self.tree.node(id)?))) {
             let is_unsettled = node.overwritten_by.iter().any(|by| !(self.is_settled)(by.id));
-            let is_needed = node.is_live() || is_unsettled || keeps_all || self.pinned.contains(&id);
+            let is_needed = node.is_live() || is_unsettled || is_in_unsettled_removal || self.pinned.contains(&id);
             // A removed value also stays while it holds a concurrent write, which reads list as a conflict.
             if is_needed || self.tree.stranded_in(id, &|_| false).is_some() {
                 self.keep(id, node);
-                self.keep_contents(id, keeps_all || is_unsettled);
+                self.keep_contents(id, is_in_unsettled_removal || is_unsettled);
             }
         }
         self.keep_positions(container);
@@ -329,6 +337,7 @@ impl Pruning<'_> {
         self.kept.nodes.insert(id, node);
     }
 
+    /// Forgets what is no longer needed about single increments of a counter. Its value stays the same.
     fn prune_tally(&self, counter: Id, tally: &mut IncrementTally) {
         // A write that covers one settled increment covers all of them, so two stand for the rest: the latest by an
         // earlier release, and the latest by this one.
@@ -336,7 +345,8 @@ impl Pruning<'_> {
         let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
         tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
 
-        // A repeat on this very counter never counts, so it can leave the sum for good.
+        // A retried request can increment twice, and reads subtract the repeat. If the original went to this same
+        // counter, they always will, so subtract it for good.
         let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
             (self.is_settled)(*attempt) && originals.contains(&counter)
         };
@@ -351,10 +361,11 @@ impl Pruning<'_> {
         let mut kept: Vec<(Id, Position)> = Vec::new();
         for (id, position) in self.tree.sequence(list).into_iter().rev() {
             let shows_element = self.has_kept_value(position) || self.is_needed_marker(position, list);
-            // A concurrent insertion passes greater ids until it meets a lower one, which may be this one.
-            let bounds_unsettled =
+            // A concurrent insertion finds its place by skipping positions with greater ids. An unsettled position and
+            // the one before it can decide where it stops, so they stay even if they are empty.
+            let orders_later_insertions =
                 !(self.is_settled)(id) || kept.last().is_some_and(|(next, _)| !(self.is_settled)(*next));
-            if shows_element || bounds_unsettled || self.pinned.contains(&id) {
+            if shows_element || orders_later_insertions || self.pinned.contains(&id) {
                 kept.push((id, Position { values: Vec::new(), ..position.clone() }));
             }
         }
@@ -381,7 +392,8 @@ impl Pruning<'_> {
             return false;
         }
 
-        // The element of a marker can be in a united list that is not pruned yet.
+        // Concurrent lists can read as one, so the moved element may be in another list. The walk may not have reached
+        // that list yet, so its elements count as kept.
         let mut insertions = position.moves.iter().filter_map(|id| self.tree.position(*id));
         insertions.any(|insertion| self.has_kept_value(insertion) || insertion.list != list)
     }

@@ -93,6 +93,7 @@ impl Pulls {
         })
     }
 
+    /// The pull that waits for the answer to this request.
     pub(super) fn awaiting(&mut self, peer: NodeId, request: u32) -> Option<&mut Pull> {
         self.pulls.iter_mut().find(|pull| pull.peer == peer && pull.awaits(request))
     }
@@ -142,6 +143,8 @@ impl Pulls {
 
         // The peer's heads are not known, so their list is empty.
         let mut documents = documents.map(|id| (id.clone(), Vec::new()));
+
+        // A pull is created with one task, so the first document forms it.
         let first = PullTask::documents(documents.next().into_iter().collect());
         let mut pull = Pull::new(peer, session, scope.clone(), Purpose::Check(check), first, now);
         pull.add_documents(documents.collect());
@@ -217,7 +220,7 @@ impl Pulls {
         cx.replica.receive(peer, Origin::Repair, changes, Some(ticket), now, cx.stats);
     }
 
-    /// The replica has finished with the window that has this ticket.
+    /// The replica has finished with the window that has this ticket. `complete` says that it has stored all changes.
     pub(super) fn on_delivered(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -268,8 +271,9 @@ impl Pulls {
         expired
     }
 
-    /// Sends all requests that have room, and removes the pulls that are done. A pull that has fetched what its hints
-    /// named goes on if it `needs_comparison`.
+    /// Sends all requests that have room. Removes and returns the pulls that are done.
+    ///
+    /// Once a pull has fetched what its hints named, `needs_comparison` decides whether it goes on to compare digests.
     pub(super) fn drive(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -284,7 +288,8 @@ impl Pulls {
                 && let Some(hinted) = pull.hinted.take()
                 && needs_comparison(pull, hinted)
             {
-                pull.add(PullTask::Compare(Vec::new()));
+                let root_prefix = Vec::new();
+                pull.add(PullTask::Compare(root_prefix));
                 self.send_requests(cx, index, now);
             }
         }
@@ -301,6 +306,7 @@ impl Pulls {
             // A paced pull can take hours, so only another paced pull leaves documents to it.
             let is_rival = |pull: &Pull| !pull.is_stalled(now) && (is_paced || !self.is_paced(cx, pull));
             if self.leave_documents_to_rivals(&mut task, is_rival) {
+                // The end of this pull no longer proves that this node holds all that the peer has.
                 self.pulls[index].is_complete = false;
             }
 
@@ -343,7 +349,8 @@ impl Pulls {
     }
 
     /// How many windows the pull may await at once: what the peer can serve and this node can queue, minus those of the
-    /// session's other pulls. It assumes equal limits on both nodes.
+    /// session's other pulls. It assumes equal limits on both nodes. A pull always gets the [`FETCHES_FIRST`] windows
+    /// with which it starts.
     fn windows_max(&self, cx: &Context<'_, impl Document>, index: usize) -> usize {
         let limits = &cx.config.limits;
         let fitting = limits.incoming_bytes.min(limits.persist_bytes) / limits.window_bytes.max(1) / QUEUE_SHARE;

@@ -5,6 +5,10 @@
 //! - A node announces its purges, and each receiver passes on those that are new to it.
 //! - Every report of stability rounds carries a digest of the sender's purged actors. A receiver with a different
 //!   digest asks for those that it lacks, page by page. This makes up for lost announcements.
+//!
+//! The second way is a *comparison*. [`compare_purged`] begins it, and the last [`Purges::handle_page`] ends it.
+//! Meanwhile, the replica refuses the peer's new documents if their names exist here: the peer may have purged such a
+//! document and created it again, and the two must not merge.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +28,9 @@ pub(super) struct Purges {
 /// Purged actors and documents that peers have yet to hear of.
 #[derive(Debug, Default)]
 struct Announcement {
+    /// The purged actors.
     ranges: Vec<ActorRange>,
+    /// The documents that the receiver should check for those actors.
     documents: Vec<DocKey>,
 }
 
@@ -37,9 +43,9 @@ impl Purges {
         ranges: Vec<ActorRange>,
         documents: Vec<DocKey>,
     ) {
-        let known = self.announcements.entry((to, scope)).or_default();
-        known.ranges.extend(ranges);
-        known.documents.extend(documents);
+        let queued = self.announcements.entry((to, scope)).or_default();
+        queued.ranges.extend(ranges);
+        queued.documents.extend(documents);
     }
 
     /// Sends the queued purges, in messages of a bounded size.
@@ -63,11 +69,11 @@ impl Purges {
         ranges: &[ActorRange],
         documents: Vec<DocKey>,
     ) {
-        let news = cx.replica.learn_purged(&scope, ranges, &documents);
-        if !news.is_empty() {
-            // In a full mesh, every peer already has the list.
+        let new_ranges = cx.replica.learn_purged(&scope, ranges, &documents);
+        if !new_ranges.is_empty() {
+            // In a full mesh, the node that purged has named the documents to every peer itself.
             let documents = if cx.membership.is_full_mesh() { Vec::new() } else { documents };
-            self.announce(None, scope, news, documents);
+            self.announce(None, scope, new_ranges, documents);
         }
     }
 
@@ -83,9 +89,10 @@ impl Purges {
         let (peer, _) = from;
         self.handle_purged(cx, scope.clone(), ranges, Vec::new());
 
-        let was_asked = cx.replica.end_comparing_purged(scope, peer);
-        if was_asked && next.is_some() {
-            want_purged(cx, from, scope, next);
+        // Each page ends the comparison, and the request for the next one resumes it.
+        let was_comparing = cx.replica.end_comparing_purged(scope, peer);
+        if was_comparing && next.is_some() {
+            request_page(cx, from, scope, next);
         }
     }
 }
@@ -96,13 +103,14 @@ pub(super) fn compare_purged(cx: &mut Context<'_, impl Document>, from: PeerSess
     let may_lack_some =
         digest != 0 && cx.replica.scope_state(scope).is_some_and(|state| state.purged().digest() != digest);
     if may_lack_some {
-        want_purged(cx, from, scope, None);
+        request_page(cx, from, scope, None);
     } else {
         cx.replica.end_comparing_purged(scope, peer);
     }
 }
 
-fn want_purged(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, after: Option<u128>) {
+/// Asks for the peer's purged actors beyond the cursor `after`. The request carries digests of the local ones.
+fn request_page(cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, after: Option<u128>) {
     let is_connected = |peer| cx.sessions.of(peer).is_some();
     let Some(sums) = cx.replica.begin_comparing_purged(scope, from.0, is_connected) else { return };
     send_history(cx, &[from], scope, &HistoryMessage::WantPurged { sums, after });

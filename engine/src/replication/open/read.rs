@@ -1,6 +1,7 @@
 //! Answers reads from a document's *content*: the state in memory that results from applying its changes.
 //!
-//! Content can be ahead of the disk, so an answer waits until the document's pending writes are durable.
+//! Content can be ahead of the disk, so an answer waits until the document's pending writes are durable. Content is
+//! *unusable* if it is not loaded, or if reading it panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -21,7 +22,9 @@ use crate::sometimes;
 use crate::stats::Stats;
 
 impl<D: Document> Documents<D> {
-    /// Answers a client's read, as soon as all that it shows is durable. A job may have `prepared` the contents.
+    /// Answers a client's read, as soon as all that it shows is durable.
+    ///
+    /// `prepared` has the value and the conflicts, if a job has already read them.
     pub(crate) fn read(
         &mut self,
         store: &mut Store,
@@ -59,7 +62,8 @@ impl<D: Document> Documents<D> {
             return Err(ReadError::Gone { etag: summary.etag });
         }
 
-        // JSON that took a job to write is kept, so that storing it as the document's value takes no other job.
+        // A document is an object, so a string here is its JSON text, which a job has rendered. Keep the text, so that
+        // writing the stored value needs no second job.
         if let Some(Contents { value: Value::String(text), conflicts }) = &prepared {
             let rendered = Rendered { json: text.clone().into_bytes(), is_conflict_free: conflicts.is_empty() };
             open.rendered = Some(Box::new(rendered));
@@ -67,7 +71,7 @@ impl<D: Document> Documents<D> {
 
         let Contents { value, mut conflicts } = match prepared {
             Some(contents) => contents,
-            None => Self::read_contents(open, options, stats)?,
+            None => Self::read_value_and_conflicts(open, options, stats)?,
         };
         if !options.conflicts {
             conflicts.clear();
@@ -75,7 +79,7 @@ impl<D: Document> Documents<D> {
         Ok(DocumentView { summary, value, conflicts })
     }
 
-    fn read_contents(
+    fn read_value_and_conflicts(
         open: &mut OpenDocument<D>,
         options: ReadOptions,
         stats: &mut Stats,
@@ -90,7 +94,7 @@ impl<D: Document> Documents<D> {
         Ok(contents)
     }
 
-    /// The value, unless the document is absent or deleted. `None` if the content is unusable.
+    /// The document's value. `Some(None)` means that it is absent or deleted, and `None` that its content is unusable.
     pub(crate) fn value(&mut self, key: &DocKey) -> Option<Option<Value>> {
         let open = self.cache.get_mut(key)?;
         let exists = open.is_live();

@@ -2,10 +2,11 @@
 //!
 //! A change is quarantined if it fails the *gate* ([`judge`]), which checks its metadata, or its *trial*, which checks
 //! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the verdict.
-//! A change's *log index* counts from the start of the full log, so that of `stored[index]` is `trimmed + index`.
 //!
-//! A release reruns the gate, whose rules may have changed with an upgrade. A drop only *dismisses* a change: it sets
-//! `dropped` in the row, so that this node no longer reports the change.
+//! An operator can ask for two kinds of review:
+//!
+//! - A *release* reruns the gate, whose rules may have changed with an upgrade.
+//! - A *drop* deletes nothing. It sets `dropped` in the row, so that this node no longer reports the change.
 //!
 //! Neither alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one
 //! version reach the same verdict, so a release cannot override the gate.
@@ -15,6 +16,9 @@
 //!
 //! Meanwhile, the review is the first of the document's *waiters*, its queued requests. Its field `tried` carries the
 //! changes to report from the second step to the third.
+//!
+//! `stored` always holds the rows after the document's base, and `headers` their metadata in the same order. A *log
+//! index* also counts the trimmed changes, so that of `stored[index]` is `trimmed + index`.
 
 use super::Documents;
 use super::queue::Waiter;
@@ -61,17 +65,17 @@ impl<D: Document> Documents<D> {
         let Some(record) = &mut open.record else { return };
 
         // Change the verdicts in the rows, and derive the log from them again.
-        let start = log_at(before.genesis(), open.base.as_ref().map(|base| &base.snapshot));
-        let trimmed = start.len();
+        let base_log = log_at(before.genesis(), open.base.as_ref().map(|base| &base.snapshot));
+        let trimmed = base_log.len();
         let modified = match *review {
             Review::Release(selected) => {
                 sometimes!("judged again");
                 planted!(faults, ReleaseCutShort, let selected = selected.or(first_quarantined(stored, headers)));
-                release(start.clone(), stored, headers, selected, faults)
+                release(base_log.clone(), stored, headers, selected, faults)
             }
-            Review::Drop(selected) => dismiss(before, trimmed, stored, headers, selected).into_iter().collect(),
+            Review::Drop(selected) => mark_dropped(before, trimmed, stored, headers, selected).into_iter().collect(),
         };
-        let Some(log) = extend_log::<D>(start, stored, headers, faults) else { return };
+        let Some(log) = extend_log::<D>(base_log, stored, headers, faults) else { return };
 
         let reported = reported_changes(*review, before, &log, trimmed, headers);
         *tried = reported.iter().filter_map(|log_index| log.hash(*log_index).copied()).collect();
@@ -79,12 +83,13 @@ impl<D: Document> Documents<D> {
             return;
         }
 
-        // A released change may alter the value, and has yet to pass its trial.
+        // A released change may alter the value, so the document gets a new index position. The change has yet to pass
+        // its trial, so the verified part of the log must end before it.
         if let Some(first_released) = reported.into_iter().find(|log_index| log.quarantined(*log_index).is_none()) {
             record.sequence = store.next_sequence();
             record.verified = record.verified.min(u32::try_from(first_released).unwrap_or(u32::MAX));
         }
-        record.quarantined = count_undismissed(&log, trimmed, stored);
+        record.quarantined = count_undropped(&log, trimmed, stored);
         record.follow_live_heads(&log);
         planted!(faults, DropForgets if matches!(review, Review::Drop(_)), record.heads = log.live_heads());
 
@@ -109,7 +114,8 @@ impl<D: Document> Documents<D> {
             Some(Reviewed { change: *hash, quarantine: log.quarantined(index) })
         };
         let answer: Vec<Reviewed> = tried.iter().filter_map(outcome).collect();
-        if answer.is_empty() && review != Review::Release(None) {
+        let names_one_change = review != Review::Release(None);
+        if answer.is_empty() && names_one_change {
             store.outbox.event(Event::Reviewed(id, Err(ReviewError::NotQuarantined)));
             return;
         }
@@ -149,7 +155,7 @@ fn release(
             break;
         }
         let quarantine = match change.quarantine {
-            Some(noted) if noted == Quarantine::Ancestor || is_selected(&header.hash) => {
+            Some(old_verdict) if old_verdict == Quarantine::Ancestor || is_selected(&header.hash) => {
                 let judgement = judge(&log, header);
                 planted!(faults, ReleaseUnjudged, let judgement = Judgement::Admit);
                 match judgement {
@@ -157,13 +163,13 @@ fn release(
                     Judgement::Admit | Judgement::Known | Judgement::Orphan { .. } => None,
                 }
             }
-            noted => noted,
+            old_verdict => old_verdict,
         };
         log.push(header, quarantine);
         judged.push(quarantine);
     }
 
-    // Copy the verdicts to the rows. A dismissal ends if its change was selected, or has left the quarantine.
+    // Copy the verdicts to the rows. A drop is undone if its change was selected, or has left the quarantine.
     let mut modified = Vec::new();
     for (index, ((change, header), quarantine)) in stored.iter_mut().zip(headers).zip(judged).enumerate() {
         // Ask the final log, because a later change with the same actor and `seq` can put this one into quarantine.
@@ -180,7 +186,7 @@ fn release(
 /// Marks a quarantined change as dropped. Returns its index in `stored` if that has modified the row.
 ///
 /// The first stored change has the log index `trimmed`.
-fn dismiss(
+fn mark_dropped(
     log: &Log,
     trimmed: usize,
     stored: &mut [StoredChange],
@@ -214,8 +220,8 @@ fn reported_changes(review: Review, before: &Log, after: &Log, trimmed: usize, h
     reported
 }
 
-/// The number of quarantined changes that no operator has dismissed.
-fn count_undismissed(log: &Log, trimmed: usize, stored: &[StoredChange]) -> u32 {
+/// The number of quarantined changes that no operator has dropped.
+fn count_undropped(log: &Log, trimmed: usize, stored: &[StoredChange]) -> u32 {
     let changes = (trimmed..).zip(stored);
     let count = changes.filter(|(log_index, change)| log.quarantined(*log_index).is_some() && !change.dropped).count();
     u32::try_from(count).unwrap_or(u32::MAX)

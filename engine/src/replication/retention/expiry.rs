@@ -10,6 +10,8 @@
 //!
 //! `plan_sweep` starts a sweep, and `sweep` takes its steps while `is_sweeping`. The sweep drops nothing itself: it
 //! returns *tasks*, which purge or trim one document each.
+//!
+//! Here, history has *expired* once it is past its retention. The document itself need not have a deadline.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};
@@ -38,20 +40,22 @@ const MARKS_PER_RETENTION: u32 = 8;
 const MARKS_MAX: usize = 24;
 /// A trim reads the whole log, so it waits until it can drop one change in this many.
 const TRIM_SHARE: u32 = 5;
-/// A document that expires keeps its history for its time to live, but for at least this long.
-const EXPIRING_AGE_MIN: Duration = Duration::from_secs(60);
+/// A document with a time to live keeps its history for that time, but for at least this long.
+const AGE_MIN_WITH_TTL: Duration = Duration::from_secs(60);
 /// Such a document keeps at most this many versions beyond that time.
-const EXPIRING_VERSIONS: u32 = 10;
+const VERSIONS_WITH_TTL: u32 = 10;
 
 /// The rounds by which all members but the one with the lowest id delay their purges.
 const PURGE_DELAY_ROUNDS: u32 = 3;
 
 /// How much of one document's history stays.
 struct KeptHistory {
+    /// Younger changes stay.
     age: Duration,
+    /// This many latest changes stay at any age.
     versions: u32,
     /// A trim must drop more changes than this.
-    slack: u32,
+    trim_threshold: u32,
 }
 
 impl KeptHistory {
@@ -59,16 +63,16 @@ impl KeptHistory {
     /// pattern of `kept_whole`.
     fn new(record: &DocumentRecord, retention: &Retention, kept_whole: &BTreeSet<String>) -> Self {
         let collection = record.id.collection();
-        let usual = Self { age: retention.of(collection), versions: retention.versions, slack: 0 };
+        let usual = Self { age: retention.of(collection), versions: retention.versions, trim_threshold: 0 };
         let Some(deadline) = record.deadline() else { return usual };
-        let ttl = Duration::from_millis(deadline.ttl_ms).max(EXPIRING_AGE_MIN);
+        let ttl = Duration::from_millis(deadline.ttl_ms).max(AGE_MIN_WITH_TTL);
 
         // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
         let is_set_by_operator = usual.age == Duration::MAX || retention.collections.contains_key(collection);
         if ttl >= usual.age || is_set_by_operator || matches_any(kept_whole, collection) {
             return usual;
         }
-        Self { age: ttl, versions: retention.versions.min(EXPIRING_VERSIONS), slack: EXPIRING_VERSIONS }
+        Self { age: ttl, versions: retention.versions.min(VERSIONS_WITH_TTL), trim_threshold: VERSIONS_WITH_TTL }
     }
 }
 
@@ -104,20 +108,24 @@ impl Marks {
         let before_kept_versions = record.changes.saturating_sub(kept.versions.max(1));
         let target = self.changes_at(position, record).min(before_kept_versions);
 
-        // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
-        let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(self.attempts) };
-        if target.saturating_sub(self.tried) < backoff {
+        // After fruitless trims, wait for more changes to expire. If all have, no more will, so one is enough.
+        let have_all_expired = record.sequence <= position;
+        let newly_expired_min = if have_all_expired { 1 } else { 2_u32.saturating_pow(self.attempts) };
+        let newly_expired = target.saturating_sub(self.tried);
+        if newly_expired < newly_expired_min {
             return None;
         }
 
-        let stored = record.changes - record.base.changes;
-        let gain = target.saturating_sub(record.base.changes);
-        (gain > kept.slack.max(stored / TRIM_SHARE)).then_some(target)
+        let already_trimmed = record.base.changes;
+        let stored = record.changes - already_trimmed;
+        let gain = target.saturating_sub(already_trimmed);
+        (gain > kept.trim_threshold.max(stored / TRIM_SHARE)).then_some(target)
     }
 
-    /// Marks the record's state, unless the last mark is after the position `due`. Returns whether it did.
-    fn add(&mut self, record: &DocumentRecord, due: u64) -> bool {
-        if self.marks.last().is_some_and(|(last, _)| *last > due || *last == record.sequence) {
+    /// Marks the record's state, unless the last mark is newer than the position `one_interval_ago`. Returns
+    /// whether it did.
+    fn add(&mut self, record: &DocumentRecord, one_interval_ago: u64) -> bool {
+        if self.marks.last().is_some_and(|(last, _)| *last > one_interval_ago || *last == record.sequence) {
             return false;
         }
 
@@ -140,10 +148,11 @@ pub(super) struct Sweep {
     /// Where the search for expired changes continues. `None` once it has reached the end.
     trim_cursor: Option<Bound<DocKey>>,
     /// The index position up to which the previous round allowed purges.
-    stable_before: u64,
+    previous_stable: u64,
 }
 
 impl<D: Document> Retained<D> {
+    /// Sets the collections in which a time to live does not shorten the history.
     pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
         self.kept_whole = patterns;
     }
@@ -153,13 +162,13 @@ impl<D: Document> Retained<D> {
         let Self { retention: Some(retention), timeline, scopes, .. } = self else { return };
         let Some(state) = scopes.get_mut(scope) else { return };
         let stable = state.rounds.stable_everywhere();
-        let stable_before = std::mem::replace(&mut state.sweep.stable_before, stable).min(stable);
+        let previous_stable = std::mem::replace(&mut state.sweep.previous_stable, stable).min(stable);
 
         // The member with the lowest id purges and announces it. The rest wait, to avoid duplicate announcements.
         let me = store.author().node();
-        let is_first = state.rounds.first(me) == me;
-        let purgeable = if is_first { stable } else { stable_before };
-        let delay = if is_first { Duration::ZERO } else { retention.round() * PURGE_DELAY_ROUNDS };
+        let has_lowest_id = state.rounds.first(me) == me;
+        let purgeable = if has_lowest_id { stable } else { previous_stable };
+        let delay = if has_lowest_id { Duration::ZERO } else { retention.round() * PURGE_DELAY_ROUNDS };
 
         state.sweep.tombstones.clear();
         for collection in store.index().with_tombstones(scope) {
@@ -224,11 +233,13 @@ impl<D: Document> Retained<D> {
 
     /// Marks the next updated documents, if they have more changes than the versions that always stay.
     fn mark_changed(&mut self, store: &mut Store) {
-        let Self { retention: Some(retention), timeline, marks, marked, kept_whole, .. } = self else { return };
-        let mut changed = store.index().updated_after(*marked);
+        let Self { retention: Some(retention), timeline, marks, marked: marked_up_to, kept_whole, .. } = self else {
+            return;
+        };
+        let mut changed = store.index().updated_after(*marked_up_to);
         let mut writes = Vec::new();
         for (key, record) in changed.by_ref().take(ENTRIES_PER_STEP) {
-            *marked = record.sequence;
+            *marked_up_to = record.sequence;
             let kept = KeptHistory::new(&record, retention, kept_whole);
             // A replaced log gets a new position and is marked then.
             if record.changes - record.base.changes <= kept.versions || store.is_replacing(&key) {

@@ -1,11 +1,11 @@
 //! Applies a request to a flat document, and describes only the parts that it touches.
 //!
 //! [`edit`](crate::documents::automerge::edit) defines what a request means. This module gives the same result where
-//! nothing conflicts. It returns `None` for a move, and for every request that is invalid or unusual.
+//! nothing conflicts. It returns `None` for a move, and for every request that is invalid or that it does not
+//! implement, such as a JSON Patch that writes one value twice. The caller then builds the full state, which decides.
 //!
-//! That description is a *draft*. For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
+//! The description of the touched parts is a *draft*. For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
 //! `Object({"b": Array([Kept(0..1), Inserted(6)])})`. The `differ*` functions compute it for a PUT or merge patch.
-//! After `None`, the caller builds the full state, which decides.
 //!
 //! A JSON Patch or an increment starts from `Kept`, and expands the draft along each path. Removing index 1 of an array
 //! of three elements turns `[Kept(0..3)]` into `[Kept(0..1), Stored(1, Removed), Kept(2..3)]`.
@@ -45,12 +45,17 @@ pub(super) enum Draft<'a> {
 
 /// A part of an edited array. The numbers are indexes in the stored list.
 pub(super) enum Piece<'a> {
+    /// A run of unchanged elements.
     Kept(Range<usize>),
+    /// One existing element, and what becomes of it.
     Stored(usize, Draft<'a>),
+    /// A new element. Its origin decides whether an equal concurrent insertion counts as the same element.
     Inserted(&'a Value, ElementOrigin),
 }
 
 /// The draft of the top-level map. The caller checks the size of the result.
+///
+/// `receipt` stands for the request's idempotency key, if it has one.
 pub(super) fn of<'a>(root: Subtree<'_>, edit: &'a Edit, receipt: Option<&Receipt>) -> Option<Draft<'a>> {
     let mut draft = Draft::Kept;
     match edit {
@@ -74,7 +79,8 @@ pub(super) fn of<'a>(root: Subtree<'_>, edit: &'a Edit, receipt: Option<&Receipt
     Some(draft)
 }
 
-/// Like [`of`], for an edit that starts from an empty object.
+/// Like [`of`], for an edit that creates a deleted document again. `root` still has the old fields, but none of
+/// them is kept.
 pub(super) fn recreation<'a>(root: Subtree<'_>, edit: &'a Edit) -> Option<Draft<'a>> {
     let mut drafts: BTreeMap<Cow<'a, str>, Draft<'a>> = BTreeMap::new();
     let (value, body) = match edit {
@@ -82,26 +88,27 @@ pub(super) fn recreation<'a>(root: Subtree<'_>, edit: &'a Edit) -> Option<Draft<
         Edit::MergePatch(patch) => (patch, Body::MergePatch),
         Edit::Increment { pointer, by } => {
             let [key] = <[String; 1]>::try_from(pointer_tokens(pointer)?).ok()?;
-            drafts.insert(key.into(), Draft::Counter(sum(0, *by, false).ok()?));
-            return Some(without_others(root, drafts));
+            drafts.insert(key.into(), Draft::Counter(initial_total(*by)?));
+            return Some(remove_other_fields(root, drafts));
         }
         Edit::JsonPatch(_) | Edit::Delete => return None,
     };
     for (key, value) in value.as_object()?.iter().filter(|(_, value)| body == Body::Put || !value.is_null()) {
         drafts.insert(key.into(), written(value, body, 1)?);
     }
-    Some(without_others(root, drafts))
+    Some(remove_other_fields(root, drafts))
 }
 
 /// Completes the drafts of a map by removing every field that they do not name.
-fn without_others<'a>(map: Subtree<'_>, mut drafts: BTreeMap<Cow<'a, str>, Draft<'a>>) -> Draft<'a> {
+fn remove_other_fields<'a>(map: Subtree<'_>, mut drafts: BTreeMap<Cow<'a, str>, Draft<'a>>) -> Draft<'a> {
     for field in map.children() {
         drafts.entry(field.key().to_owned().into()).or_insert(Draft::Removed);
     }
     Draft::Object(drafts)
 }
 
-/// Compares a stored value with the requested one. `level` counts the containers around the value.
+/// Compares a stored value with the requested one. `level` counts the containers around the value, and `body`
+/// says whether it comes from a PUT or a merge patch.
 fn differ<'a>(stored: Subtree<'_>, value: &'a Value, body: Body, level: usize) -> Option<Draft<'a>> {
     match (stored.literal(), value) {
         (Literal::Map, Value::Object(fields)) => differ_fields(stored, fields, body, level),
@@ -140,7 +147,8 @@ fn differ_fields<'a>(map: Subtree<'_>, fields: &'a Map<String, Value>, body: Bod
 /// Compares a stored array with the requested one. The *source* of a requested element is the stored one that it keeps
 /// or replaces. A stored element that is no source is removed.
 fn differ_array<'a>(list: Subtree<'_>, values: &'a [Value], level: usize) -> Option<Draft<'a>> {
-    let Some(sources) = elements::sources(list, values)? else { return Some(Draft::Kept) };
+    let sources_if_changed = elements::sources(list, values)?;
+    let Some(sources) = sources_if_changed else { return Some(Draft::Kept) };
 
     let mut pieces = Vec::new();
     let mut removed = Vec::new();
@@ -177,6 +185,12 @@ fn differ_array<'a>(list: Subtree<'_>, values: &'a [Value], level: usize) -> Opt
     Some(Draft::Array(pieces))
 }
 
+/// The total of a counter that an increment creates, if it is within the range of counters.
+fn initial_total(by: i64) -> Option<i64> {
+    let is_counter = false;
+    sum(0, by, is_counter).ok()
+}
+
 /// The draft that writes `value` as a whole. Returns `None` if a document cannot hold it at this level.
 fn written(value: &Value, body: Body, level: usize) -> Option<Draft<'_>> {
     json::check_part(value, level).ok().map(|()| Draft::Written(body.written(value)))
@@ -189,8 +203,8 @@ impl<'a> Draft<'a> {
         let name = text("op")?;
         let path = pointer_tokens(text("path")?)?;
         let value = || operation.get("value").filter(|value| json::check_part(value, path.len()).is_ok());
-        let (token, above) = path.split_last()?;
-        let (parent, container) = self.descend(root, above)?;
+        let (token, parent_path) = path.split_last()?;
+        let (parent, container) = self.descend(root, parent_path)?;
 
         if let ("add", Self::Array(pieces)) = (name, &mut *parent) {
             let at = if token == "-" { pieces.len() } else { split(pieces, array_index(token)?)? };
@@ -216,11 +230,11 @@ impl<'a> Draft<'a> {
 
     /// Applies an increment. A missing field becomes a counter, and `sum` checks the range of the total.
     fn increment(&mut self, root: Subtree<'_>, path: &[String], by: i64) -> Option<()> {
-        let (token, above) = path.split_last()?;
-        let (parent, container) = self.descend(root, above)?;
+        let (token, parent_path) = path.split_last()?;
+        let (parent, container) = self.descend(root, parent_path)?;
         let (draft, stored) = parent.child(container, token)?;
         *draft = match stored.map(Subtree::literal) {
-            None => Self::Counter(sum(0, by, false).ok()?),
+            None => Self::Counter(initial_total(by)?),
             Some(Literal::Integer(from)) => sum(from, by, false).ok().map(|_| Self::Incremented(by))?,
             Some(Literal::Counter(from)) => sum(from, by, true).ok().map(|_| Self::Incremented(by))?,
             Some(_) => return None,

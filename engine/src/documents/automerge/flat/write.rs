@@ -3,9 +3,9 @@
 //! That writer walks the document in key order and list order, and deletes the removed values of each container last.
 //!
 //! A *draft* lists the fields and elements that an edit touches. A full state has two trees: the *merged* tree holds
-//! what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. Targets and ids
-//! therefore come in pairs. An operation names the plain one, and gets a *role* in the change's note if the merged one
-//! differs.
+//! what the authors meant, and the *plain* tree what Automerge, and so an earlier release, reads. A *target* is the
+//! container and key that an operation writes to. Targets and ids come in pairs, `[plain, merged]`. An operation names
+//! the plain one. If the merged one differs, the change's note records it as the operation's *role*.
 //!
 //! An element's *identity* is a hash by which equal concurrent insertions become one element.
 //!
@@ -33,9 +33,12 @@ pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreate
     let mut writer = FlatWriter { written: Written::new(first), overwritten: BTreeSet::new(), size: root.slots.size() };
     writer.write_draft(root, draft)?;
     let FlatWriter { mut written, overwritten, size } = writer;
-    written.has_effect = recreates || written.next() != first;
-    // The values of a deleted document stay in its old top-level map of the merged tree.
-    Some((written.finish(if recreates { BTreeSet::new() } else { overwritten }), size))
+    let has_operations = written.next() != first;
+    written.has_effect = recreates || has_operations;
+
+    // A recreation starts a new top-level map in the merged tree, so it overwrites the old values only in the plain tree.
+    let overwritten = if recreates { BTreeSet::new() } else { overwritten };
+    Some((written.finish(overwritten), size))
 }
 
 struct FlatWriter {
@@ -123,6 +126,8 @@ impl FlatWriter {
                     let (targets, neighbour_identity) = neighbour.in_list(list);
                     self.write_value(targets, Vec::new(), value);
 
+                    // Unless the origin settles the identity, `identify` derives candidates from the neighbour and the
+                    // value's hash, its shape, until `reserve` accepts one.
                     let reserve = |identity: Digest| {
                         let (existing, freed) = &*identities;
                         let is_free = !existing.contains(&identity) || freed.contains(&identity);
@@ -143,7 +148,8 @@ impl FlatWriter {
         let id_pair = stored.slots.id_pair(stored.index);
         let [plain, counter] = [id_pair.plain, id_pair.merged].map(|serial| stored.slots.ids().id(serial));
 
-        // Automerge cannot add to an integer, so the plain tree gets a counter with the total instead.
+        // Automerge cannot add to an integer, so the plain tree gets a counter with the total instead. The roles
+        // say that this counter only stands for the merged number, and that the operation adds to that number.
         if let Literal::Integer(from) = stored.literal() {
             self.written.push(target, OpAction::Set(Atom::Counter(from.checked_add(by)?)), vec![plain]);
             self.written.role(id, OpRole::Copy(vec![counter]));
@@ -173,14 +179,16 @@ impl FlatWriter {
         let container = self.written.next();
         self.set(targets, predecessors, Atom::from_json(value));
 
-        let mut after = None;
         let fields = value.as_object().into_iter().flatten().collect::<BTreeMap<_, _>>();
         for (key, field) in fields {
             let target = Target { container, key: OpKey::Field(key.as_str().into()) };
             self.write_value([target.clone(), target], Vec::new(), field);
         }
+
+        let mut previous = None;
         for element in value.as_array().into_iter().flatten() {
-            let target = Target { container, key: OpKey::After(after.replace(self.written.next())) };
+            let target = Target { container, key: OpKey::After(previous) };
+            previous = Some(self.written.next());
             self.write_value([target.clone(), target], Vec::new(), element);
         }
     }

@@ -9,6 +9,8 @@
 //!
 //! For example, A moves the element `{"n": 1}` while B sets its `n` to 2. Automerge shows only A's inserted copy.
 //! A three-way merge of `before` (1), theirs (2) and ours (1) gives that copy the 2.
+//!
+//! Call [`Moves::find_in`] for each change in order, then [`Moves::common`], and then [`carry`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,24 +84,27 @@ impl<'a> Moves<'a> {
             let id = ObjId::Id(list.0, list.1.clone(), 0);
 
             // A move starts with an element that this change or one of its ancestors has deleted.
-            let mut before = self.elements(&change.deps, &id);
-            before.retain(|(id, _)| deleted.contains(id));
+            let mut sources = self.elements(&change.deps, &id);
+            sources.retain(|(id, _)| deleted.contains(id));
             let mut still_gone = Vec::new();
             for element in self.gone.remove(&list).unwrap_or_default() {
                 if has_seen(element.by) {
-                    before.push((element.id, element.value));
+                    sources.push((element.id, element.value));
                 } else {
                     still_gone.push(element);
                 }
             }
 
-            let mut after = if inserted.is_empty() { Vec::new() } else { self.elements(&[hash], &id) };
-            after.retain(|(id, _)| inserted.contains(id));
+            let mut destinations = if inserted.is_empty() { Vec::new() } else { self.elements(&[hash], &id) };
+            destinations.retain(|(id, _)| inserted.contains(id));
 
-            let first = moves.len();
-            for (from, before) in pair(before, after, &mut moves) {
-                // Earlier moves can leave copies of an object, of which an edit deletes all but one.
-                let moved_copy = moves[first..].iter().find(|moved| before.is_object() && moved.before == before);
+            let first_of_list = moves.len();
+            let unpaired = pair(sources, destinations, &mut moves);
+            for (from, before) in unpaired {
+                // Earlier moves can leave copies of an object, of which an edit deletes all but one. A deleted copy
+                // therefore counts as moved to where an equal object has gone.
+                let moved_copy =
+                    moves[first_of_list..].iter().find(|moved| before.is_object() && moved.before == before);
                 match moved_copy.map(|moved| moved.to.clone()) {
                     Some(to) => moves.push(Move { from, to, before }),
                     None => still_gone.push(DeletedElement { by: index, id: from, value: before }),
@@ -164,29 +169,29 @@ fn changed_lists(change: &ExpandedChange) -> BTreeMap<ListId, ListEdits<'_>> {
     lists
 }
 
-/// Pairs the deleted elements `before` with the inserted elements `after`, and adds each pair to `moves`. Returns the
+/// Pairs deleted elements with inserted ones, and adds each pair to `moves`. Returns the
 /// deleted elements that have no partner.
-fn pair(before: Vec<(OpId, Value)>, mut after: Vec<(OpId, Value)>, moves: &mut Vec<Move>) -> Vec<(OpId, Value)> {
-    // Pair equal values first, in list order.
-    let mut inserted: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
-    for (id, value) in after.iter().rev() {
-        inserted.entry(value.to_string()).or_default().push(id.clone());
+fn pair(deleted: Vec<(OpId, Value)>, mut inserted: Vec<(OpId, Value)>, moves: &mut Vec<Move>) -> Vec<(OpId, Value)> {
+    // Pair equal values first. The ids are stacked in reverse, so that `pop` takes them in list order.
+    let mut inserted_by_json: BTreeMap<String, Vec<OpId>> = BTreeMap::new();
+    for (id, value) in inserted.iter().rev() {
+        inserted_by_json.entry(value.to_string()).or_default().push(id.clone());
     }
-    let mut changed = Vec::new();
-    for (from, before) in before {
-        match inserted.get_mut(&before.to_string()).and_then(Vec::pop) {
+    let mut without_equal = Vec::new();
+    for (from, before) in deleted {
+        match inserted_by_json.get_mut(&before.to_string()).and_then(Vec::pop) {
             Some(to) => moves.push(Move { from, to, before }),
-            None => changed.push((from, before)),
+            None => without_equal.push((from, before)),
         }
     }
 
     // Among the rest, an element may have been edited as it moved.
-    let left: BTreeSet<OpId> = inserted.into_values().flatten().collect();
-    after.retain(|(id, _)| left.contains(id));
+    let unpaired: BTreeSet<OpId> = inserted_by_json.into_values().flatten().collect();
+    inserted.retain(|(id, _)| unpaired.contains(id));
     let mut gone = Vec::new();
-    for (from, before) in changed {
-        match after.iter().position(|(_, after)| align::has_same_identity(&before, after)) {
-            Some(index) => moves.push(Move { from, to: after.swap_remove(index).0, before }),
+    for (from, before) in without_equal {
+        match inserted.iter().position(|(_, after)| align::has_same_identity(&before, after)) {
+            Some(index) => moves.push(Move { from, to: inserted.swap_remove(index).0, before }),
             None => gone.push((from, before)),
         }
     }
@@ -297,7 +302,10 @@ struct ElementMoves<'a> {
     to: BTreeSet<OpId>,
 }
 
-/// The merge base: each field's latest version that a move has seen.
+/// The base for merging the deleted element, whose value is `now`. `before` has its value as each move saw it.
+///
+/// Where any move has seen a field's current value, the base has that value, so that it does not count as a new write.
+/// Elsewhere it has the first version that a move saw.
 fn merge_base(now: &Value, before: &[&Value]) -> Value {
     if before.contains(&now) {
         return now.clone();

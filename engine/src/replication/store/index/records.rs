@@ -19,7 +19,7 @@ pub(crate) struct DocumentRecords {
     entries: Entries,
     /// The heads of the documents that do not have exactly one.
     heads: BTreeMap<DocKey, Box<[ChangeHash]>>,
-    /// The ranks of the trimmed documents.
+    /// For each trimmed document, the *rank* of its base, which identifies it and counts the changes that it replaces.
     bases: BTreeMap<DocKey, Rank>,
     /// The number of quarantined changes of each document that has any.
     quarantined: BTreeMap<DocKey, u32>,
@@ -39,8 +39,9 @@ struct Collection {
 }
 
 impl DocumentRecords {
-    /// Adds an entry. A [`Catalog`](super::catalog::Catalog) keeps only the last one of each key.
+    /// Adds an entry, even if its key has one. A [`Catalog`](super::catalog::Catalog) keeps only the last of them.
     pub(crate) fn push(&mut self, key: DocKey, record: &DocumentRecord) {
+        // All fields after `name` are placeholders, which `assign` fills in.
         let entry = IndexEntry {
             key,
             collection: self.enter_collection(&record.id),
@@ -78,6 +79,7 @@ impl DocumentRecords {
 
         let entry = &mut self.entries[number];
         entry.deleted = deleted;
+        // One flag serves both: only a deleted document has expired, and only an existing one is revived.
         entry.is_revived_or_expired = if deleted { expired } else { revived };
         entry.sequence = sequence;
         entry.modified = Wall(modified);
@@ -88,8 +90,8 @@ impl DocumentRecords {
             entry.head = head;
         }
 
-        set(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
-        set(&mut self.quarantined, entry.key, (quarantined > 0).then_some(quarantined));
+        insert_or_remove(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
+        insert_or_remove(&mut self.quarantined, entry.key, (quarantined > 0).then_some(quarantined));
         self.deadlines.set(entry.key, countdowns.clone());
         self.set_base(number, base);
     }
@@ -97,9 +99,10 @@ impl DocumentRecords {
     pub(super) fn set_base(&mut self, number: EntryNumber, base: Rank) {
         let entry = &mut self.entries[number];
         entry.has_base = base != Rank::default();
-        set(&mut self.bases, entry.key, entry.has_base.then_some(base));
+        insert_or_remove(&mut self.bases, entry.key, entry.has_base.then_some(base));
     }
 
+    /// Records how many leading changes of the log have had their trial.
     pub(super) fn set_verified(&mut self, number: EntryNumber, verified: u32) {
         self.entries[number].verified = verified;
     }
@@ -217,7 +220,7 @@ impl DocumentRecords {
 }
 
 /// Inserts the value, or removes the key if there is none.
-fn set<T>(map: &mut BTreeMap<DocKey, T>, key: DocKey, value: Option<T>) {
+fn insert_or_remove<T>(map: &mut BTreeMap<DocKey, T>, key: DocKey, value: Option<T>) {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),

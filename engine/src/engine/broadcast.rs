@@ -3,7 +3,7 @@
 //! The tree partitions a ring, as in El-Ansary et al., "Efficient Broadcast in Structured P2P Networks" (2003).
 //!
 //! 1. The sender splits its zone's ring of node ids into [spans]. Each other zone is one span.
-//! 2. It sends the changes to one member of each span, the *head*. It prefers a *relative*, which is its parent or child
+//! 2. It sends the changes to one member of each span, the *head*. It prefers a *relative*, its parent or child
 //!    in the zone's tree, and then a connected member, as long as they [respond](heads).
 //! 3. The head splits the rest of its span and forwards the changes at once. They are durable at their author, so they
 //!    need not wait for the head's disk.

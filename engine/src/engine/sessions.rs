@@ -4,7 +4,7 @@
 //! over when the peer sends on it or the active one ends. The [`table`] holds the state of all sessions.
 //!
 //! After its handshake, a session passes through `on_opened`, which checks the peer and its cluster id, `establish`,
-//! which chooses between two sessions, and `activate`. It ends in `close_session` if the engine closes it, and otherwise
+//! which chooses between two sessions, and `activate`. It ends in `close_session` if the engine closes it, or else
 //! in `on_closed`.
 //!
 //! A direct stream can connect and still carry no data. The driver notices that, and moves the pair to a circuit

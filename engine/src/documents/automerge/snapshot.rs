@@ -229,7 +229,7 @@ fn encode_chain(ops: &[Op], last_op: u32, message: &str) -> Vec<Vec<u8>> {
     }
 
     if ops.last().map_or(0, |op| op.id.counter) < last_op {
-        // The latest operations were dropped, so two fillers end at `last_op`. There is room for both: a document's only
+        // The latest operations were dropped, so two fillers end at `last_op`. Both fit, as a document's only
         // operation is never dropped.
         let first = Id { counter: last_op.saturating_sub(1).max(1), ..Id::ROOT };
         chain.push(&FILLER, first, &filler(first), "");

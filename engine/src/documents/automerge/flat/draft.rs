@@ -4,7 +4,9 @@
 //! nothing conflicts. It returns `None` for a move, and for every request that is invalid or that it does not
 //! implement, such as a JSON Patch that writes one value twice. The caller then builds the full state, which decides.
 //!
-//! The description of the touched parts is a *draft*. For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
+//! The description of the touched parts is a *draft*.
+//!
+//! For example, a PUT of `{"a": 1, "b": [5, 6]}` on `{"a": 1, "b": [5]}` gives
 //! `Object({"b": Array([Kept(0..1), Inserted(6)])})`. The `differ*` functions compute it for a PUT or merge patch.
 //!
 //! A JSON Patch or an increment starts from `Kept`, and expands the draft along each path. Removing index 1 of an array

@@ -36,7 +36,7 @@ pub(super) fn document(root: Subtree<'_>, draft: &Draft<'_>, first: Id, recreate
     let has_operations = written.next() != first;
     written.has_effect = recreates || has_operations;
 
-    // A recreation starts a new top-level map in the merged tree, so it overwrites the old values only in the plain tree.
+    // A recreation starts a new top-level map in the merged tree, so it overwrites old values only in the plain tree.
     let overwritten = if recreates { BTreeSet::new() } else { overwritten };
     Some((written.finish(overwritten), size))
 }

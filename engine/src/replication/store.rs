@@ -17,7 +17,8 @@
 //! 4. Only after `on_persisted`, the replica enters the record into the index with `on_updated`.
 //!
 //! A purge takes a document's last update out of the feed, which thus *loses* that position. The store keeps the
-//! greatest lost position, because a reader that is behind it may have missed a delete.
+//! greatest lost position, because a reader that is behind it may have missed a delete. `note_removal` raises it,
+//! and `save_removals` writes it to the row [`TRIMMED`]. That row also shows, by existing, that history was dropped.
 //!
 //! The disk is in one of three states:
 //!
@@ -77,14 +78,14 @@ pub(crate) struct Store {
     batches: Batches,
     phase: StartupPhase,
     disk: Disk,
-    /// Only the store's reserve is left. It is for deletes, trimming and purges.
+    /// The disk still works, but its remaining space is reserved for deletes, trimming and purges.
     is_short_of_space: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
     lost_position: LostPosition,
     /// Documents whose rows a pending batch replaces or removes.
     replacing: BTreeSet<DocKey>,
-    /// Recently pushed documents, which repair skips.
+    /// Recently pushed documents. Repair skips them, because their pushes may still be on the way.
     recent: RecentPushes,
     /// The positions of the latest deletes that a deadline has caused.
     expiries: RecentExpiries,
@@ -96,7 +97,7 @@ pub(crate) struct Store {
 enum StartupPhase {
     /// After a crash, recovered data may exist only in the page cache.
     Starting,
-    /// The node record is durable, and with it everything that was recovered.
+    /// The first batch, with the row that identifies this node, is durable. So is everything that was recovered.
     Running,
 }
 
@@ -189,9 +190,9 @@ impl Store {
         self.faults
     }
 
-    /// A simulation lowers the limits of documents, but not those of the server's own records.
+    /// The simulator's settings for an edit of this document.
     ///
-    /// The lowered limit travels with the planted bugs, so this returns them without it for a system collection.
+    /// Besides planted bugs, [`Faults`] can hold a lower limit on fields and elements. System collections are exempt.
     pub(crate) fn faults_of_edits(&self, id: &DocumentId) -> Faults {
         if author::is_system(id.collection()) { self.faults().with_nodes_max(None) } else { self.faults() }
     }
@@ -205,7 +206,7 @@ impl Store {
         &self.index
     }
 
-    /// The name from which a document's first change descends.
+    /// The name from which the document's genesis is derived. It is `id` itself, unless a bug is planted.
     pub(crate) fn genesis(&self, id: &DocumentId) -> DocumentId {
         planted!(self.faults, GenesisUnshared, return node_specific(id, self.author.node()));
         id.clone()
@@ -220,7 +221,7 @@ impl Store {
         self.phase == StartupPhase::Running
     }
 
-    /// Notes that the node record is durable. Returns false if the store had started before.
+    /// Notes that the first batch is durable. Returns false if the store had started before.
     pub(crate) fn start(&mut self) -> bool {
         std::mem::replace(&mut self.phase, StartupPhase::Running) == StartupPhase::Starting
     }
@@ -256,7 +257,8 @@ impl Store {
         self.batches.bytes_waiting()
     }
 
-    /// Whether a row that is only a cache may be written. Such rows leave most of [`Limits::persist_bytes`] to edits.
+    /// Whether an optional row, such as a stored value, may be written. Such rows leave most of
+    /// [`Limits::persist_bytes`] to edits.
     pub(crate) fn has_room_for_caches(&self) -> bool {
         const PENDING_SHARE: usize = 4;
         !self.is_full() && !self.is_failed() && self.bytes_waiting() < self.limits().persist_bytes / PENDING_SHARE
@@ -356,7 +358,7 @@ impl Store {
         }
     }
 
-    /// Call when a record is staged that may give the document a conflict.
+    /// Call when the open batch gets an update that may give the document a conflict.
     pub(crate) fn note_possible_conflict(&mut self, key: DocKey, record: &DocumentRecord) {
         self.possible_conflicts.insert(key, record.sequence);
     }
@@ -416,19 +418,24 @@ impl Store {
             return None;
         }
 
-        let sequence = self.next_sequence();
-        self.note_removal(sequence);
+        let sequence = self.next_sequence_without_record();
         Some(Box::new(Summary { deleted: true, revived: false, sequence, ..last }))
     }
 
-    /// The feed reports a document as deleted, because damage has left nothing of it and no peer has supplied it.
+    /// Has the feed report a document as deleted, because damage has left nothing of it and no peer has supplied it.
     pub(crate) fn report_vanished(&mut self, key: DocKey, id: DocumentId) {
-        let sequence = self.next_sequence();
-        self.note_removal(sequence);
+        let sequence = self.next_sequence_without_record();
 
         let etag = index::etag(&[]);
         let deleted = Summary { id, etag, deleted: true, revived: false, sequence, modified: Wall(0), changes: 0 };
         self.then(Completion::Removed { key, removal: RecordRemoval::Purged, deleted: Some(Box::new(deleted)) });
+    }
+
+    /// The index position for a delete that only the feed reports. No record keeps it, so it counts as lost at once.
+    fn next_sequence_without_record(&mut self) -> u64 {
+        let sequence = self.next_sequence();
+        self.note_removal(sequence);
+        sequence
     }
 
     /// Takes a document out of the index once its removal is durable. Returns whether the index had the document.
@@ -456,9 +463,10 @@ impl Store {
         self.index.remove(key);
     }
 
-    /// Notes that a trim has dropped history. The change feed loses no position by that.
+    /// Notes that a trim has dropped history, so that the row [`TRIMMED`] must exist. The feed loses no position.
     pub(crate) fn note_trim(&mut self) {
-        self.note_removal(0);
+        const BEFORE_FIRST_POSITION: u64 = 0;
+        self.note_removal(BEFORE_FIRST_POSITION);
     }
 
     /// Notes that the change feed loses the position `sequence`.
@@ -489,7 +497,7 @@ impl Store {
         self.index.set_verified(key, verified);
     }
 
-    /// Deadlines whose countdowns started before this uptime no longer go by the wall clock.
+    /// Call after a clock has jumped. A time to live that began before this uptime then ignores the wall clock.
     pub(crate) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.index.trust_clock_from(uptime_ms);
     }

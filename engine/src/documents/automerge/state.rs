@@ -7,12 +7,16 @@
 //! The trees differ where a change's [note](super::note) gives an operation a *role*. For example, a move is a delete
 //! and an inserted *copy* in the plain tree, but only a new position, a *marker*, in the merged tree.
 //!
-//! A change's *stamp* says which changes it has seen, and which creations of the document, or *lives*, it continues. A
-//! *shape* is the hash of a value, and an *identity* is the hash that equal concurrent insertions share.
+//! [`FullState::apply`] takes five steps:
 //!
-//! A *receipt* identifies a request with an idempotency key, and each change that carries it out is an *attempt*. A
-//! *correction* removes what two attempts have doubled. An operation's `preds` are the values that it replaces or
-//! increments.
+//! 1. It computes the change's *stamp*, which says what the author had seen, and adds it to the history.
+//! 2. It applies the operations to the plain tree. Their `preds` are the values that they replace or increment.
+//! 3. It applies them to the merged tree: by the note, or else as an edit of an earlier release.
+//! 4. It tracks what a server may have to correct with a change of its own.
+//! 5. It remembers the client's request, so that a retry does not count twice.
+//!
+//! The last two steps are needed because a client may send one request to two servers. Each then writes a change, an
+//! *attempt*, and both notes have the same *receipt*: the hashes of the idempotency key and of the edit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,6 +82,19 @@ pub(super) enum Invalid {
     Operations(Rules),
 }
 
+/// A change that both trees hold.
+struct AppliedChange<'a> {
+    header: &'a ChangeHeader,
+    stamp: &'a Arc<Stamp>,
+    /// The id of its first operation.
+    first: Id,
+    /// Its valid operations, without those that carried the note.
+    ops: &'a [Op],
+    note: Option<&'a Note>,
+    /// Its last increment, if it was applied by its note.
+    increment: Option<Increment>,
+}
+
 impl Copies {
     /// The merged values that a plain value stands for, the winner first.
     pub(super) fn origins<'a>(&'a self, id: &'a Id) -> &'a [Id] {
@@ -117,11 +134,12 @@ impl FullState {
         let note = Note::take(&mut ops).map_err(|_| Invalid::Header)?;
         let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
         self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
+
+        // Each creation of the document has its own top-level map. The change writes into the greatest.
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
 
-        let Self { history, merged, plain, copies, receipts, repeats, revivals, replayed, unkeyed, may_lack_notes } =
-            self;
+        let Self { history, merged, plain, copies, may_lack_notes, .. } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
 
         // The plain tree goes first, and drops the invalid operations.
@@ -132,7 +150,8 @@ impl FullState {
         let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
         let mut merging = Merging { tree: merged, copies, root, first, seen: &seen, increment: None };
         let note = note.map(|(_, note)| note);
-        let is_valid = match note.as_ref().filter(|note| !*may_lack_notes || merging.can_follow(note)) {
+        let usable_note = note.as_ref().filter(|note| !*may_lack_notes || merging.can_follow(note));
+        let is_note_valid = match usable_note {
             Some(note) => merging.apply(&ops, note).is_some(),
             None => {
                 legacy::Translation { merged: merging.tree, plain, copies: merging.copies, root, seen: &seen }
@@ -141,37 +160,63 @@ impl FullState {
             }
         };
 
-        // Track what may need a correction. Increments need none, because their receipts make them count once.
-        if let Some(note) = &note
-            && merging.increment.is_none()
+        let increment = merging.increment;
+        let change = AppliedChange { header, stamp: &stamp, first, ops: &ops, note: note.as_ref(), increment };
+        self.track_corrections(&change);
+        self.remember_request(&change);
+
+        if is_note_valid && ops.len() == submitted_ops { Ok(rules) } else { Err(Invalid::Operations(rules)) }
+    }
+
+    /// Tracks the two results of a merge that a server corrects later: an array element that two attempts have both
+    /// inserted, and a delete that has lost only to the engine's own changes.
+    fn track_corrections(&mut self, change: &AppliedChange<'_>) {
+        let AppliedChange { header, stamp, first, ops, note, increment } = *change;
+        let Self { history, repeats, revivals, .. } = self;
+        let seen = |id: Id| history.sees(&stamp.clock, id);
+
+        // Increments need no correction, because their receipts make them count once.
+        if let Some(note) = note
+            && increment.is_none()
         {
-            repeats.handle_change(note, &stamp, first, header.wall, &seen);
+            repeats.handle_change(note, stamp, first, header.wall, &seen);
         }
+
+        // An attempt that this change has not seen may bring a removed element back.
         let may_remove_values =
-            ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|note| !note.overwrites.is_empty());
+            ops.iter().any(|op| !op.preds.is_empty()) || note.is_some_and(|note| !note.overwrites.is_empty());
         if may_remove_values {
             repeats.handle_removal(&seen);
         }
-        let only_records_replay = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
-        let is_by_engine = only_records_replay || (note.is_some() && repeats.is_correction(first));
-        revivals.handle_change(&stamp, is_by_engine);
 
-        // Remember the replayed changes and the request, so that neither counts twice.
-        if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
+        // A change that holds no client's write must not keep a deleted document alive.
+        let only_records_replay = ops.is_empty() && note.is_some_and(|note| note.replays.is_some());
+        let is_by_engine = only_records_replay || (note.is_some() && repeats.is_correction(first));
+        revivals.handle_change(stamp, is_by_engine);
+    }
+
+    /// Remembers the late edits that the change replays and the request that it carries out, so that each counts once.
+    fn remember_request(&mut self, change: &AppliedChange<'_>) {
+        let AppliedChange { stamp, note, increment, .. } = *change;
+        let Self { history, merged, receipts, replayed, unkeyed, .. } = self;
+        let seen = |id: Id| history.sees(&stamp.clock, id);
+
+        if let Some(record) = note.and_then(|note| note.replays.as_ref()) {
             record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
         }
-        if let Some(receipt) = note.and_then(|note| note.receipt) {
-            for (repeated, original) in receipts.record(&receipt, merging.increment, &seen) {
-                merging.tree.repeat(repeated, original);
+
+        if let Some(receipt) = note.and_then(|note| note.receipt.as_ref()) {
+            // If several attempts increment, the one with the lowest id is the original.
+            for (repeated, original_counter) in receipts.record(receipt, increment, &seen) {
+                merged.repeat(repeated, original_counter);
             }
         } else if let Some(unkeyed) = unkeyed {
-            unkeyed.extend(merging.increment);
+            unkeyed.extend(increment);
         }
-        if is_valid && ops.len() == submitted_ops { Ok(rules) } else { Err(Invalid::Operations(rules)) }
     }
 
-    /// The lives that the document shows or has conflicts in.
+    /// The creations of the document, or *lives*, that it shows or has conflicts in.
     pub(super) fn lives(&self) -> Vec<Arc<Life>> {
         lives_left(&self.history.head_stamps())
     }
@@ -186,6 +231,9 @@ impl FullState {
 }
 
 /// Computes a change's stamp, and the rules that it was written for. `None` if it does not follow the applied changes.
+///
+/// The stamp also names the *lives* that the change belongs to. Each creation of the document starts a life, an edit
+/// continues those of its parents, and a delete ends them. A recreated document thus shows none of its old values.
 pub(super) fn stamp(
     history: &History,
     header: &ChangeHeader,
@@ -198,23 +246,23 @@ pub(super) fn stamp(
     let parents = history.parents(&header.deps)?;
     let clock = history.clock_after(&parents);
 
-    let before = u64::from(history.last_op_of(&header.deps));
-    let last_op = before + header.ops;
-    let has_next_counters = last_op <= OPERATION_COUNTER_MAX && header.start_op == before + 1;
+    let parents_last_op = u64::from(history.last_op_of(&header.deps));
+    let last_op = parents_last_op + header.ops;
+    let has_next_counters = last_op <= OPERATION_COUNTER_MAX && header.start_op == parents_last_op + 1;
     if !has_next_counters || !history.is_next(&clock, &author, header.seq) {
         return None;
     }
 
-    let is_first = parents.iter().all(|parent| parent.lives.is_empty());
+    let is_first_creation = parents.iter().all(|parent| parent.lives.is_empty());
     let rules = match note {
         Some(_) => Rules::Current,
-        None if is_first || header.ops == 0 => Rules::Either,
+        None if is_first_creation || header.ops == 0 => Rules::Either,
         None => Rules::Legacy,
     };
 
     let new_life = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
     let lives = match (note, rules) {
-        _ if is_first => new_life(Id { counter: 0, author }),
+        _ if is_first_creation => new_life(Id { counter: 0, author }),
         (Some((id, Note { recreates: true, .. })), _) => new_life(*id),
         // An earlier release reads deleted lives as part of the document, and builds on their values.
         (_, Rules::Legacy) => all_lives(&parents),
@@ -303,7 +351,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             }
         }
 
-        // An identity can depend on an element's contents, so it is computed last.
+        // Equal concurrent insertions are recognised by hashes of their contents, which are complete only now.
         ops.iter().for_each(|op| self.set_shapes(op.id));
         for (id, roles) in inserted {
             self.identify(id, roles)?;
@@ -346,6 +394,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         if let Atom::Counter(by) = atom {
             self.increment = Some(Increment { id: op.id, counter: op.id, by: *by });
         }
+
         // `segment` numbers the elements that a list is created with, from 1. Their identities derive from it.
         let index = u32::try_from(self.tree.positions(container).len()).ok()?;
         if self.is_in_this_change(container)
@@ -371,17 +420,19 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         supersedes.iter().try_for_each(|earlier| self.tree.position_mut(*earlier).map(|at| at.superseded_by.push(id)))
     }
 
-    /// Hashes a new list or element, and everything in it.
+    /// Records the shape of a new list, or of a new map in a list. Concurrent ones read as one only if their shapes are
+    /// equal.
     fn set_shapes(&mut self, id: Id) {
-        let is_due = |node: &Node| {
+        let needs_shape = |node: &Node| {
             let is_element = node.atom == Atom::Map && matches!(node.target.key, OpKey::Element(_));
             node.shape.is_none() && (node.atom == Atom::List || is_element)
         };
-        if self.tree.node(id).is_some_and(is_due) {
+        if self.tree.node(id).is_some_and(needs_shape) {
             self.shape(id);
         }
     }
 
+    /// The hash of a value as it was created. Stores the hash of each container on the way.
     fn shape(&mut self, id: Id) -> Digest {
         let Some(node) = self.tree.node(id) else { return Digest::default() };
         if let Some(shape) = node.first_shape() {
@@ -399,24 +450,33 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
         shape
     }
 
-    /// Gives an inserted element its identity. The position before it already has one.
+    /// Gives an inserted element its *identity*: a hash such that all insertions with it read as one element. The
+    /// position before it already has one.
     ///
-    /// A role gives it a *tag*, an identity that concurrent insertions can share. Without such a role, the identity
-    /// comes from its place in a new list, or else from its id. A marker has that of the element that it moves.
+    /// | The position | Its identity comes from |
+    /// |---|---|
+    /// | is the marker of a move | the moved element, and is set already |
+    /// | has the role `Follows` | its left neighbour and its shape |
+    /// | has the role `Identity` | that role |
+    /// | is in a list that this change creates | its index there |
+    /// | is any other | its id, so it is unique |
+    ///
+    /// `Tree::tag` sets an identity that concurrent insertions into the same list can share.
     fn identify(&mut self, id: Id, roles: &[(u32, OpRole)]) -> Option<()> {
         let Position { list, after, segment, moves, .. } = self.tree.position(id)?;
         if !moves.is_empty() {
             return Some(());
         }
+
         let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
-        let identity = if self.is_in_this_change(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
+        let without_role = if self.is_in_this_change(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
         match roles.iter().map(|(_, role)| role).find(|role| matches!(role, OpRole::Follows(_) | OpRole::Identity(_))) {
             Some(OpRole::Follows(collisions)) => {
-                let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *collisions);
-                self.tree.tag(id, tag, self.seen)
+                let identity = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *collisions);
+                self.tree.tag(id, identity, self.seen)
             }
-            Some(OpRole::Identity(tag)) => self.tree.tag(id, *tag, self.seen),
-            Some(_) | None => self.tree.position_mut(id).map(|position| position.identity = identity),
+            Some(OpRole::Identity(identity)) => self.tree.tag(id, *identity, self.seen),
+            Some(_) | None => self.tree.position_mut(id).map(|position| position.identity = without_role),
         }
     }
 

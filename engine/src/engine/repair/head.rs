@@ -1,11 +1,18 @@
 //! Lets one server of a zone fetch from other zones, so that the others can fetch from that server.
 //!
-//! After a partition, all servers of a zone lack the same changes, and each would fetch them across the link. So a server
-//! *defers* a pull from another zone while it is connected to a *head*: a member of its zone with a lower id. The head
-//! tells its zone as soon as it has fetched something.
+//! After a partition, all servers of a zone lack the same changes, and each would fetch them across the link. So a
+//! server lets its *zone heads* go first: the connected members of its zone with a lower id. The term has nothing to do
+//! with the heads of a document.
 //!
-//! A head may be unable to fetch. So a pull is deferred for [`DEFERRED_FOR`], and longer only while a head says that it is
-//! busy and its root keeps changing.
+//! For example, A, B and C share a zone, and A has the lowest id:
+//!
+//! 1. All three find that their roots differ from that of a *far* peer, one in another zone.
+//! 2. A has no zone head, and pulls. B and C defer their pulls.
+//! 3. If they ask A for changes meanwhile, it answers `Busy`, which means that it is still fetching.
+//! 4. A sends them its new roots with [`tell_zone`], and they pull from A.
+//!
+//! A may be unable to fetch. So B and C wait for [`DEFERRED_FOR`], and longer only while A is busy and its root keeps
+//! changing.
 
 use std::time::Duration;
 
@@ -18,21 +25,30 @@ use crate::replication::Sum;
 use crate::time::Instant;
 use crate::wire::Frame;
 
+/// How long a pull waits without a sign of progress from a zone head.
 const DEFERRED_FOR: Duration = Duration::from_secs(5);
 
-/// When a head last was busy with a new root, and that root.
+/// The latest sign that a zone head is fetching successfully.
 #[derive(Debug, Default)]
-pub(super) struct HeadProgress(Option<(Instant, Sum)>);
+pub(super) struct HeadProgress(Option<BusyRoot>);
+
+/// The root of a busy zone head.
+#[derive(Clone, Copy, Debug)]
+struct BusyRoot {
+    root: Sum,
+    first_seen: Instant,
+}
 
 impl HeadProgress {
+    /// Call when a zone head with this root answers `Busy`. Only a new root counts as progress.
     pub(super) fn on_busy(&mut self, root: Sum, now: Instant) {
-        if self.0.is_none_or(|(_, known)| known != root) {
-            self.0 = Some((now, root));
+        if self.0.is_none_or(|latest| latest.root != root) {
+            self.0 = Some(BusyRoot { root, first_seen: now });
         }
     }
 
     pub(super) fn is_fetching(&self, now: Instant) -> bool {
-        self.0.is_some_and(|(at, _)| now.since(at) < DEFERRED_FOR)
+        self.0.is_some_and(|latest| now.since(latest.first_seen) < DEFERRED_FOR)
     }
 
     /// Whether a pull from `peer` that is due must wait. The first call that says so starts the wait.
@@ -66,7 +82,8 @@ pub(super) fn tell_zone(cx: &mut Context<'_, impl Document>) {
     }
 }
 
-/// Whether the peer is in this zone and knows about heads. Earlier releases neither defer nor say that they are busy.
+/// Whether the peer is in this zone and follows these rules. `Busy` is one of the repair messages called *hints*, and
+/// a release without those neither sends it nor defers.
 fn takes_part(cx: &Context<'_, impl Document>, peer: NodeId, session: SessionId) -> bool {
     !is_far(cx, peer) && cx.sessions.takes_hints(session)
 }

@@ -5,9 +5,14 @@
 //!
 //! A change that is refused or dropped here is not acknowledged. Its sender still has it, and repair offers it again.
 //!
-//! An *orphan* is a change whose dependencies have not arrived. A *delivery* is a group of changes that arrived
-//! together, and is acknowledged as a whole under its *ticket*. A log's *cut* is the point up to which a snapshot
-//! replaces it.
+//! The two beginnings differ. Changes before a snapshot, or *cut*, are still on disk, so the document can load them.
+//! Changes before a base are trimmed, so a change that needs them is *late*, and is refused.
+//!
+//! An *orphan* is a change whose dependencies have not arrived. It waits in memory. Each change that its document
+//! stores puts it back into the queue, without its sender and with the origin of that change.
+//!
+//! A *delivery* is a group of changes that arrived together, and its *ticket* names it. Each change is one *part*,
+//! which completes when it is durable or fails when it is dropped. A delivery is acknowledged if all parts complete.
 
 use super::Documents;
 use super::document::OpenDocument;
@@ -28,7 +33,7 @@ use crate::time::Instant;
 
 /// The most changes that late concurrent edits can make a compaction keep.
 const CHANGES_KEPT_MAX: usize = 4_096;
-/// A duplicate does not reload a longer history while the document is being edited.
+/// With more changes than this before the snapshot, a busy document does not load them just to confirm a duplicate.
 const RELOADED_CHANGES_MAX: usize = 1_024;
 
 /// An incoming change whose header is decoded.
@@ -69,9 +74,9 @@ enum AdmissionRoute {
 impl Arrival {
     fn route(&self, store: &Store, key: &DocKey, log: &Log, base: Option<&Base>, now: Instant) -> AdmissionRoute {
         let header = &self.header;
-        let is_repeated = header.seq <= log.greatest_seq(&header.actor);
+        let is_seq_taken = header.seq <= log.greatest_seq(&header.actor);
         let is_creation = header.deps == [*log.genesis()];
-        if is_creation && !is_repeated && self.may_reuse_name {
+        if is_creation && !is_seq_taken && self.may_reuse_name {
             return AdmissionRoute::ReusedName;
         }
 
@@ -79,7 +84,8 @@ impl Arrival {
             return match base.fit(log, header) {
                 Fit::Trimmed => AdmissionRoute::Duplicate,
                 Fit::Late => AdmissionRoute::Late,
-                Fit::Orphan if self.follows_its_deps() => AdmissionRoute::Late,
+                // The missing dependency will not arrive, so it counts as trimmed.
+                Fit::Orphan if self.was_sent_after_deps() => AdmissionRoute::Late,
                 Fit::Orphan | Fit::Follows => AdmissionRoute::Gate,
             };
         }
@@ -87,21 +93,24 @@ impl Arrival {
         if log.contains(&header.hash) || (log.suffices_for(header) && !self.has_dep_before_cut(log)) {
             return AdmissionRoute::Gate;
         }
-        if is_repeated && log.start() > RELOADED_CHANGES_MAX && store.is_recent(key, now, RECENT) {
-            // Pushes overtook the repair. If the change is forged instead, a later repair delivers it again.
+
+        // Only the earlier log can tell a duplicate from a forgery with the same number. Just after a push, assume
+        // that the push has overtaken a repair. If that is wrong, a later repair delivers the change again.
+        let is_reload_slow = log.start() > RELOADED_CHANGES_MAX;
+        if is_seq_taken && is_reload_slow && store.is_recent(key, now, RECENT) {
             return AdmissionRoute::Duplicate;
         }
         AdmissionRoute::NeedsEarlierLog
     }
 
     /// Whether no dependency can still be on its way. A repair brings a change after its dependencies.
-    fn follows_its_deps(&self) -> bool {
-        self.incoming.origin == Origin::Repair && self.incoming.from.is_some()
+    fn was_sent_after_deps(&self) -> bool {
+        self.incoming.origin == Origin::Repair && !is_requeued_orphan(&self.incoming)
     }
 
     /// Whether the log lacks a dependency that can only be before its cut.
     fn has_dep_before_cut(&self, log: &Log) -> bool {
-        log.is_cut() && self.follows_its_deps() && !log.knows_all(&self.header.deps)
+        log.is_cut() && self.was_sent_after_deps() && !log.knows_all(&self.header.deps)
     }
 }
 
@@ -140,11 +149,12 @@ impl<D: Document> Documents<D> {
     ) -> Admission {
         let Some(OpenDocument { id, log: Some(log), .. }) = self.cache.get(&key) else { return Admission::Handled };
         let faults = store.faults();
-        let is_from_leaf = incoming.origin == Origin::Leaf && incoming.from.is_some();
+        let is_from_leaf = incoming.origin == Origin::Leaf && !is_requeued_orphan(&incoming);
 
         match judge(log, &header) {
             Judgement::Known => self.on_duplicate(store, key, &incoming),
-            // The log has changed since the check. A leaf must not cause a quarantine.
+            // A leaf must not cause a quarantine, even of another change with the same actor and number. Its changes
+            // were checked before they were queued, but the log may have changed since.
             verdict if is_from_leaf && (verdict != Judgement::Admit || log.displaces(&header)) => {
                 self.refuse(store, key, &incoming)
             }
@@ -168,8 +178,8 @@ impl<D: Document> Documents<D> {
         Admission::Handled
     }
 
-    /// Requeues a change that needs history before the snapshot. Once the document is quiet, it loads again from an
-    /// earlier point.
+    /// Requeues a change that needs history before the snapshot. Once no write, load or job of the document is in
+    /// flight, it loads again from an earlier point.
     fn admit_later(&mut self, store: &Store, key: DocKey, incoming: Incoming) -> Admission {
         self.incoming_bytes += incoming.chunk.len();
         let Some(open) = self.cache.get_mut(&key) else { return Admission::Blocked };
@@ -181,7 +191,7 @@ impl<D: Document> Documents<D> {
         let start = open.log.as_ref().map(Log::start);
         open.reset();
         open.start_before = start;
-        // The snapshot may have covered changes still in flight, so keep more next time.
+        // The snapshot was too recent for this change, so the next one leaves twice as many changes in the log.
         open.changes_kept = (open.changes_kept.max(self.compaction.kept) * 2).min(CHANGES_KEPT_MAX);
         Admission::Handled
     }
@@ -261,11 +271,11 @@ impl<D: Document> Documents<D> {
         stats: &mut Stats,
     ) {
         sometimes!("orphan kept");
-        let Incoming { chunk, ticket, from, origin } = incoming;
 
-        // A push is acknowledged once its dependencies arrive, since the author may be waiting. A repair continues at
-        // once. Requeued orphans have no sender and keep waiting.
-        let may_wait = origin != Origin::Repair || from.is_none();
+        // The author of a push may wait for the acknowledgement, so its ticket waits with the orphan. A repair must
+        // go on, so its part fails at once. The origin of a requeued orphan is not its own, and does not count.
+        let may_wait = incoming.origin != Origin::Repair || is_requeued_orphan(&incoming);
+        let Incoming { chunk, ticket, from, .. } = incoming;
         planted!(store.faults(), OrphanHeld, let may_wait = false);
         planted!(store.faults(), AdoptedUntold, let may_wait = false);
         let waiting_ticket = if may_wait { ticket } else { None };
@@ -288,4 +298,8 @@ impl<D: Document> Documents<D> {
             store.outbox.emit(Effect::Missing { document: open.id.clone(), from });
         }
     }
+}
+
+const fn is_requeued_orphan(incoming: &Incoming) -> bool {
+    incoming.from.is_none()
 }

@@ -1,7 +1,9 @@
 //! Appends a change to a document's log, and stages the document's next record.
 //!
-//! To *stage* a record is to add it to the open batch. The open document shows it at once, and the index once that
-//! batch is durable.
+//! The caller takes two steps, between which it can compute the value to store with the change:
+//!
+//! 1. `append` adds the change to the log and to the open batch, and gives the open document its next record.
+//! 2. `stage_appended` *stages* that record: it adds it to the same batch. The index shows it once that is durable.
 //!
 //! A *record* is the stored summary of a log: its heads, its counts and the *countdowns* of its time to live. The
 //! *gate* is the validation of a change's metadata. Of two changes with the same actor and sequence number, the one
@@ -69,13 +71,13 @@ impl<D: Document> Documents<D> {
         open.drop_prepared();
 
         let log = open.log.as_mut().expect("the gate has judged the change on the log");
-        let order = log.len();
+        let log_index = log.len();
         let displaced = log.push(change.header, change.quarantine);
         let effect = D::deadline_effect(&change.chunk);
         log.record_effect(effect);
 
         // If two changes have the same actor and sequence number, the log quarantines one of them by itself.
-        let quarantine = log.quarantined(order);
+        let quarantine = log.quarantined(log_index);
         let newly_quarantined = saturating_u32(displaced.len()) + u32::from(quarantine.is_some());
         stats.quarantined += u64::from(newly_quarantined);
 
@@ -87,31 +89,34 @@ impl<D: Document> Documents<D> {
         }
         open.record = Some(record.clone());
 
+        // A load can begin at a snapshot only if all later changes descend from it. The gate has not checked that for
+        // snapshots after the start of this log, so they are removed. For a whole log, that is all of them.
         store.extend(open.outdated_snapshots.drain(..));
         let is_log_whole = log.start() == record.base.changes as usize;
         if D::COMPACTS && !is_local && is_log_whole {
-            // The whole log admits changes that a stored snapshot does not suffice for.
-            store.extend(self.compaction.removals(key, order));
+            store.extend(self.compaction.removals(key, log_index));
         }
 
         Self::drop_displaced(store, open, &displaced);
         sometimes!("changed during trial", !is_local && open.is_in_job());
         sometimes!("changed during load", !is_local && open.awaits_rows());
 
-        // Content that is absent gets the change from storage when it loads.
+        // Queue a peer's change for the content. Absent content gets it from storage when it loads.
         let is_content_in_use = !matches!(open.state(), ContentState::Absent);
         planted!(store.faults(), ArrivedDuringTrial if open.is_in_job(), let is_content_in_use = false);
         if !is_local && quarantine.is_none() && is_content_in_use {
-            open.unapplied.push((order, change.chunk.clone()));
+            open.unapplied.push((log_index, change.chunk.clone()));
         }
 
-        let order = saturating_u32(order);
+        // The key of the row ends with the log index, which storage calls `order`.
+        let order = saturating_u32(log_index);
         planted!(store.faults(), OrderFromIndex, let order = store.index().record(&key).map_or(0, |old| old.changes));
         store.write(change_write(&key, order, quarantine, &change.chunk));
         Appended { record, chunk: change.chunk, origin: change.origin }
     }
 
-    /// The countdowns of `log`, which ends with `change`.
+    /// The countdowns of `log`, which ends with `change`. A change with a time to live adds one. If it only repeats the
+    /// deadline that its author knew, it must not extend the one that is running here.
     fn next_countdowns(
         log: &Log,
         before: Option<&DocumentRecord>,
@@ -147,8 +152,8 @@ impl<D: Document> Documents<D> {
 
         sometimes!("displaced");
         open.drop_content();
-        open.unapplied.retain(|(order, _)| !displaced.contains(order));
-        // The displaced changes may be local.
+        open.unapplied.retain(|(log_index, _)| !displaced.contains(log_index));
+        // The displaced changes may be this node's, whose next change must not continue a quarantined one.
         store.renew_actors();
     }
 
@@ -171,6 +176,7 @@ impl<D: Document> Documents<D> {
     /// Writes a record that no new change has caused, and removes the stored value.
     pub(crate) fn stage(&mut self, store: &mut Store, key: DocKey, record: DocumentRecord) {
         store.note_possible_conflict(key, &record);
+        // As after a repair, there is nothing to push, and the document does not count as recently pushed.
         self.stage_with(store, key, record, None, None, Origin::Repair);
     }
 
@@ -219,7 +225,7 @@ fn next_record(
     sometimes!("delete beside an edit", log.is_revived());
 
     let changes = saturating_u32(log.len());
-    // A local change comes from content that has applied the whole log.
+    // `verified` counts the leading changes that need no trial. A local edit was made on the result of all of them.
     let verified = if change.origin == Origin::Here { changes } else { before.map_or(0, |record| record.verified) };
     DocumentRecord {
         id: id.clone(),

@@ -5,6 +5,19 @@
 //!
 //! Slow work runs in a *job* on another thread, whose result is its *verdict*. A *trial* is a job that verifies a
 //! peer's changes by applying them. A *compaction* replaces old changes in memory with a snapshot.
+//!
+//! The first request usually takes the content through these states:
+//!
+//! ```text
+//!        begin_load           end_load          begin_job         set_content
+//! Absent ---------> Loading ----------> Absent ----------> InJob ------------> Ready
+//! ```
+//!
+//! Each later job borrows the content with `begin_job`, and returns it with `set_content`. `drop_content` goes back to
+//! `Absent`, and `reset` forgets the log too.
+//!
+//! A load reads as little as it can: the latest snapshot and the changes after it. If that proves too little, one of
+//! `wants_image`, `start_before` and `needs_whole_log` is set, and the document loads again.
 
 use std::collections::VecDeque;
 
@@ -23,7 +36,7 @@ use crate::replication::store::records::DocumentRecord;
 use crate::replication::store::value::Rendered;
 use crate::storage::Write;
 
-/// Overhead per entry: 600 bytes in a map two-thirds full, plus its LRU slot.
+/// The memory of an empty open document: 600 bytes in a map two-thirds full, plus its place in the cache's order.
 const OPEN_BYTES: usize = 1_024;
 
 /// Where a document's content is. The [module](super) draws the transitions.
@@ -36,7 +49,7 @@ pub(super) enum ContentState<D> {
     Ready(D),
     /// Lent to the job of this number. The verdict of any other job is stale.
     InJob(u64),
-    /// A rebuild is replacing the rows.
+    /// A rebuild of the log is replacing the stored rows, from `begin_rewrite` until `end_load`.
     Rewriting,
 }
 
@@ -60,37 +73,48 @@ pub(crate) struct OpenDocument<D> {
     pub(super) record: Option<DocumentRecord>,
     /// Changes not yet in the content, with their log indexes.
     pub(super) unapplied: Vec<(usize, Bytes)>,
+
+    /// Clients' requests. They normally run after the next two queues.
     pub(super) waiters: VecDeque<Waiter>,
+    /// Peers' changes that are not in the log yet.
     pub(super) incoming: VecDeque<Incoming>,
+    /// Maintenance of the stored log, such as a trim or a purge.
     pub(super) tasks: VecDeque<Task>,
     /// Whether a compaction waits for the content.
     pub(super) wants_content: bool,
     /// How many trials in a row the waiters have waited for. At the limit, they overtake incoming changes.
     pub(super) trials_awaited: u8,
-    /// What a job has prepared for the first waiter. It is valid until the log or the content changes.
+
+    /// The slow part of the first waiter's request, which a job has computed. It is valid until the log or the content
+    /// changes.
     pub(super) prepared: Option<Box<Prepared>>,
     /// The JSON that a job has written for a read, until it is stored. It is valid for as long as `prepared`.
     pub(super) rendered: Option<Box<Rendered>>,
     /// The last batch that writes this document.
     pub(super) batch: Option<BatchId>,
-    /// Whether loads must ignore snapshots, and read the whole log.
+
+    /// Whether loads must ignore snapshots and read the whole log, as when a change does not descend from the snapshot.
     pub(super) needs_whole_log: bool,
-    /// Whether a load of the content looks up the image.
+    /// Whether loads also read the *image*, the stored flat form. It is set when a build has failed for lack of it.
     pub(super) wants_image: bool,
     /// The result of that lookup, until the content is built.
     pub(super) image: ImageLookup,
-    /// The next load must begin at a snapshot before this log index.
+    /// The next load must begin at a snapshot before this log index, because a peer's change needs older history.
     pub(super) start_before: Option<usize>,
-    /// Writes that remove or replace the snapshots after the log's start. They go with the next change or snapshot.
+    /// After such a load, the later snapshots may not fit the next change. These writes remove or replace them, in the
+    /// batch of the next change or snapshot.
     pub(super) outdated_snapshots: Vec<Write>,
+
     /// No compaction is due until the log in memory has this many changes.
     pub(super) changes_max: usize,
     /// A compaction keeps at least this many changes. Late concurrent changes raise the number.
     pub(super) changes_kept: usize,
-    /// The replays that the content has recorded. They outlast the content, but not the log.
+
+    /// Which late edits were replayed, as read from the content. `drop_content` keeps this, and `reset` does not.
     pub(super) replays: Option<Box<Replays>>,
+    /// Whether the disk has a stored value: the document's JSON, from which reads can be served.
     pub(super) value_row: ValueRow,
-    /// The size of the value when it was last computed, or zero.
+    /// The size of that JSON when it was last computed, or zero.
     pub(super) value_bytes: usize,
 }
 

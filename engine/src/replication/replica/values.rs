@@ -22,9 +22,10 @@ use crate::time::Instant;
 pub(super) enum ValueSource {
     /// No value is stored. More changes of the same edit or replay may follow, or the content lacks this one.
     Nowhere,
-    /// The content ends with this local change. `is_recent` means that the document was pushed a moment ago.
+    /// The document's content, which ends with this local change. If the document `is_recent`, it was pushed a moment
+    /// ago and will probably change again, so only a smaller value is worth storing.
     Content { is_recent: bool },
-    /// The change comes from a peer.
+    /// A peer's change itself. That works only for a document's first change, which holds the whole value.
     Change,
 }
 
@@ -38,7 +39,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Stored values up to this position may be served. Later ones are not in the index yet.
+    /// Stored values up to this index position may be served. Later ones are not in the index yet.
     pub(crate) fn value_sequence(&self) -> Option<u64> {
         let may_serve = self.open.keeps_values() && self.store.is_started() && !self.store.is_failed();
         may_serve.then(|| self.index().sequence())
@@ -98,7 +99,7 @@ impl<D: Document> Replica<D> {
     fn may_have_value(&self, key: &DocKey) -> bool {
         let Some(record) = self.open.get(key).and_then(|open| open.record()) else { return false };
 
-        // Reads refuse a hidden document because it is damaged, and wait at a held one for the replay of late edits.
+        // A *hidden* document is damaged, so its reads fail. A *held* one awaits a replay, so its reads wait.
         self.open.keeps_values()
             && !record.deleted
             && !is_system(record.id.collection())

@@ -3,6 +3,10 @@
 //! Writes collect in the *open* batch. A flush hands that batch to the driver, and it is *in flight* until the driver
 //! reports it as durable or refused. Both kinds are *pending*. Batches become durable in order. A refusal discards all
 //! pending batches, and starts a new *epoch*.
+//!
+//! A batch may build on earlier ones. So once storage has refused a batch, it refuses the rest of that epoch too.
+//!
+//! A *completion* says what to do when a batch ends, such as answering a client.
 
 use std::collections::VecDeque;
 
@@ -35,20 +39,21 @@ pub(crate) enum RecordRemoval {
 }
 
 /// What waits for a batch. The replica gets it back when the batch is durable or refused, in the order of
-/// [`Batches::then`]. A part can therefore keep the details of its completions in a queue of its own.
+/// [`Batches::then`]. A variant such as `Unsent` therefore needs no data: its owner queues that in the same order.
 #[derive(Debug)]
 pub(crate) enum Completion {
-    /// The batch writes the node record.
+    /// The batch writes the row that identifies this node and its cluster.
     Node,
-    /// The batch writes a document's record. `authored` holds the change if it is local or a leaf's.
+    /// The batch writes a document's record. `authored` is the change to push, if it is local or a leaf's.
     Update { key: DocKey, record: Box<DocumentRecord>, authored: Option<Bytes>, origin: Origin },
     /// A client's edit waits for its answer.
     Edit(DurableEdit),
-    /// A delete has found nothing to delete, but has ended the document's damage report.
+    /// A client has deleted a damaged document of which nothing was left. The batch ends the damage, and the client
+    /// then gets `error`.
     Absent { id: EditId, error: EditError },
     /// The answer to a read includes changes of this batch.
     Read { id: ReadId, key: DocKey, options: ReadOptions, answer: Box<Result<DocumentView, ReadError>> },
-    /// The batch writes the verdicts of a review.
+    /// The batch writes the result of an operator's review of quarantined changes.
     Review { id: ReadId, answer: Vec<Reviewed> },
     /// The batch holds one of the changes that arrived together under this ticket.
     Ticket(Ticket),
@@ -62,9 +67,9 @@ pub(crate) enum Completion {
     Purged { scope: Scope, firsts: Vec<u128> },
     /// The batch updates an unplaced edit.
     Unplaced { number: u64 },
-    /// The batch holds a slice of an unplaced edit's replay.
+    /// A long replay of an unplaced edit has paused, and the batch holds what it has written so far.
     Slice { key: DocKey, number: u64 },
-    /// The batch updates a damage report.
+    /// The batch updates the row that lists a document as damaged.
     Damage { key: DocKey },
 }
 
@@ -73,7 +78,7 @@ pub(crate) enum Completion {
 struct Batch {
     id: BatchId,
     bytes: usize,
-    done: Vec<Completion>,
+    completions: Vec<Completion>,
 }
 
 /// At this limit, further writes accumulate in the open batch.
@@ -82,12 +87,12 @@ const IN_FLIGHT_MAX: usize = 64;
 /// The open batch and the batches in flight, oldest first.
 #[derive(Debug)]
 pub(crate) struct Batches {
-    /// The id of the open batch, to which `writes`, `bytes` and `done` belong.
-    next: u64,
+    /// The id of the open batch, to which `writes`, `bytes` and `completions` belong.
+    open_id: u64,
     epoch: u32,
     writes: Vec<Write>,
     bytes: usize,
-    done: Vec<Completion>,
+    completions: Vec<Completion>,
     in_flight: VecDeque<Batch>,
     in_flight_bytes: usize,
 }
@@ -103,11 +108,11 @@ pub(crate) struct Flush {
 impl Batches {
     pub(crate) fn new() -> Self {
         Self {
-            next: 1,
+            open_id: 1,
             epoch: 0,
             writes: Vec::new(),
             bytes: 0,
-            done: Vec::new(),
+            completions: Vec::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
         }
@@ -116,7 +121,7 @@ impl Batches {
     pub(crate) fn write(&mut self, write: Write) -> BatchId {
         self.bytes += write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
         self.writes.push(write);
-        BatchId(self.next)
+        BatchId(self.open_id)
     }
 
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
@@ -126,11 +131,11 @@ impl Batches {
     }
 
     pub(crate) fn then(&mut self, done: Completion) {
-        self.done.push(done);
+        self.completions.push(done);
     }
 
     pub(crate) fn is_pending(&self, batch: BatchId) -> bool {
-        batch.0 >= self.in_flight.front().map_or(self.next, |oldest| oldest.id.0)
+        batch.0 >= self.in_flight.front().map_or(self.open_id, |oldest| oldest.id.0)
     }
 
     /// Attaches `done` to `batch`, which must be pending.
@@ -138,9 +143,9 @@ impl Batches {
         match self.in_flight.iter_mut().find(|known| known.id == batch) {
             Some(known) => {
                 sometimes!("joined a batch under way");
-                known.done.push(done);
+                known.completions.push(done);
             }
-            None => self.done.push(done),
+            None => self.completions.push(done),
         }
     }
 
@@ -156,14 +161,14 @@ impl Batches {
         }
 
         assert!(
-            self.in_flight.back().is_none_or(|last| last.id.0 + 1 == self.next),
+            self.in_flight.back().is_none_or(|last| last.id.0 + 1 == self.open_id),
             "pending batches have consecutive ids"
         );
-        let batch = BatchId(self.next);
-        self.next += 1;
+        let batch = BatchId(self.open_id);
+        self.open_id += 1;
         let bytes = std::mem::take(&mut self.bytes);
         self.in_flight_bytes += bytes;
-        self.in_flight.push_back(Batch { id: batch, bytes, done: std::mem::take(&mut self.done) });
+        self.in_flight.push_back(Batch { id: batch, bytes, completions: std::mem::take(&mut self.completions) });
         Some(Flush { batch, epoch: self.epoch, writes: std::mem::take(&mut self.writes) })
     }
 
@@ -172,7 +177,7 @@ impl Batches {
         let mut done = Vec::new();
         while let Some(oldest) = self.in_flight.pop_front_if(|oldest| oldest.id <= batch) {
             self.in_flight_bytes -= oldest.bytes;
-            done.extend(oldest.done);
+            done.extend(oldest.completions);
         }
         assert!(!self.in_flight.is_empty() || self.in_flight_bytes == 0, "only batches in flight count their bytes");
         done
@@ -184,10 +189,10 @@ impl Batches {
         self.writes.clear();
         self.bytes = 0;
         self.in_flight_bytes = 0;
-        let mut done: Vec<Completion> = self.in_flight.drain(..).flat_map(|batch| batch.done).collect();
-        done.append(&mut self.done);
-        // Never reuse an id: completions of refused batches may still arrive.
-        self.next += 1;
+        let mut done: Vec<Completion> = self.in_flight.drain(..).flat_map(|batch| batch.completions).collect();
+        done.append(&mut self.completions);
+        // Never reuse an id: the driver may still report on the discarded batches.
+        self.open_id += 1;
         done
     }
 }

@@ -1,39 +1,43 @@
-//! The keys of [`Table::Meta`] that belong to the parts of a replica. A key that ends in `/` is a prefix.
+//! The keys under which retention, recovery and leaves store their state in [`Table::Meta`].
+//!
+//! A key that ends in `/` is a prefix of many rows. The rest of each row's key names its subject, such as a document.
 
 use serde::Serialize;
 
 use super::records::{DocKey, encode};
 use crate::storage::{Table, Write};
 
-/// The timeline and the stability rounds.
+/// What decides how far history may be trimmed: samples of the index position over time, and the stability rounds.
 pub(crate) const HISTORY: &[u8] = b"history";
-/// The greatest removed sequence number. Exists after the first trim or purge.
+/// The greatest index position that a purge has removed from the change feed, or zero. Exists after the first trim or
+/// purge.
 pub(crate) const TRIMMED: &[u8] = b"trimmed";
-/// Exists until the first sync is complete.
+/// Exists until this node has first synced with its cluster. Until then, it must drop no history.
 pub(crate) const NEWCOMER: &[u8] = b"newcomer";
-/// Exists while the first sync fetches what a peer holds.
+/// Exists while that first sync fetches what a peer holds.
 pub(crate) const FETCHING: &[u8] = b"fetching";
 /// For each scope, the servers whose data this node has fetched at some time.
 pub(crate) const SOURCES: &[u8] = b"sources";
-/// Deadlines that were stored before this uptime ignore the wall clock, because a clock has jumped. Exists after the
-/// first jump.
+/// An uptime of this node. Deadlines that it stored earlier ignore the wall clock, because a clock has jumped since.
+/// Exists after the first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";
 /// One row for each range of purged actors.
 pub(crate) const PURGED: &[u8] = b"purged/";
-/// For each document that is long enough to trim, its number of changes at earlier index positions.
+/// For each document that is long enough to trim, its number of changes at earlier index positions. This turns a
+/// stable position into a number of changes to trim.
 pub(crate) const MARKS: &[u8] = b"marks/";
 /// One row for each unplaced edit.
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
-/// Where the replay of an unplaced edit continues.
+/// For each unplaced edit whose replay is partly done, where it continues.
 pub(crate) const PAUSED: &[u8] = b"paused/";
-/// One row for each damage report.
+/// One row for each document that was found damaged on this disk.
 pub(crate) const DAMAGED: &[u8] = b"damaged/";
 /// On a leaf, one row for each document with changes that the cluster has not confirmed.
 pub(crate) const UNSENT: &[u8] = b"unsent/";
 
-/// Writes `record` under `prefix` followed by `name`. `None` removes the row.
-pub(crate) fn meta_write<T: Serialize>(prefix: &[u8], name: &[u8], record: Option<&T>) -> Write {
-    Write { table: Table::Meta, key: [prefix, name].concat().into(), value: record.map(encode) }
+/// Writes `value` under `prefix` followed by `name`. `None` removes the row.
+pub(crate) fn meta_write<T: Serialize>(prefix: &[u8], name: &[u8], value: Option<&T>) -> Write {
+    Write { table: Table::Meta, key: [prefix, name].concat().into(), value: value.map(encode) }
 }
 
 pub(crate) fn meta_removal(prefix: &[u8], name: &[u8]) -> Write {

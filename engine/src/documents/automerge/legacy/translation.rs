@@ -7,6 +7,9 @@
 //! tree keeps the element, the copy's *origin*. If an earlier release then edits the copy, this module redirects the
 //! edit to the origin. Without copies, both trees get the same operations.
 //!
+//! An operation's *predecessors*, `preds`, are the plain values that it replaces or increments. A *legacy* write is one
+//! by an earlier release, as all writes here are.
+//!
 //! Overwriting a container also *covers* what the author had seen inside it, so that only concurrent writes in there
 //! become conflicts.
 
@@ -53,7 +56,7 @@ impl Translation<'_> {
     /// Returns the merged values to overwrite: in Automerge, an increment replaces all predecessors but counters.
     fn apply_increment(&mut self, op: &Op, by: i64) -> BTreeSet<Id> {
         let (counters, others): (Vec<Id>, Vec<Id>) = op.preds.iter().partition(|pred| is_counter(self.plain, **pred));
-        self.increment(op.id, &counters, by);
+        self.increment_origins(op.id, &counters, by);
         others.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect()
     }
 
@@ -72,7 +75,8 @@ impl Translation<'_> {
             return overwritten;
         }
 
-        // Concurrent moves leave several copies of an element. Deleting one only chooses a position.
+        // Concurrent moves leave several copies of an element, and the author has kept another one. So the element
+        // stays, and only loses this position.
         if let Some(position) = self.merged.position_mut(element) {
             position.superseded_by.push(op.id);
         }
@@ -81,10 +85,27 @@ impl Translation<'_> {
 
     /// Adds the value to the merged tree. Returns `None`, and adds nothing, if that tree lacks its target.
     fn set(&mut self, op: &Op, atom: &Atom) -> Option<()> {
-        let container = self.container(op.target.container);
+        let target = self.merged_target(op)?;
+        let is_legacy = true;
+        self.merged.add(op.id, Node::new(target, atom.clone(), is_legacy))?;
+
+        // Insertions with one identity read as one element. In Automerge, each is an element of its own.
+        if let Some(position) = self.merged.position_mut(op.id) {
+            position.identity = Digest::unique(op.id);
+        }
+        Some(())
+    }
+
+    /// Where a set writes in the merged tree.
+    fn merged_target(&self, op: &Op) -> Option<Target> {
+        let container = self.merged_container(op.target.container);
         let target = match op.target.key {
             OpKey::Field(_) => Target { container, key: op.target.key.clone() },
-            OpKey::Element(_) => self.merged.node(self.copies.origin(*op.preds.first()?))?.target.clone(),
+            OpKey::Element(_) => {
+                let replaced = self.copies.origin(*op.preds.first()?);
+                self.merged.node(replaced)?.target.clone()
+            }
+            // An insertion follows its left neighbour. If the merged tree has none, it goes to the front.
             OpKey::After(after) => {
                 let after = after.map(|after| self.copies.position(after));
                 match after.and_then(|after| self.merged.position(after)) {
@@ -93,20 +114,18 @@ impl Translation<'_> {
                 }
             }
         };
-
-        self.merged.add(op.id, Node::new(target, atom.clone(), true))?;
-        if let Some(position) = self.merged.position_mut(op.id) {
-            position.identity = Digest::unique(op.id);
-        }
-        Some(())
+        Some(target)
     }
 
-    /// Automerge adds to each of several concurrent counters. Counters that unite must get the amount only once.
-    fn increment(&mut self, id: Id, counters: &[Id], by: i64) {
+    /// Adds `by` to the origins of concurrent plain counters.
+    ///
+    /// Each legacy counter gets the amount, as in Automerge. Without any, only the origin with the greatest id does:
+    /// other counters can read as one number with the increments of all, which would count the amount several times.
+    fn increment_origins(&mut self, id: Id, counters: &[Id], by: i64) {
         let origins: BTreeSet<Id> = counters.iter().map(|counter| self.copies.origin(*counter)).collect();
-        let stands_alone =
+        let is_legacy_counter =
             |id: &Id| self.merged.node(*id).is_some_and(|node| node.is_legacy) && is_counter(self.merged, *id);
-        let mut targets: Vec<Id> = origins.iter().copied().filter(stands_alone).collect();
+        let mut targets: Vec<Id> = origins.iter().copied().filter(is_legacy_counter).collect();
         if targets.is_empty() {
             targets.extend(origins.last());
         }
@@ -120,15 +139,21 @@ impl Translation<'_> {
     fn overwritten(&self, op: &Op) -> BTreeSet<Id> {
         let mut values: BTreeSet<Id> = op.preds.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect();
 
-        // A copied map lacks concurrent writes to the original. The author saw those too, by the rules of its release.
+        // A copied map lacks concurrent writes to its origins, so no predecessor names them. But an earlier release
+        // reads them as part of the copy. If the operation replaces the whole field, it replaces them too.
         if let OpKey::Field(key) = &op.target.key
-            && let Some(maps) = self.copies.values.get(&op.target.container)
-            && !self.plain.values(&op.target).iter().any(|id| *id != op.id && self.is_shown(self.plain, *id))
+            && let Some(origin_maps) = self.copies.values.get(&op.target.container)
+            && !self.leaves_other_value(op)
         {
-            let held = maps.iter().flat_map(|map| self.merged.values(&Target::field(*map, key)));
-            values.extend(held.filter(|id| self.is_shown(self.merged, **id)));
+            let in_origins = origin_maps.iter().flat_map(|map| self.merged.values(&Target::field(*map, key)));
+            values.extend(in_origins.filter(|id| self.is_shown(self.merged, **id)));
         }
         values
+    }
+
+    /// Whether the author still sees another plain value at the operation's target.
+    fn leaves_other_value(&self, op: &Op) -> bool {
+        self.plain.values(&op.target).iter().any(|id| *id != op.id && self.is_shown(self.plain, *id))
     }
 
     /// The merged values that the author still sees in a plain list.
@@ -137,12 +162,12 @@ impl Translation<'_> {
         shown.map(|id| self.copies.origin(id)).collect()
     }
 
-    /// Whether a value is live for the author.
+    /// Whether the author has seen the value, and nothing that overwrites it.
     fn is_shown(&self, tree: &Tree, id: Id) -> bool {
         (self.seen)(id) && tree.node(id).is_some_and(|node| !node.overwritten_by.iter().any(|by| (self.seen)(by.id)))
     }
 
-    fn container(&self, plain: Id) -> Id {
+    fn merged_container(&self, plain: Id) -> Id {
         if plain == Id::ROOT { self.root } else { self.copies.origin(plain) }
     }
 }

@@ -21,7 +21,7 @@ use crate::replication::store::base::{Base, Fit};
 use crate::replication::store::records::Snapshot;
 use crate::replication::store::stored::Chunks;
 
-/// The next edit must be able to depend on all heads.
+/// The next edit must be able to depend on all heads, so this stays well below the limit on dependencies.
 const HEADS_MAX: usize = CHANGE_DEPS_MAX * 3 / 4;
 /// Allows for the merge of two full documents.
 const NODES_MAX: usize = 2 * JSON_NODES_MAX;
@@ -54,6 +54,8 @@ pub enum Rejection {
 
 impl StoredDocument {
     /// Runs the gate and a trial without storing anything. Returns how many leading changes it has checked.
+    ///
+    /// `scan` reads the storage. `author` is the leaf's id, and the user as whom it syncs.
     pub fn check<D: Document>(
         &self,
         scan: Scan<'_>,
@@ -73,11 +75,12 @@ impl StoredDocument {
     ) -> Result<(usize, Value), Rejection> {
         let changes = self.leading_changes::<D>(chunks, node, user)?;
 
+        // `logs` yields the log after the latest snapshot, if there is one, and then the whole log.
         let mut rejection = Rejection::Outdated;
         for scanned in self.logs::<D>(scan) {
             let is_whole = scanned.snapshot.is_none();
-            let trial = || self.trial::<D>(scan, scanned, &changes);
-            match catch_unwind(AssertUnwindSafe(trial)).unwrap_or(Err(Quarantine::Panic.into())) {
+            let check = || self.check_against_log::<D>(scan, scanned, &changes);
+            match catch_unwind(AssertUnwindSafe(check)).unwrap_or(Err(Quarantine::Panic.into())) {
                 Ok(value) => return Ok((changes.len(), value)),
                 Err(why) if is_whole => rejection = why,
                 // The changes may need history from before the snapshot, so only the whole log can reject them.
@@ -112,21 +115,24 @@ impl StoredDocument {
         Ok(changes)
     }
 
-    /// Checks new changes against one reading of the log, and returns the value after them.
-    fn trial<D: Document>(
+    /// Runs the gate and the trial on a log that was read from storage, and returns the value after the new changes.
+    fn check_against_log<D: Document>(
         &self,
         scan: Scan<'_>,
         scanned: ScannedLog,
         changes: &[(Bytes, ChangeHeader)],
     ) -> Result<Value, Rejection> {
         let ScannedLog { snapshot, stored, log } = scanned;
-        let held: Vec<_> =
+
+        // The trial's `candidates` are the stored changes that are not verified yet, and then the leaf's.
+        let unquarantined: Vec<_> =
             stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none()).collect();
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        let mut chunks = Chunks::new(held.iter().copied(), verified);
+        let mut chunks = Chunks::new(unquarantined.iter().copied(), verified);
         pass_gate(log, snapshot.as_ref(), stored.base.as_ref(), changes, &mut chunks.candidates)?;
 
-        // A base counts as a snapshot here: trying a leaf's changes one by one could take a build for each.
+        // If a trial on a base fails, `load` tries the changes one by one, possibly with a rebuild for each. A leaf
+        // must not cause that much work. So the base is passed as a snapshot, on which a trial fails as a whole.
         let start = snapshot.as_ref().or(stored.base_snapshot());
         let image = self.image(scan);
         let mut trial = chunks.load::<D>(&self.id, start, None, &image)?;
@@ -137,11 +143,11 @@ impl StoredDocument {
             }
         }
 
-        // Merges can pass the limit. Such a document may still change, as long as it does not grow.
+        // Merges can exceed the limit. Such a document may still change, as long as it does not grow.
         let value = trial.document.value();
         let nodes_after = count_nodes(&value);
         if nodes_after > NODES_MAX {
-            let before = Chunks::new(held.iter().copied(), verified).load::<D>(&self.id, start, None, &image);
+            let before = Chunks::new(unquarantined.iter().copied(), verified).load::<D>(&self.id, start, None, &image);
             let mut before = before.map_err(|_| Rejection::Limit)?;
             if nodes_after > count_nodes(&before.document.value()) {
                 return Err(Rejection::Limit);
@@ -154,7 +160,8 @@ impl StoredDocument {
 /// Judges a leaf's changes in order, and adds the new ones to `admitted`. `log` begins at `snapshot`, or else at
 /// `base`.
 ///
-/// A change that would be quarantined, or would displace another one, is rejected: a leaf must not cause a quarantine.
+/// A leaf must not cause a quarantine. So a change is also rejected if it would *displace* a stored change, one with
+/// the same actor and sequence number, into quarantine.
 fn pass_gate(
     mut log: Log,
     snapshot: Option<&Snapshot>,
@@ -167,6 +174,7 @@ fn pass_gate(
         match judge(&log, header) {
             Judgement::Known => {}
             Judgement::Orphan { .. } => return Err(Rejection::Gap),
+            // The verdict depends on history from before the start of this log.
             _ if is_late || (snapshot.is_some() && !log.suffices_for(header)) => return Err(Rejection::Outdated),
             Judgement::Quarantine(why) => return Err(why.into()),
             Judgement::Admit if log.displaces(header) => return Err(Quarantine::SequenceGap.into()),

@@ -14,15 +14,15 @@ const RECORDED: &[(&str, u64)] = &[
     ("ExpiryUnchecked", 4),
     ("JoinerTrims", 4),
     ("JoinerTrims", 23),
-    ("LastAdministratorGoes", 1),
+    ("LastAdministratorGoes", 0),
     ("LeafIsMember", 9),
     ("LostDocumentsKept", 1),
     ("MinorityExpires", 4),
-    ("NamesByArrival", 2),
+    ("NamesByArrival", 6),
     ("OwnClockTrusted", 18),
     ("ReplayUnawaited", 14),
     ("SilentIsTakenOver", 2),
-    ("UseUnrevokes", 17),
+    ("UseUnrevokes", 13),
 ];
 
 /// Whether one of `seeds` finds the bug. The recorded ones among them are tried first.

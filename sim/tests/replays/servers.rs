@@ -40,10 +40,10 @@ fn assert_found(text: &str, invariant: Invariant, recorded: &[(Defect, u64)]) {
 #[test]
 fn bugs_in_accounts_are_found() {
     let recorded = [
-        (Defect::NamesByArrival, 2),
+        (Defect::NamesByArrival, 6),
         (Defect::DeletedUserReturns, 5),
-        (Defect::UseUnrevokes, 17),
-        (Defect::LastAdministratorGoes, 1),
+        (Defect::UseUnrevokes, 13),
+        (Defect::LastAdministratorGoes, 0),
     ];
     assert_eq!(recorded.map(|(defect, _)| defect), Defect::IN_ACCOUNTS);
     assert_found(include_str!("../../corpus-level-2/administrators-apart.toml"), Invariant::Accounts, &recorded);
@@ -51,7 +51,7 @@ fn bugs_in_accounts_are_found() {
 
 #[test]
 fn bugs_in_spaces_are_found() {
-    let recorded = [(Defect::DeletedSpaceReturns, 2), (Defect::SilentIsTakenOver, 2), (Defect::StartIsRepeated, 0)];
+    let recorded = [(Defect::DeletedSpaceReturns, 2), (Defect::SilentIsTakenOver, 2), (Defect::StartIsRepeated, 1)];
     assert_eq!(recorded.map(|(defect, _)| defect), Defect::IN_SPACES);
     assert_found(include_str!("../../corpus-level-2/tenants-briefly-partitioned.toml"), Invariant::Spaces, &recorded);
 }

@@ -1,7 +1,13 @@
 //! Finds the documents that expire next.
 //!
-//! Every deadline is due at some uptime of this node. It may also have an *end* by the wall clock, which is trusted
-//! only if no clock has jumped since its [countdowns](Countdowns) started.
+//! A node starts a *countdown* when it stores a change with a time to live. A document with concurrent heads can have
+//! several [countdowns](Countdowns), and its deadline passes when the last of them has run out.
+//!
+//! The deadlines are sorted by two clocks:
+//!
+//! - Every deadline is due at some *uptime*, this node's running time summed over all its runs.
+//! - Uptime stands still while the node is down, which delays expiry. So a node can be configured to go by a deadline's
+//!   *end* on the wall clock too. It trusts that end only if no clock has jumped since the countdowns started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +24,7 @@ pub(crate) struct Deadlines {
     by_uptime: BTreeSet<(ScopeTag, u64, DocKey)>,
     /// The deadlines with a [trusted end](Deadlines::trusted_end).
     by_clock: BTreeSet<(ScopeTag, Wall, DocKey)>,
+    /// Countdowns that started before this uptime ignore the wall clock.
     clock_trusted_from_ms: u64,
 }
 
@@ -68,7 +75,7 @@ impl Deadlines {
         self.by_uptime.len()
     }
 
-    /// An uptime that this node has certainly reached.
+    /// The uptime at which the latest countdown started. After a crash, the saved uptime may lag behind it.
     pub(crate) fn last_start_ms(&self) -> u64 {
         self.countdowns.values().flat_map(|countdowns| countdowns.starts_ms()).max().unwrap_or(0)
     }

@@ -2,6 +2,9 @@
 //!
 //! What a template reads can depend on what it has read. So it runs on a thread of its own, and waits there while this
 //! module opens a mirror for it. It never sees a placeholder, and one pass is enough.
+//!
+//! Mirrors at first wait for the writes of earlier commands, such as `knot doc put`, by means of a causal token. Those
+//! writes can be lost, so the waiting ends once a render has succeeded, or the token keeps a mirror from reconnecting.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -68,7 +71,8 @@ impl Sources {
         }
         let Reads { used, outage } = reads;
 
-        // An outage says nothing about what the template needs.
+        // An outage ends the template early, so it may still need the unused mirrors. They stay open, unless there are
+        // too many.
         if outage.is_none() || self.mirrors.len() > SOURCES_MAX {
             self.mirrors.retain(|source, _| used.contains_key(source));
         }

@@ -76,6 +76,8 @@ impl<'a> Reverter<'a> {
         }
     }
 
+    /// Fills in `outcome` as it goes, so that the report also shows what was done before a failure. Writes nothing if
+    /// the history has no change to undo.
     async fn try_revert(&self, candidate: &Candidate, outcome: &mut Outcome) -> Result<(), Failure> {
         let RevertArgs { zone, collection, to_ms, by, include_expired, .. } = self.args;
         let path = document_path(zone.as_deref(), collection, &candidate.key);
@@ -102,8 +104,11 @@ impl<'a> Reverter<'a> {
         if let (Some(current), Some(value)) = (&current, &value) {
             let differences = Differences::between(current, value).shown;
             outcome.fields = differences.into_iter().map(|difference| difference.pointer).collect();
+            // Where another user has replaced an undone value, the revert has kept that user's value.
             outcome.kept = replaced;
         }
+
+        // The other fields are reverted by now. Entangled ones make the revert partial, unless the document is gone.
         if entangled.is_empty() || value.is_none() { Ok(()) } else { Err(Problem::Entangled(entangled).into()) }
     }
 

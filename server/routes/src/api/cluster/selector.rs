@@ -1,7 +1,8 @@
 //! Finds the member that a request names.
 //!
 //! Ids are unique, but names repeat when a server rejoins after losing its data. Among members of one name, the status
-//! decides.
+//! decides. For example, `db1` loses its disk and rejoins under a new id. A request to remove `db1` then selects the
+//! failed member, and spares its live successor.
 //!
 //! The *member table* is the engine's list of members. `departures` separately remembers the servers that are down and
 //! expected to return, even after that table has forgotten them.
@@ -39,7 +40,8 @@ impl MemberSelector {
     }
 }
 
-/// Returns the id and name of a member, preferring failed, then live, then left members.
+/// Returns the id and name of a member, preferring failed, then live, then left members. Evictions and the history
+/// of a member's status use this order.
 pub fn find(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {
     best_match(engine, selector, |member| match member.status {
         Status::Failed => 0,
@@ -48,11 +50,12 @@ pub fn find(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId,
     })
 }
 
-/// Like [`find`], but looks first for a server that is down and expected to return. The order of preference is:
+/// Finds the member that `force-leave` retires. Unlike [`find`], it looks first for a server that is down and expected
+/// to return, because that server blocks trimming. The order of preference is:
 ///
 /// 1. such a server in the member table, a failed one before one that has left;
 /// 2. the latest such server that the table has forgotten;
-/// 3. any other member, a live one before one that has left for good.
+/// 3. any other member, a live one before one that has left for good. Only `force` retires a live one.
 ///
 /// A tie in the table is an error, even if a forgotten server matches.
 pub(super) fn find_gone(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {

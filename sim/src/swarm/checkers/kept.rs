@@ -41,8 +41,10 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-/// Whether the promise applies to the write although documents expire. The edit of a lease counts only if the lease
-/// still exists, and was written whole or created only once, before the edit.
+/// Whether the promise applies to the write although documents expire.
+///
+/// A lease rightly loses its marks when it expires, or when `Renew`, a PUT, replaces its value. So its edit counts only
+/// if the lease still exists, and only one write can have reset it: its creation, acknowledged before the edit.
 fn must_outlive_expiry(history: &History, end: &FinalState, write: &Write) -> bool {
     if write.step.collection != LEASES {
         return true;
@@ -52,21 +54,23 @@ fn must_outlive_expiry(history: &History, end: &FinalState, write: &Write) -> bo
     }
 
     let writes = history.writes_to(&write.step);
-    let creations: Vec<&Write> =
+    let resets: Vec<&Write> =
         writes.filter(|other| other.step.action == Verb::Renew || other.may_have_created()).collect();
-    let [creation] = creations[..] else { return false };
+    let [creation] = resets[..] else { return false };
     creation.acknowledged().is_some_and(|reply| reply.at < write.sent)
 }
 
 /// Whether every server has shown the edit, and no fault can have removed it from all of them since.
+///
+/// Listing such an edit is not enough. This stricter rule covers only global ledgers and jobs.
 fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let step = &write.step;
     if ![LEDGERS, JOBS].contains(&step.collection.as_str()) || step.zone.is_some() {
         return false;
     }
 
-    // A server on an old disk can outrank the cluster if it force-leaves the others. Damage and a restore of the
-    // cluster take data from all servers.
+    // A server on an old disk that force-leaves the others trims alone. Its bases, which lack the edit, can then
+    // replace the cluster's. Damage and a restore of the cluster also take data from all servers.
     let scenario = &swarm.scenario;
     let may_spread_loss =
         scenario.bounds.force_leave_after_ms.is_some() || scenario.faults.iter().any(|fault| fault.may_lose_data());
@@ -86,8 +90,14 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
 }
 
 /// Whether a leaf has acknowledged a retry only because it held another machine's attempt, and both copies can be gone.
+///
+/// 1. A server stores the first attempt, and syncs it to a leaf.
+/// 2. The client retries on that leaf, which already shows the edit, and acknowledges it without a change.
+/// 3. The server loses its disk.
+/// 4. The leaf drops its copy, because the document is deleted or the leaf's user loses the right to it.
 fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> bool {
     let step = &retry.step;
+    // Only a leaf has an owner.
     let Some(user) = swarm.owner(step.node) else { return false };
     if retry.acknowledged().is_none_or(|reply| reply.changed) {
         return false;

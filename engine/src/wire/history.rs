@@ -24,11 +24,11 @@ const ROUND_MAX: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum HistoryMessage {
-    /// The report of a small cluster. The receiver counts it only once it holds the sender's data.
+    /// A report without a branch. The receiver counts it only once it holds the sender's data.
     Progress {
         /// The digest of the sender's documents. A receiver with the same root holds that data already.
         root: Sum,
-        /// For each member, a round: the sender holds all that the member held on entering it.
+        /// For each listed member, a round: the sender holds all that the member held on entering it. Flags follow.
         list: RoundList,
         /// The digest of the sender's purged actors.
         purged: u64,
@@ -56,7 +56,8 @@ pub(crate) enum HistoryMessage {
     TreeProgress { root: Sum, list: RoundList, purged: u64, branch: Branch },
 }
 
-/// Beside the other members, a report has its sender's round and up to four special entries.
+/// Beside the other members, a report has its sender's round and up to four flags under reserved node ids: the three
+/// `SenderFlags`, and `KEEPS_NOTES`.
 const OWN_ENTRIES_MAX: usize = 5;
 
 /// What a node tells one neighbour about the tree of rounds.

@@ -1,8 +1,9 @@
 //! The tree of rounds: how a large cluster learns that all members have entered a round.
 //!
-//! A node enters the next stability round once all members have entered its current one. A small cluster exchanges
-//! *lists* with the round of every member. A large one sends [tallies](Tally) of a fixed size instead: the sum of some
-//! members' ids, with the lowest round among them. The nodes add these up along a tree of their sessions:
+//! A node enters the next stability round once it holds all that every member held on entering the current one. A
+//! small cluster exchanges *lists* with the round of every member. A large one sends [tallies](Tally) of a fixed size
+//! instead: the sum of some members' ids, with the lowest round among them. The nodes add these up along a tree of
+//! their sessions:
 //!
 //! 1. The member with the lowest id is the *top*. Each node tells its neighbours its hops to the top, and takes the
 //!    nearest of them as its parent.

@@ -301,8 +301,8 @@ impl Index {
 
     /// The scope's [settled root](unsettled), and the sequence number up to which it includes every update.
     ///
-    /// That root leaves out the changes that their authors have dated in the time slot `slot` or later. Two servers can
-    /// thus agree on it while the latest pushes are still on their way.
+    /// That root leaves out the changes that their authors have dated in the first few time slots from `slot` on. Two
+    /// servers can thus agree on it while the latest pushes are still on their way.
     pub(crate) fn settled(&self, scope: &Scope, slot: i64) -> Option<(Settled, u64)> {
         let totals = self.totals.scopes.get(scope)?;
         let (settled, left_out) = totals.unsettled.settle(totals.tree.root(), slot);

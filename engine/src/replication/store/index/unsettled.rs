@@ -65,7 +65,8 @@ impl Unsettled {
         self.0.push_back(TimeSlot { number, added, first_sequence: sequence });
     }
 
-    /// Takes the updates from `slot` on out of `root`. Also returns the first index position that is left out.
+    /// Takes the updates of [`SLOTS_LEFT_OUT`] slots, from `slot` on, out of `root`. Also returns the first index
+    /// position that is left out.
     pub(super) fn settle(&self, root: Sum, slot: i64) -> (Settled, Option<u64>) {
         let unsettled = slot..slot.saturating_add(SLOTS_LEFT_OUT);
         let left_out = self.0.iter().filter(|later| unsettled.contains(&later.number));

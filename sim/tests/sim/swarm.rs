@@ -34,6 +34,6 @@ fn a_failure_has_a_page_a_log_and_a_smaller_scenario() {
 fn plant_takes_a_bug_outside_the_engine_only_for_a_swarm() {
     let file = Path::new(CORPUS).join("last-administrator-goes.toml");
     let output = printed(&["replay", path(&file), "--plant", "last_administrator_goes"], 1);
-    assert!(output.contains("[accounts]") && output.contains("--plant last_administrator_goes"), "{output}");
+    assert!(output.contains("[accounts]") && output.contains("leaves no administrator"), "{output}");
     assert!(usage_error(&["replay", "3", "--plant", "last_administrator_goes"]).contains("needs a swarm"));
 }

@@ -163,6 +163,30 @@ fn the_engine_reads_no_clock_and_iterates_over_no_hash_map() {
     });
 }
 
+/// Without `biased`, tokio picks among ready branches at random, so a seed would have several traces.
+#[test]
+fn simulated_code_selects_in_a_fixed_order() {
+    const SIMULATED: [&str; 6] =
+        ["server/node/src", "server/domain/src", "server/routes/src", "server/client/src", "server/src/run", "sim/src"];
+    /// Streams into real containers, level 3, and tests.
+    const NOT_SIMULATED: [&str; 4] = ["/inside/", "/web_ports/", "/processes", "/tests.rs"];
+
+    check(|source, complaints| {
+        let path = source.path.to_string_lossy();
+        let is_in = |parts: &[&str]| parts.iter().any(|part| path.contains(part));
+        if !source.is("rs") || !is_in(&SIMULATED) || is_in(&NOT_SIMULATED) {
+            return;
+        }
+
+        let code: Vec<_> = source.code().take_while(|(_, line)| *line != "mod tests {").collect();
+        for [(number, line), (_, next)] in code.array_windows() {
+            if line.ends_with("select! {") && next.trim() != "biased;" {
+                complaints.push(format!("{number}: select! without `biased;`"));
+            }
+        }
+    });
+}
+
 #[test]
 fn the_parts_of_the_replica_import_in_one_direction() {
     const PARTS: [&str; 8] = ["store", "open", "readers", "retention", "recovery", "leaf", "archive", "replica"];

@@ -169,6 +169,15 @@ impl Host {
 
         loop {
             tokio::select! {
+                // Changes come last, because they need never pause, and a tick covers them too.
+                biased;
+                // The facts can be published once the first peer has joined.
+                Ok(()) = transitions.changed(), if !self.facts.is_published() => {}
+                Some(done) = self.work.join_next() => {
+                    if self.on_worker_end(done)? == Outcome::RetryLater {
+                        continue;
+                    }
+                }
                 _ = ticks.tick() => {
                     if self.is_idle && Instant::now() < idle_until && !self.is_runtime_failing() {
                         continue;
@@ -189,13 +198,6 @@ impl Host {
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return Ok(()),
                 },
-                // The facts can be published once the first peer has joined.
-                Ok(()) = transitions.changed(), if !self.facts.is_published() => {}
-                Some(done) = self.work.join_next() => {
-                    if self.on_worker_end(done)? == Outcome::RetryLater {
-                        continue;
-                    }
-                }
             }
 
             self.store.caught_up().await?;

@@ -169,7 +169,7 @@ impl Host {
 
         loop {
             tokio::select! {
-                // Changes come last, because they need never pause, and a tick covers them too.
+                // Changes come last, so that a steady stream of them cannot starve the other branches.
                 biased;
                 // The facts can be published once the first peer has joined.
                 Ok(()) = transitions.changed(), if !self.facts.is_published() => {}

@@ -294,7 +294,8 @@ impl Expirer {
             return;
         }
 
-        self.met.retain(|node| cx.membership.record(node).is_some());
+        // Forget the members that are gone. A new peer has a session before its record arrives.
+        self.met.retain(|node| cx.membership.record(node).is_some() || cx.sessions.of(*node).is_some());
         self.met.insert(peer);
 
         if cx.membership.record(&peer).is_some_and(|record| is_earlier_release(&record.version)) {

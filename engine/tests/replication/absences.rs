@@ -26,6 +26,14 @@ fn missing(cluster: &Cluster, node: usize) -> usize {
     cluster.nodes[node].engine.departures().missing().count()
 }
 
+fn write_expiring_document(cluster: &mut Cluster) {
+    let request = EditRequest::new(id(Scope::Global, "invitation"), Edit::Put(json!({})));
+    let mut options = EditOptions::default();
+    options.ttl = Ttl::For(Duration::from_secs(3_600));
+    cluster.nodes[0].engine.edit_with(request, options, Wall(0), cluster.now);
+    cluster.run(1_000);
+}
+
 #[test]
 fn only_the_larger_side_retires_a_member_and_only_after_the_set_time() {
     let mut cluster = cluster(3, &[], true);
@@ -92,15 +100,25 @@ fn a_member_without_a_stream_does_not_count_as_a_copy_of_its_zone() {
 #[test]
 fn the_status_says_when_too_few_replicas_are_live_for_expiry() {
     let mut cluster = cluster(3, &[], false);
-    let request = EditRequest::new(id(Scope::Global, "invitation"), Edit::Put(json!({})));
-    let mut options = EditOptions::default();
-    options.ttl = Ttl::For(Duration::from_secs(3_600));
-    cluster.nodes[0].engine.edit_with(request, options, Wall(0), cluster.now);
-    cluster.run(1_000);
+    write_expiring_document(&mut cluster);
     cluster.partition(&[0]);
     cluster.run(2 * DETECTION_MS);
     let lacks_replicas = |node: usize| cluster.nodes[node].engine.expiry_status(cluster.now).lacks_replicas;
     assert_eq!([0, 1].map(lacks_replicas), [true, false]);
+}
+
+#[test]
+fn a_node_that_joins_two_peers_at_once_goes_on_expiring_with_either() {
+    for retired in [0, 1] {
+        // Node 2 starts last, and opens both sessions before it has the record of either peer.
+        let mut cluster = cluster(3, &[], false);
+        write_expiring_document(&mut cluster);
+
+        cluster.partition(&[retired]);
+        cluster.run_until(DETECTION_MS, |cluster| missing(cluster, 2) == 1);
+        cluster.force_leave(2, retired);
+        assert!(!cluster.nodes[2].engine.expiry_status(cluster.now).lacks_replicas, "without node {retired}");
+    }
 }
 
 #[test]

@@ -9,7 +9,10 @@
 //! Throughout this module, `node` is a server's index in the scenario and `id` is the id of a write. A *target* is the
 //! document of an operation. The *ledger* lists the clients' writes, and the *tap* lists the changes on each disk.
 
-#![cfg_attr(not(feature = "l2"), expect(dead_code, reason = "some checks concern only whole servers"))]
+#![cfg_attr(
+    not(any(feature = "l2", feature = "l3")),
+    expect(dead_code, reason = "some checks concern only whole servers")
+)]
 
 pub(crate) mod account;
 pub(crate) mod acknowledged;

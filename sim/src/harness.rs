@@ -11,6 +11,8 @@
 //! | `accuracy`, `inspector`, `status` | poll what the servers say about themselves |
 //! | `findings`, `archive` | record what the level and the monitors have seen |
 
+#![cfg_attr(not(all(feature = "l2", feature = "l3")), expect(dead_code, reason = "each level uses only a part"))]
+
 pub(crate) mod accuracy;
 mod archive;
 mod fencing;

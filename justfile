@@ -1,12 +1,14 @@
 # Shortcuts. The checks themselves are in .ci/run.
 
+target := env_var_or_default("CARGO_TARGET_DIR", "target")
+
 [private]
 default:
     @just --list
 
 # Format everything
 fmt:
-    cargo fmt --all && cargo fmt --manifest-path fuzz/Cargo.toml
+    cargo fmt --all && cargo fmt --manifest-path fuzz/Cargo.toml && cargo fmt --manifest-path bench/merges/Cargo.toml
 
 # Clippy without a build, warnings refused
 lint:
@@ -88,7 +90,21 @@ fuzz seconds="60":
 # Measure knot beside etcd and Redis, and print Markdown tables: `just bench --help`, `just bench --only 10kB/uncached`
 bench *args:
     cargo build --release
-    cargo run --release -p knot-bench -- --knot "${CARGO_TARGET_DIR:-target}/release/knot" --dir "${CARGO_TARGET_DIR:-target}" {{args}}
+    cargo run --release -p knot-bench -- --knot "{{target}}/release/knot" --dir "{{target}}" {{args}}
+
+# Merge the same histories with knot's engine, the Automerge library and Loro
+bench-merges *args: build-merges
+    cargo run --release -p knot-bench -- merges --merges "{{target}}/release/knot-bench-merges" {{args}}
+
+# Run all sections, and write their results and chart into docs/reference/benchmarks.md
+bench-page *args: build-merges
+    just bench --merges "{{target}}/release/knot-bench-merges" --page docs/reference/benchmarks.md \
+        writes zones updates contended large merges --no-gateway --seconds 1 --documents 100000 --large-repetitions 3 \
+        --only uncached/put-field --only 100kB/uncached/put-element --only 10kB/cached/merge --only ycsb {{args}}
+
+[private]
+build-merges:
+    cargo build --release --manifest-path bench/merges/Cargo.toml --target-dir "{{target}}"
 
 # Update the screenshots of docs/operate/pages.md; needs Chromium, Node and pngquant
 pictures:

@@ -42,6 +42,8 @@ pub(crate) struct Server {
     pub(crate) process: Process,
     /// The command that starts the server again.
     command: Command,
+    /// Whether [`Cluster::stop`] has ended the process.
+    is_stopped: bool,
 }
 
 impl Cluster {
@@ -100,7 +102,7 @@ impl Cluster {
 
     /// Stops a server with `signal`. Returns the time from its next start until it serves `document`.
     pub(crate) async fn restart(&mut self, server: usize, signal: Signal, document: Document) -> io::Result<Duration> {
-        let Server { member, process, command } = &mut self.servers[server];
+        let Server { member, process, command, .. } = &mut self.servers[server];
         process.stop(signal).await?;
 
         let start = Instant::now();
@@ -108,6 +110,23 @@ impl Cluster {
         let read = async |cluster: &Self| cluster.connect(server).await?.get(document).await.map(|()| true);
         self.poll("serve a document", STEP_TIMEOUT, read).await?;
         Ok(start.elapsed())
+    }
+
+    /// Stops a server until [`Self::resume`].
+    pub(crate) async fn stop(&mut self, server: usize) -> io::Result<()> {
+        self.servers[server].is_stopped = true;
+        self.servers[server].process.stop(Signal::TERM).await
+    }
+
+    /// Starts a stopped server, and waits until it serves requests.
+    pub(crate) async fn resume(&mut self, server: usize) -> io::Result<()> {
+        let Server { member, process, command, is_stopped } = &mut self.servers[server];
+        *process = Process::spawn(command, member.folder.join("server.log"))?;
+        *is_stopped = false;
+
+        let serves =
+            async |cluster: &Self| cluster.connect(server).await?.count(Collection::Writes).await.map(|_| true);
+        self.poll("serve a request", AGREE_TIMEOUT, serves).await
     }
 
     /// Waits until all servers hold the same data.
@@ -193,7 +212,7 @@ impl Cluster {
             System::Redis => redis::prepare(&self.program, member, &members[0]),
         };
         let process = Process::spawn(&mut command, member.folder.join("server.log"))?;
-        self.servers.push(Server { member: member.clone(), process, command });
+        self.servers.push(Server { member: member.clone(), process, command, is_stopped: false });
         Ok(())
     }
 
@@ -226,7 +245,7 @@ impl Cluster {
     ) -> io::Result<()> {
         let start = Instant::now();
         while start.elapsed() < timeout {
-            for server in &mut self.servers {
+            for server in self.servers.iter_mut().filter(|server| !server.is_stopped) {
                 server.process.check_running()?;
             }
 

@@ -35,14 +35,49 @@ const RANGE_END: u8 = 2;
 const RANGE_SERIALIZABLE: u8 = 7;
 const RANGE_PAIRS: u8 = 2;
 const PAIR_VALUE: u8 = 5;
+const PAIR_MOD_REVISION: u8 = 3;
+const TXN_COMPARE: u8 = 1;
 const TXN_SUCCESS: u8 = 2;
+const TXN_FAILURE: u8 = 3;
+const OPERATION_RANGE: u8 = 1;
 const OPERATION_PUT: u8 = 2;
+
+// The fields of `Compare`, `TxnResponse` and `ResponseOp`.
+const COMPARE_TARGET: u8 = 2;
+const COMPARE_KEY: u8 = 3;
+const COMPARE_MOD_REVISION: u8 = 6;
+const TXN_SUCCEEDED: u8 = 2;
+const TXN_RESPONSES: u8 = 3;
+const RESPONSE_RANGE: u8 = 1;
+/// The value of [`COMPARE_TARGET`] that selects the revision of a key's last write.
+const TARGET_MOD: u64 = 2;
 
 /// One HTTP/2 connection. It closes when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Channel {
     address: SocketAddr,
     sender: SendRequest<Bytes>,
+}
+
+/// A value, and the revision that wrote it.
+#[derive(Debug)]
+pub(crate) struct Versioned {
+    pub(crate) value: Bytes,
+    pub(crate) revision: u64,
+}
+
+/// The outcome of a compare-and-swap.
+#[derive(Debug)]
+pub(crate) enum Swap {
+    Done,
+    /// Nothing was written, because the key has this newer value.
+    Outdated(Versioned),
+}
+
+/// The content of a Protobuf field.
+enum Field<'a> {
+    Integer(u64),
+    Delimited(&'a [u8]),
 }
 
 impl Channel {
@@ -68,6 +103,21 @@ impl Channel {
         Ok(single_field(pair, PAIR_VALUE)?.to_vec())
     }
 
+    pub(crate) async fn get_versioned(&mut self, key: &str) -> io::Result<Versioned> {
+        Versioned::from_range(&self.call("Range", &range_request(key, "")).await?)
+    }
+
+    /// Writes `value` if `revision` was the last to write `key`. Otherwise the same transaction reads the key.
+    pub(crate) async fn compare_and_swap(&mut self, key: &str, revision: u64, value: &[u8]) -> io::Result<Swap> {
+        let response = self.call("Txn", &swap_request(key, revision, value)).await?;
+        if integer_field(&response, TXN_SUCCEEDED)? != 0 {
+            return Ok(Swap::Done);
+        }
+
+        let range = single_field(single_field(&response, TXN_RESPONSES)?, RESPONSE_RANGE)?;
+        Versioned::from_range(&response.slice_ref(range)).map(Swap::Outdated)
+    }
+
     /// Writes the documents with these `numbers` in one transaction.
     pub(crate) async fn put_all(
         &mut self,
@@ -77,7 +127,7 @@ impl Channel {
         let mut request = Vec::new();
         for document in numbers.map(|number| collection.document(number)) {
             let mut operation = Vec::new();
-            push_field(&mut operation, OPERATION_PUT, &put_request(&document.name(), &document.json()));
+            push_field(&mut operation, OPERATION_PUT, &put_request(&document.name(), document.json()));
             push_field(&mut request, TXN_SUCCESS, &operation);
         }
         self.call("Txn", &request).await.map(drop)
@@ -136,6 +186,15 @@ impl Channel {
     }
 }
 
+impl Versioned {
+    /// Decodes a `RangeResponse` with exactly one key.
+    fn from_range(response: &Bytes) -> io::Result<Self> {
+        let pair = single_field(response, RANGE_PAIRS)?;
+        let value = response.slice_ref(single_field(pair, PAIR_VALUE)?);
+        Ok(Self { value, revision: integer_field(pair, PAIR_MOD_REVISION)? })
+    }
+}
+
 /// Checks what [`Channel::ranges`] has written.
 pub(crate) fn check_ranges(mut input: impl BufRead, tally: &mut Tally) -> io::Result<()> {
     while !input.fill_buf()?.is_empty() {
@@ -153,10 +212,29 @@ pub(crate) fn check_ranges(mut input: impl BufRead, tally: &mut Tally) -> io::Re
     Ok(())
 }
 
-fn put_request(key: &str, value: &str) -> Vec<u8> {
+fn swap_request(key: &str, revision: u64, value: &[u8]) -> Vec<u8> {
+    // A comparison tests for equality by default.
+    let mut compare = Vec::new();
+    push_integer(&mut compare, COMPARE_TARGET, TARGET_MOD);
+    push_field(&mut compare, COMPARE_KEY, key.as_bytes());
+    push_integer(&mut compare, COMPARE_MOD_REVISION, revision);
+
+    let mut put = Vec::new();
+    push_field(&mut put, OPERATION_PUT, &put_request(key, value));
+    let mut read = Vec::new();
+    push_field(&mut read, OPERATION_RANGE, &range_request(key, ""));
+
+    let mut request = Vec::new();
+    push_field(&mut request, TXN_COMPARE, &compare);
+    push_field(&mut request, TXN_SUCCESS, &put);
+    push_field(&mut request, TXN_FAILURE, &read);
+    request
+}
+
+fn put_request(key: &str, value: impl AsRef<[u8]>) -> Vec<u8> {
     let mut request = Vec::new();
     push_field(&mut request, KEY, key.as_bytes());
-    push_field(&mut request, PUT_VALUE, value.as_bytes());
+    push_field(&mut request, PUT_VALUE, value.as_ref());
     request
 }
 
@@ -173,19 +251,44 @@ fn range_request(key: &str, end: &str) -> Vec<u8> {
 /// Appends a length-delimited field. `number` must be below 16, so that the tag is one byte.
 fn push_field(message: &mut Vec<u8>, number: u8, content: &[u8]) {
     message.push(number << 3 | LENGTH_DELIMITED);
-
-    // The length is a varint: seven bits to a byte, lowest first. The high bit says that another byte follows.
-    let mut length = content.len();
-    while length >= 0x80 {
-        message.push(length.to_le_bytes()[0] | 0x80);
-        length >>= 7;
-    }
-    message.push(length.to_le_bytes()[0]);
+    push_varint(message, content.len() as u64);
     message.extend_from_slice(content);
 }
 
+/// Appends an integer field. `number` must be below 16.
+fn push_integer(message: &mut Vec<u8>, number: u8, value: u64) {
+    message.push(number << 3 | VARINT);
+    push_varint(message, value);
+}
+
+/// A varint has seven bits to a byte, lowest first. The high bit says that another byte follows.
+fn push_varint(message: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        message.push(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
+    }
+    message.push(value.to_le_bytes()[0]);
+}
+
 /// The contents of all length-delimited fields with this `number`.
-fn fields(mut message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
+fn fields(message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
+    let content = |field| match field {
+        Field::Delimited(content) => Ok(content),
+        Field::Integer(_) => Err(invalid()),
+    };
+    find_fields(message, number)?.into_iter().map(content).collect()
+}
+
+/// The value of the integer field with this `number`. Protobuf omits a zero.
+fn integer_field(message: &[u8], number: u8) -> io::Result<u64> {
+    match find_fields(message, number)?.as_slice() {
+        [] => Ok(0),
+        [Field::Integer(value)] => Ok(*value),
+        _ => Err(invalid()),
+    }
+}
+
+fn find_fields(mut message: &[u8], number: u8) -> io::Result<Vec<Field<'_>>> {
     let mut found = Vec::new();
     while !message.is_empty() {
         let tag = take_varint(&mut message)?;
@@ -194,16 +297,16 @@ fn fields(mut message: &[u8], number: u8) -> io::Result<Vec<&[u8]>> {
 
         // In both wire types a varint follows: the value itself, or the length of the content.
         let value = take_varint(&mut message)?;
-        match wire_type {
-            VARINT => {}
+        let field = match wire_type {
+            VARINT => Field::Integer(value),
             LENGTH_DELIMITED => {
                 let content = usize::try_from(value).ok().and_then(|length| message.split_off(..length));
-                let content = content.ok_or_else(invalid)?;
-                if field_number == u64::from(number) {
-                    found.push(content);
-                }
+                Field::Delimited(content.ok_or_else(invalid)?)
             }
             _ => return Err(invalid()),
+        };
+        if field_number == u64::from(number) {
+            found.push(field);
         }
     }
     Ok(found)
@@ -249,13 +352,14 @@ mod tests {
     fn requests_are_encoded_as_protobuf() {
         assert_eq!(put_request("k", "{}"), b"\x0a\x01k\x12\x02{}");
         assert_eq!(range_request("a", "b"), b"\x38\x01\x0a\x01a\x12\x01b");
-        assert_eq!(put_request("k", &"x".repeat(300))[3..6], [0x12, 0xac, 0x02]);
+        assert_eq!(put_request("k", "x".repeat(300))[3..6], [0x12, 0xac, 0x02]);
     }
 
     #[test]
     fn a_field_is_found_among_others_but_not_in_a_truncated_message() {
         let pair = b"\x0a\x01k\x10\xac\x02\x2a\x02{}";
         assert_eq!(single_field(pair, PAIR_VALUE).unwrap(), b"{}");
+        assert_eq!([2, 3].map(|number| integer_field(pair, number).unwrap()), [300, 0]);
         for length in 0..pair.len() {
             assert!(single_field(&pair[..length], PAIR_VALUE).is_err(), "{length}");
         }

@@ -115,6 +115,16 @@ pub(crate) async fn get(connection: &mut Connection, name: &str) -> io::Result<V
     connection.ask("GET", &path(name), "").await?.expect_status(200).map(<[u8]>::to_vec)
 }
 
+/// Fails unless the document has conflicts at exactly these `pointers`.
+pub(crate) async fn check_conflicts(connection: &mut Connection, name: &str, pointers: &[&str]) -> io::Result<()> {
+    let response = connection.json("GET", &format!("{}?conflicts=true", path(name)), "").await?;
+    let conflicts = &response["conflicts"];
+    if !conflicts.as_array().is_some_and(|found| found.iter().map(|conflict| &conflict["pointer"]).eq(pointers)) {
+        return Err(io::Error::other(format!("{name} should have conflicts at {pointers:?}, but has {conflicts}")));
+    }
+    Ok(())
+}
+
 pub(crate) async fn count(connection: &mut Connection, collection: Collection) -> io::Result<u64> {
     let collections = connection.json("GET", "/api/collections?sizes=false", "").await?;
     let found = collections["data"].as_array().into_iter().flatten().find(|row| row["name"] == collection.name());

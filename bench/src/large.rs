@@ -34,21 +34,24 @@ const SMALL_BESIDE: &str = "Feed snapshot of 100 documents, beside the large col
 enum Step {
     Import,
     ScanImporter,
+    Restart,
     Get,
     SmallSnapshot,
-    Restart,
     CatchUp,
     ScanReceiver,
     Edit,
 }
 
 /// Each step with its description. The edits come last, because the other steps expect unedited documents.
+///
+/// The short reads follow the restarts. etcd 3.4 copies its whole buffer of recent writes for each read, even when it is
+/// empty. The import enlarges that buffer, and a restart resets it.
 const STEPS: [(Step, &str); 8] = [
     (Step::Import, "import"),
     (Step::ScanImporter, "scans of the importing server"),
+    (Step::Restart, "restarts"),
     (Step::Get, "GET"),
     (Step::SmallSnapshot, "snapshots of a small collection"),
-    (Step::Restart, "restarts"),
     (Step::CatchUp, "catch-up"),
     (Step::ScanReceiver, "scans of the receiving server"),
     (Step::Edit, "edits"),
@@ -103,10 +106,12 @@ impl Benchmark<'_> {
             stores.push(LargeStore { cluster, reads: 0, edits: 0, edit_costs: Costs::default() });
         }
 
+        // The rounds share the repetitions of the short steps.
+        let short_repetitions = self.options.repetitions.div_ceil(self.options.large_repetitions);
         for (step, description) in STEPS {
             self.table.progress(description);
             let is_short = matches!(step, Step::Get | Step::SmallSnapshot | Step::Edit);
-            let repetitions = if is_short { self.options.repetitions } else { 1 };
+            let repetitions = if is_short { short_repetitions } else { 1 };
             for repetition in 0..repetitions {
                 for store in in_turn(&mut stores, round + repetition) {
                     self.run_step(step, store).await.map_err(store.cluster.error_context())?;

@@ -1,14 +1,17 @@
 //! Starts knot, etcd and Redis side by side on loopback, gives all the same work, and prints Markdown tables.
 //!
-//! `docs/reference/benchmarks.md` explains the method and the rows. The sections are `writes`, `updates` and `large`.
-//! They drive a `cluster` of each `system`, and check every response: a wrong result fails the run.
+//! `docs/reference/benchmarks.md` explains the method and the rows. The sections `writes`, `updates`, `contended` and
+//! `large` drive a `cluster` of each `system`, and check every response: a wrong result fails the run. The section
+//! `merges` compares libraries. `page` writes the tables and their `chart` into the documentation.
 //!
 //! All clients share one thread, because they compete with the servers for the processors. Servers and folders are
 //! removed when their owners are dropped, so an error, a panic and a signal all clean up in the same way.
 //!
 //! The benchmarks of the server also use the [`http`] client and [`allocated_bytes`].
 
+mod chart;
 mod cluster;
+mod contended;
 mod disk;
 mod documents;
 mod etcd;
@@ -17,13 +20,16 @@ pub mod http;
 mod knot;
 mod large;
 mod load;
+mod merges;
 mod options;
+mod page;
 mod ports;
 mod process;
 mod proxy;
 mod redis;
 mod report;
 mod scan;
+mod setup;
 mod system;
 mod updates;
 mod visible;
@@ -31,33 +37,34 @@ mod writes;
 
 use std::io::{self, Write as _};
 
-use knot_measure::millis;
-
 pub use self::disk::allocated_bytes;
 use self::options::Section;
 pub use self::options::{Options, USAGE};
 
 /// Runs the chosen sections, and prints their tables.
 pub async fn run(options: &Options) -> io::Result<()> {
-    let mut versions = options.programs.iter().map(system::Program::version).collect::<io::Result<Vec<_>>>()?;
-    versions.dedup();
-    writeln!(
-        io::stdout(),
-        "{}, on {} cores. An fsync takes {:.2} ms, and each load runs for {} s. A ratio above 1 favours knot.",
-        versions.join(", "),
-        std::thread::available_parallelism()?,
-        millis(disk::fsync_time(&options.dir)?),
-        options.time.as_secs_f64(),
-    )?;
+    if let Some(path) = &options.page {
+        page::check(path)?;
+    }
+    let setup = setup::describe(options)?;
+    writeln!(io::stdout(), "{setup}")?;
 
+    let mut tables = Vec::new();
     for section in &options.sections {
         let table = match section {
             Section::Writes => writes::run(options, &writes::NEAR).await?,
             Section::Zones => writes::run(options, &writes::ZONES).await?,
             Section::Updates => updates::run(options).await?,
+            Section::Contended => contended::run(options).await?,
             Section::Large => large::run(options).await?,
+            Section::Merges => merges::run(options).await?,
         };
         write!(io::stdout(), "\n{table}")?;
+        tables.push(table);
+    }
+
+    if let Some(path) = &options.page {
+        page::write(path, &setup, &tables)?;
     }
     Ok(())
 }

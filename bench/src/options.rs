@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crate::contended::{GROUPS, Group};
 use crate::documents::{DOCUMENTS_MAX, SMALL_DOCUMENTS};
 use crate::system::{Program, System};
 use crate::updates::Case;
@@ -15,10 +16,12 @@ Measures knot beside etcd and Redis, and prints a Markdown table for each sectio
 Usage: knot-bench [OPTIONS] [SECTION]...
 
 Sections [default: all]:
-  writes   Durable writes on three servers
-  zones    The same on five servers, 40 ms apart
-  updates  Updates of existing documents on three servers, and YCSB
-  large    Import, reads, memory, disk, restarts, catch-up and edits of a large store
+  writes     Durable writes on three servers
+  zones      The same on five servers, 40 ms apart
+  updates    Updates of existing documents on three servers, and YCSB
+  contended  Writers on all three servers, conflicts, concurrent appends and a hot counter
+  large      Import, reads, memory, disk, restarts, catch-up and edits of a large store
+  merges     The engine beside the Automerge library and Loro; runs only with --merges
 
 Cases of the section `updates`:
   {1kB,10kB,100kB}/{cached,uncached}/{put-field,put-element,merge,increment,append}
@@ -29,10 +32,12 @@ Options:
   --knot <FILE>             The knot binary [default: knot, from PATH]
   --etcd <FILE>             The etcd binary [default: etcd, from PATH]
   --redis <FILE>            The Redis binary [default: redis-server, from PATH]
+  --merges <FILE>           The binary of the package in bench/merges
   --no-etcd                 Leave out etcd
   --no-gateway              Leave out etcd's JSON gateway, but keep its gRPC
   --no-redis                Leave out Redis
   --only <PARTS>            Run only the cases with all these parts, such as 10kB/uncached; may be repeated
+  --group <NAME>            Run only this group of `contended`: 10kB, 100kB, append or counter; may be repeated
   --documents <N>           Documents in the large store [default: 1000000]
   --uncached-bytes <N>      Total size of the documents of a case that is not cached [default: 20000000]
   --update-connections <N>  Connections in `updates`; a cached case uses at most 8 [default: 16]
@@ -40,6 +45,7 @@ Options:
   --repetitions <N>         Repetitions of each load [default: 3]
   --large-repetitions <N>   Repetitions of the whole section `large` [default: 1]
   --dir <FOLDER>            Where the servers keep their data; must be on a disk [default: the temporary folder]
+  --page <FILE>             Also write the results into this Markdown page, and their chart beside it
   --verbose                 Print the figure of every repetition to stderr
   -h, --help                Print help";
 
@@ -54,7 +60,9 @@ pub(crate) enum Section {
     Writes,
     Zones,
     Updates,
+    Contended,
     Large,
+    Merges,
 }
 
 /// What to measure, and how. [`USAGE`] describes each option.
@@ -64,6 +72,7 @@ pub struct Options {
     pub(crate) programs: Vec<Program>,
     pub(crate) sections: Vec<Section>,
     pub(crate) cases: Vec<Case>,
+    pub(crate) groups: Vec<Group>,
     pub(crate) documents: u64,
     pub(crate) uncached_bytes: usize,
     pub(crate) update_connections: u64,
@@ -73,6 +82,11 @@ pub struct Options {
     pub(crate) large_repetitions: u64,
     pub(crate) dir: PathBuf,
     pub(crate) verbose: bool,
+    /// The program of the section `merges`.
+    pub(crate) merges: Option<PathBuf>,
+    pub(crate) page: Option<PathBuf>,
+    /// The arguments, which the results quote.
+    pub(crate) command_line: String,
 }
 
 /// The binaries that the command line names. `None` leaves a rival out.
@@ -85,9 +99,9 @@ struct Binaries<'a> {
 
 impl Options {
     /// If an option is repeated, the last value counts, so arguments of `just bench` override those of the recipe.
-    /// Only the values of `--only` add up.
+    /// Only the values of `--only` and `--group` add up.
     pub fn parse(arguments: &[String]) -> Result<Self, String> {
-        let mut options = Self::with_defaults();
+        let mut options = Self { command_line: arguments.join(" "), ..Self::with_defaults() };
         let mut binaries =
             Binaries { knot: "knot", etcd: Some("etcd"), redis: Some("redis-server"), has_gateway: true };
         let mut filters = Vec::new();
@@ -105,7 +119,9 @@ impl Options {
                 ("writes", None) => options.sections.push(Section::Writes),
                 ("zones", None) => options.sections.push(Section::Zones),
                 ("updates", None) => options.sections.push(Section::Updates),
+                ("contended", None) => options.sections.push(Section::Contended),
                 ("large", None) => options.sections.push(Section::Large),
+                ("merges", None) => options.sections.push(Section::Merges),
                 ("--no-etcd", None) => binaries.etcd = None,
                 ("--no-gateway", None) => binaries.has_gateway = false,
                 ("--no-redis", None) => binaries.redis = None,
@@ -113,6 +129,9 @@ impl Options {
                 ("--knot", _) => binaries.knot = value()?,
                 ("--etcd", _) => binaries.etcd = Some(value()?),
                 ("--redis", _) => binaries.redis = Some(value()?),
+                ("--merges", _) => options.merges = Some(existing_file(name, value()?)?),
+                ("--page", _) => options.page = Some(value()?.into()),
+                ("--group", _) => options.groups.push(group(value()?)?),
                 ("--only", _) => filters.push(value()?),
                 ("--uncached-bytes", _) => options.uncached_bytes = number(name, value()?, UNCACHED_BYTES)?,
                 ("--update-connections", _) => options.update_connections = number(name, value()?, CONNECTIONS)?,
@@ -125,15 +144,34 @@ impl Options {
             }
         }
 
-        options.cases = Case::select(&filters)?;
-        if !filters.is_empty() && !options.sections.contains(&Section::Updates) {
-            options.sections.push(Section::Updates);
-        }
-        if options.sections.is_empty() {
-            options.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Large];
-        }
+        options.select_work(&filters)?;
         options.programs = binaries.programs(&options.sections);
         Ok(options)
+    }
+
+    /// Completes the sections, cases and groups. A filter or a group also selects its section.
+    fn select_work(&mut self, filters: &[&str]) -> Result<(), String> {
+        self.cases = Case::select(filters)?;
+        if !filters.is_empty() && !self.sections.contains(&Section::Updates) {
+            self.sections.push(Section::Updates);
+        }
+
+        if self.groups.is_empty() {
+            self.groups = GROUPS.to_vec();
+        } else if !self.sections.contains(&Section::Contended) {
+            self.sections.push(Section::Contended);
+        }
+
+        if self.sections.is_empty() {
+            self.sections = vec![Section::Writes, Section::Zones, Section::Updates, Section::Contended, Section::Large];
+            if self.merges.is_some() {
+                self.sections.push(Section::Merges);
+            }
+        }
+        if self.sections.contains(&Section::Merges) && self.merges.is_none() {
+            return Err("the section `merges` needs --merges, which `just bench-merges` passes".to_owned());
+        }
+        Ok(())
     }
 
     fn with_defaults() -> Self {
@@ -141,6 +179,7 @@ impl Options {
             programs: Vec::new(),
             sections: Vec::new(),
             cases: Vec::new(),
+            groups: Vec::new(),
             documents: 1_000_000,
             // knot caches 12 MiB, and an open document takes no less than its JSON.
             uncached_bytes: 20_000_000,
@@ -150,6 +189,9 @@ impl Options {
             large_repetitions: 1,
             dir: std::env::temp_dir(),
             verbose: false,
+            merges: None,
+            page: None,
+            command_line: String::new(),
         }
     }
 }
@@ -157,6 +199,10 @@ impl Options {
 impl Binaries<'_> {
     /// Lists knot, and then the rivals that `sections` use.
     fn programs(&self, sections: &[Section]) -> Vec<Program> {
+        if sections == [Section::Merges] {
+            return Vec::new();
+        }
+
         let mut programs = vec![Program { system: System::Knot, path: self.knot.into() }];
         if let Some(etcd) = self.etcd {
             if self.has_gateway {
@@ -171,6 +217,16 @@ impl Binaries<'_> {
         }
         programs
     }
+}
+
+fn group(name: &str) -> Result<Group, String> {
+    let found = GROUPS.into_iter().find(|group| group.name.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| format!("--group `{name}` matches no group"))
+}
+
+/// Makes the path absolute, because a command would look for a bare name in `PATH`.
+fn existing_file(name: &str, path: &str) -> Result<PathBuf, String> {
+    std::fs::canonicalize(path).map_err(|error| format!("{name} `{path}`: {error}"))
 }
 
 /// Parses the value of the option `name`. Commas and underscores may group its digits.
@@ -194,7 +250,10 @@ mod tests {
     #[test]
     fn the_default_is_every_section_with_all_systems() {
         let options = parse("").unwrap();
-        assert_eq!(options.sections, [Section::Writes, Section::Zones, Section::Updates, Section::Large]);
+        assert_eq!(
+            options.sections,
+            [Section::Writes, Section::Zones, Section::Updates, Section::Contended, Section::Large]
+        );
         assert_eq!((options.programs.len(), options.documents), (4, 1_000_000));
     }
 
@@ -217,9 +276,18 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_named() {
-        for line in
-            ["--documents 99", "--seconds NaN", "--repetitions 0", "--dir", "--no-etcd=1", "small", "--only 2kB"]
-        {
+        for line in [
+            "--documents 99",
+            "--seconds NaN",
+            "--repetitions 0",
+            "--dir",
+            "--no-etcd=1",
+            "small",
+            "--only 2kB",
+            "--group 2kB",
+            "merges",
+            "--merges /nonexistent",
+        ] {
             let name = line.split(' ').next().unwrap();
             assert!(parse(line).unwrap_err().contains(name), "{line}");
         }

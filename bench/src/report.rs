@@ -8,6 +8,27 @@ use knot_measure::{median, millis, number, percentile};
 
 use crate::system::System;
 
+pub(crate) const KNOT: Column = Column::Server(System::Knot);
+
+/// What a figure belongs to: a server, or a library of the section `merges`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Column {
+    Server(System),
+    Automerge,
+    Loro,
+}
+
+/// How many times better knot is than one rival in one row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ratio<'a> {
+    pub(crate) table: &'a str,
+    pub(crate) row: &'a str,
+    pub(crate) rival: Column,
+    pub(crate) value: f64,
+    /// Whether the row is a rate or the duration of a whole step, as opposed to a latency or a cost.
+    pub(crate) is_speed: bool,
+}
+
 /// The unit of a row. More is better for a rate, and less for all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
@@ -32,7 +53,7 @@ pub(crate) struct Table {
 struct Row {
     name: String,
     unit: Unit,
-    figures: BTreeMap<System, Vec<f64>>,
+    figures: BTreeMap<Column, Vec<f64>>,
 }
 
 impl Table {
@@ -46,23 +67,53 @@ impl Table {
     }
 
     /// Adds the figure of one repetition.
-    pub(crate) fn record(&mut self, system: System, name: &str, value: f64, unit: Unit) {
+    pub(crate) fn record(&mut self, column: impl Into<Column>, name: &str, value: f64, unit: Unit) {
+        let column = column.into();
         if self.verbose {
-            eprintln!("    {system}: {name}: {}", unit.format(value));
+            eprintln!("    {column}: {name}: {}", unit.format(value));
         }
 
         let at = self.rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
             self.rows.push(Row { name: name.to_owned(), unit, figures: BTreeMap::new() });
             self.rows.len() - 1
         });
-        self.rows[at].figures.entry(system).or_default().push(value);
+        self.rows[at].figures.entry(column).or_default().push(value);
+    }
+
+    /// The ratios of the medians, row by row.
+    pub(crate) fn ratios(&self) -> Vec<Ratio<'_>> {
+        let mut ratios = Vec::new();
+        for row in &self.rows {
+            let is_speed = matches!(row.unit, Unit::PerSecond | Unit::Seconds);
+            for rival in row.rivals() {
+                if let Some(value) = row.ratio(rival) {
+                    ratios.push(Ratio { table: &self.title, row: &row.name, rival, value, is_speed });
+                }
+            }
+        }
+        ratios
+    }
+}
+
+impl From<System> for Column {
+    fn from(system: System) -> Self {
+        Self::Server(system)
+    }
+}
+
+impl fmt::Display for Column {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Server(system) => system.fmt(out),
+            Self::Automerge => out.write_str("Automerge"),
+            Self::Loro => out.write_str("Loro"),
+        }
     }
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let systems = self.rows.iter().flat_map(|row| row.figures.keys().copied());
-        let rivals: BTreeSet<System> = systems.filter(|system| *system != System::Knot).collect();
+        let rivals: BTreeSet<Column> = self.rows.iter().flat_map(Row::rivals).collect();
 
         write!(out, "### {}\n\n| Measurement | knot |", self.title)?;
         for rival in &rivals {
@@ -79,20 +130,26 @@ impl fmt::Display for Table {
 
 impl Row {
     /// Writes knot's median, each rival's median and ratio, and the number of knot's repetitions.
-    fn write(&self, out: &mut fmt::Formatter<'_>, rivals: &BTreeSet<System>) -> fmt::Result {
-        let knot = median(self.figures(System::Knot));
-        write!(out, "| {} | {} |", self.name, self.cell(knot))?;
+    fn write(&self, out: &mut fmt::Formatter<'_>, rivals: &BTreeSet<Column>) -> fmt::Result {
+        write!(out, "| {} | {} |", self.name, self.cell(median(self.figures(KNOT))))?;
 
-        for system in rivals {
-            let rival = median(self.figures(*system));
-            let ratio = knot.zip(rival).and_then(|(knot, rival)| self.unit.ratio(knot, rival));
-            write!(out, " {} | {} |", self.cell(rival), ratio.map_or("-".to_owned(), number))?;
+        for rival in rivals {
+            let ratio = self.ratio(*rival).map_or("-".to_owned(), number);
+            write!(out, " {} | {ratio} |", self.cell(median(self.figures(*rival))))?;
         }
-        writeln!(out, " {} |", self.figures(System::Knot).len())
+        writeln!(out, " {} |", self.figures(KNOT).len())
     }
 
-    fn figures(&self, system: System) -> &[f64] {
-        self.figures.get(&system).map(Vec::as_slice).unwrap_or_default()
+    fn rivals(&self) -> impl Iterator<Item = Column> {
+        self.figures.keys().copied().filter(|column| *column != KNOT)
+    }
+
+    fn ratio(&self, rival: Column) -> Option<f64> {
+        self.unit.ratio(median(self.figures(KNOT))?, median(self.figures(rival))?)
+    }
+
+    fn figures(&self, column: Column) -> &[f64] {
+        self.figures.get(&column).map(Vec::as_slice).unwrap_or_default()
     }
 
     fn cell(&self, value: Option<f64>) -> String {

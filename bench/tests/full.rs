@@ -84,6 +84,13 @@ fn writes_zones_and_the_large_store_are_measured() {
 }
 
 #[test]
+fn contended_documents_are_measured() {
+    let tables = measure("--group 10kB --group append --group counter");
+    assert_eq!(tables.matches("processor time per edit").count(), 8, "{tables}");
+    assert_eq!(tables.matches("multiple of one writer's cost").count(), 5, "{tables}");
+}
+
+#[test]
 fn an_interrupt_stops_the_servers_and_removes_their_data() {
     let (mut command, folder) = bench("--no-etcd --no-redis writes --seconds 0.05 --repetitions 100");
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
 use knot_engine::{Precondition, ReadError};
-use knot_node::handle::Stopped;
+use knot_node::handle::{BusyWait, Handle, Stopped};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -26,7 +26,6 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::durations::parse_duration;
-use crate::records::error::RecordError;
 use crate::records::store::TypedRecord;
 
 /// The system collection that holds the settings, by the name of their collection.
@@ -36,7 +35,6 @@ pub const INDEXES_MAX: usize = 8;
 const FIELD_BYTES_MAX: usize = 256;
 /// The most collections that can have settings.
 const RECORDS_MAX: usize = 10_000;
-const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
@@ -119,7 +117,7 @@ impl Collections {
 
     /// Whether the settings are unknown, because their record is damaged. Cheap enough for every write.
     #[doc(hidden)]
-    pub async fn are_damaged(&self, name: &str) -> Result<bool, Stopped> {
+    pub async fn are_damaged(&self, name: &str) -> Result<bool, AccountError> {
         let is_unset = self.unset.lock().unwrap_or_else(PoisonError::into_inner).contains(name);
         if is_unset || self.store.directory().documents(COLLECTION_SETTINGS).contains_key(name) {
             return Ok(false);
@@ -216,25 +214,27 @@ impl Collections {
     }
 
     /// Whether the record is damaged. This reads the record itself, because the directory lacks a damaged one.
-    async fn find_damage(&self, name: &str) -> Result<bool, Stopped> {
+    async fn find_damage(&self, name: &str) -> Result<bool, AccountError> {
         let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(false) };
+        let handle = self.store.handle();
+
         // A damaged document can lose its name, so any damaged document may be this record.
+        let queried = id.clone();
         let may_exist =
-            self.store.handle().query(move |engine, _| engine.heads(&id).is_some() || !engine.damaged(0, 1).is_empty());
-        let mut record = if may_exist.await? { self.store.read(COLLECTION_SETTINGS, name).await } else { Ok(None) };
-        // A busy engine has said nothing about the record.
-        while matches!(record, Err(RecordError::Read(ReadError::Busy))) {
-            tokio::time::sleep(BUSY_PAUSE).await;
-            record = self.store.read(COLLECTION_SETTINGS, name).await;
+            handle.query(move |engine, _| engine.heads(&queried).is_some() || !engine.damaged(0, 1).is_empty());
+        if !may_exist.await? {
+            self.remember_unset(name);
+            return Ok(false);
         }
 
-        match record {
-            Err(RecordError::Read(ReadError::Unreadable)) => return Ok(true),
-            Err(RecordError::Stopped) => return Err(Stopped),
+        match Handle::read_waiting(BusyWait::Bounded, || handle.read(id.clone(), false)).await? {
+            Err(ReadError::Unreadable) => return Ok(true),
+            // A busy engine has said nothing about the record.
+            Err(ReadError::Busy) => return Err(ReadError::Busy.into()),
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => self.remember_unset(name),
             // The record may have healed just now, so wait until the directory has it.
-            Ok(Some(_)) if self.store.follower().has_loaded_all() => self.store.caught_up().await?,
-            Ok(None) => self.remember_unset(name),
-            Ok(Some(_)) | Err(_) => {}
+            Ok(_) if self.store.follower().has_loaded_all() => self.store.caught_up().await?,
+            Ok(_) | Err(_) => {}
         }
         Ok(false)
     }
@@ -284,7 +284,6 @@ fn ttl_of(record: &Value) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use knot_engine::Wall;
-    use knot_node::handle::Handle;
 
     use super::*;
     use crate::accounts::{Accounts, PasswordCost, Passwords};

@@ -25,6 +25,7 @@
 
 mod admin_token;
 mod backfill;
+mod busy;
 mod causal;
 mod changes;
 mod conflicts;
@@ -57,6 +58,8 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
 pub use self::admin_token::follow_admin_token;
 use self::backfill::Backfill;
+#[doc(hidden)]
+pub use self::busy::BusyWait;
 use self::causal::TokenWaiters;
 pub use self::causal::{CausalContext, CausalError, IssuedToken};
 pub use self::changes::ChangeStream;
@@ -254,6 +257,15 @@ impl Handle {
             self.record_miss(id);
             Ok(DocumentJson { etag, modified, json: json.into(), may_expire: true, may_conflict: changes > 1 })
         }))
+    }
+
+    /// Calls `read`, such as [`Handle::read`] or [`Handle::read_json`], and retries it while the engine is busy.
+    #[doc(hidden)]
+    pub async fn read_waiting<T, F>(wait: BusyWait, read: impl FnMut() -> F) -> Result<Result<T, ReadError>, Stopped>
+    where
+        F: Future<Output = Result<Result<T, ReadError>, Stopped>>,
+    {
+        busy::retry(wait, read).await
     }
 
     /// The stored values of the first of `ids`, in order: at least one, and up to about 64 KiB. For each `None`, call

@@ -40,7 +40,7 @@ use self::locks::DocumentLocks;
 pub(crate) use self::locks::{Growth, WriteGuard};
 use super::error::DocumentError;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::{Access, Area, Caller, Permission, Quota, Refusal};
+use crate::accounts::{Access, AccountError, Area, Caller, Permission, Quota, Refusal};
 use crate::collections::Collections;
 use crate::collections::schemas::Compiled;
 
@@ -126,7 +126,7 @@ impl Rules {
     }
 
     /// The rules that apply when this caller writes the document.
-    pub(crate) async fn for_document(&self, by: &Access, id: &DocumentId) -> Result<DocumentRules, Stopped> {
+    pub(crate) async fn for_document(&self, by: &Access, id: &DocumentId) -> Result<DocumentRules, AccountError> {
         let mut schema = self.collections.compiled_schema(id.collection()).await?;
         if schema.is_none() && self.collections.are_damaged(id.collection()).await? {
             schema = Some(Err("its settings are damaged".to_owned()));
@@ -135,7 +135,7 @@ impl Rules {
     }
 
     /// Waits for the other writers of these documents and areas. Keep the guard until the writes are durable.
-    pub(crate) async fn lock(&self, documents: &[DocumentRules]) -> Result<WriteGuard, Stopped> {
+    pub(crate) async fn lock(&self, documents: &[DocumentRules]) -> Result<WriteGuard, AccountError> {
         WriteGuard::new(&self.ledger, &self.locks, documents).await
     }
 

@@ -8,11 +8,10 @@
 //! therefore lags behind a write. To read its own write, an operation awaits [`Follower::caught_up`].
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
-use knot_node::handle::{ChangeStream, Handle, ServerEngine, Stopped};
+use knot_node::handle::{BusyWait, ChangeStream, Handle, ServerEngine, Stopped};
 use knot_node::ordered;
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -21,7 +20,6 @@ use tokio::task::JoinSet;
 
 const PAGE: usize = 512;
 const READS_MAX: usize = 16;
-const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// When the follower loads a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -227,7 +225,10 @@ impl Follower {
             let mut reads = JoinSet::new();
             for id in wanted.drain(..wanted.len().min(READS_MAX)) {
                 let handle = self.handle.clone();
-                reads.spawn(async move { (id.clone(), handle.read(id, false).await) });
+                reads.spawn(async move {
+                    let answer = Handle::read_waiting(BusyWait::Unbounded, || handle.read(id.clone(), false)).await;
+                    (id, answer)
+                });
             }
 
             // Order is irrelevant: each read returns the current value.
@@ -235,11 +236,6 @@ impl Follower {
                 let value = match answer? {
                     Ok(view) => Some(view.value),
                     Err(ReadError::NotFound | ReadError::Gone { .. }) => None,
-                    Err(ReadError::Busy) => {
-                        wanted.push_back(id);
-                        tokio::time::sleep(BUSY_PAUSE).await;
-                        continue;
-                    }
                     Err(error) => {
                         tracing::error!(document = %id, %error, "cannot read a record; keeping its cached value");
                         continue;

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
-use knot_engine::{ReadError, ReadOptions, Summary, ValueForm};
+use knot_engine::{ReadOptions, Summary, ValueForm};
 use tokio::time::Instant;
 
-use super::{ChangeStream, Handle, ServerEngine, Stopped};
+use super::{BusyWait, ChangeStream, Handle, ServerEngine, Stopped};
 
 /// The most documents in the index. After an overflow, it rescans once half of these are resolved.
 const CONFLICTS_MAX: usize = 10_000;
@@ -22,7 +22,6 @@ const PAGE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Ratio of sleeping time to reading time.
 const REST_FACTOR: u32 = 4;
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A document that had conflicts when it was last read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -247,25 +246,20 @@ async fn stored_hints(handle: &Handle, documents: &[Summary]) -> Result<Vec<Stor
 
 /// Has the engine count a document's conflicting paths, and rests after a slow read. An unreadable document has none.
 async fn count_conflicts(handle: &Handle, id: &DocumentId) -> Result<usize, Stopped> {
-    loop {
-        let permit = handle.value_permit().await?;
+    // The pauses between attempts hold no permit, and do not count as reading time.
+    let timed_read = move || async move {
+        let _permit = handle.value_permit().await?;
         let begun = Instant::now();
         let options = ReadOptions { value: ValueForm::Omitted, conflicts: true };
-        let read = handle.read_with(id.clone(), options).await?.map(|view| view.conflicts.len());
-        drop(permit);
+        let read = handle.read_with(id.clone(), options).await?;
+        Ok::<_, Stopped>(read.map(|view| (view.conflicts.len(), begun.elapsed())))
+    };
+    let Ok((places, took)) = Handle::read_waiting(BusyWait::Unbounded, timed_read).await? else { return Ok(0) };
 
-        match read {
-            Ok(places) => {
-                let took = begun.elapsed();
-                if took > Duration::from_millis(1) {
-                    tokio::time::sleep(took * REST_FACTOR).await;
-                }
-                return Ok(places);
-            }
-            Err(ReadError::Busy) => tokio::time::sleep(BUSY_PAUSE).await,
-            Err(_) => return Ok(0),
-        }
+    if took > Duration::from_millis(1) {
+        tokio::time::sleep(took * REST_FACTOR).await;
     }
+    Ok(places)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use knot_api::ExactValue;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary, Wall};
-use knot_node::handle::{ChangeStream, Handle, Stopped};
+use knot_node::handle::{BusyWait, ChangeStream, Handle, Stopped};
 use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -29,7 +29,6 @@ const BYTES_MAX: usize = 2 << 30;
 const PAGE: usize = 256;
 /// Without a query, updates gather this long.
 const GATHER: Duration = Duration::from_millis(100);
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Follower {
     handle: Handle,
@@ -230,12 +229,8 @@ impl Follower {
 
     /// Asks the engine for the time of modification and the value of a document that has no stored value.
     async fn load(&self, id: &DocumentId) -> Result<Result<(Wall, Value), ReadError>, Stopped> {
-        loop {
-            match self.handle.read(id.clone(), false).await? {
-                Err(ReadError::Busy) => sleep(BUSY_PAUSE).await,
-                answer => return Ok(answer.map(|view| (view.summary.modified, view.value))),
-            }
-        }
+        let read = Handle::read_waiting(BusyWait::Unbounded, || self.handle.read(id.clone(), false)).await?;
+        Ok(read.map(|view| (view.summary.modified, view.value)))
     }
 
     /// Drops the largest index if all together take too much memory.

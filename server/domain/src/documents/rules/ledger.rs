@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use knot_engine::ReadError;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_node::handle::{Handle, ServerEngine, Stopped};
+use knot_node::handle::{BusyWait, Handle, ServerEngine, Stopped};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 
 use crate::accounts::quota::matches_collection;
-use crate::accounts::{Area, OWN_COLLECTIONS};
+use crate::accounts::{AccountError, Area, OWN_COLLECTIONS};
 
 /// Documents per call into the driver.
 const PAGE: usize = 512;
@@ -28,7 +28,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 const AREAS_MAX: usize = 100_000;
 /// An area with more changed documents is counted again.
 const CHANGED_MAX: usize = 100_000;
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 /// What an area holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,7 +84,7 @@ impl Ledger {
     }
 
     /// Locks an area and updates its tally, which then includes every write that was durable when the lock was taken.
-    pub(super) async fn lock(&self, area: &Area) -> Result<OwnedMutexGuard<Tally>, Stopped> {
+    pub(super) async fn lock(&self, area: &Area) -> Result<OwnedMutexGuard<Tally>, AccountError> {
         let mut tally = self.watch(area, |watched| watched.tally.clone()).lock_owned().await;
 
         self.catch_up().await?;
@@ -103,7 +102,7 @@ impl Ledger {
     }
 
     /// Reads the size of each unmeasured document.
-    async fn measure(&self, tally: &mut Tally) -> Result<(), Stopped> {
+    async fn measure(&self, tally: &mut Tally) -> Result<(), AccountError> {
         while !tally.unmeasured.is_empty() {
             let values = self.handle.stored_json(tally.unmeasured.iter()).await?;
             for stored in values {
@@ -197,12 +196,11 @@ impl Ledger {
     }
 
     /// The length of a document's JSON, or `None` if it cannot be read. A damaged one counts again when it has healed.
-    async fn load(&self, id: &DocumentId) -> Result<Option<usize>, Stopped> {
-        loop {
-            match self.handle.read_json(id.clone()).await? {
-                Err(ReadError::Busy) => sleep(BUSY_PAUSE).await,
-                read => return Ok(read.ok().map(|document| document.json.len())),
-            }
+    async fn load(&self, id: &DocumentId) -> Result<Option<usize>, AccountError> {
+        match Handle::read_waiting(BusyWait::Bounded, || self.handle.read_json(id.clone())).await? {
+            // The document stays unmeasured, so the next request reads it.
+            Err(ReadError::Busy) => Err(ReadError::Busy.into()),
+            read => Ok(read.ok().map(|document| document.json.len())),
         }
     }
 

@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use knot_engine::documents::DocumentId;
-use knot_node::handle::Stopped;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::ledger::{Ledger, Tally, Used};
 use super::{DocumentRules, RuleError};
-use crate::accounts::{Area, Quota};
+use crate::accounts::{AccountError, Area, Quota};
 use crate::defects::planted;
 
 /// Free locks are dropped once the table has doubled, and has at least this size.
@@ -77,7 +76,7 @@ impl WriteGuard {
         ledger: &Ledger,
         locks: &DocumentLocks,
         documents: &[DocumentRules],
-    ) -> Result<Self, Stopped> {
+    ) -> Result<Self, AccountError> {
         let areas: BTreeSet<&Area> = documents.iter().flat_map(|rules| &rules.quotas).map(|(area, _)| area).collect();
         let ids: BTreeSet<&DocumentId> =
             documents.iter().filter(|rules| !rules.is_empty()).map(|rules| &rules.id).collect();

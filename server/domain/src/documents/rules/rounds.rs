@@ -24,7 +24,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{DocumentRules, Growth, WriteGuard};
-use crate::accounts::Access;
+use crate::accounts::{Access, AccountError};
 use crate::documents::error::DocumentError;
 use crate::documents::write::{Mode, Performed, WriteOptions, Written};
 use crate::documents::{DocumentWriter, large};
@@ -95,11 +95,12 @@ impl Rounds<'_, '_> {
             return self.write_deletes(ids.len()).await;
         }
 
-        let mut rules = Vec::new();
-        for id in &ids {
-            rules.push(self.writer.rules.for_document(self.by, id).await?);
-        }
-        let mut guard = self.writer.rules.lock(&rules).await?;
+        let (rules, mut guard) = match self.lock_rules(&ids).await {
+            Ok(locked) => locked,
+            Err(AccountError::Stopped) => return Err(Stopped),
+            // The engine stays busy. Earlier rounds are written, so only the remaining edits fail.
+            Err(_) => return Ok(self.waiting.drain(..).map(|_| Err(EditError::Busy.into())).collect()),
+        };
         if let Mode::DryRun(run) = &self.options.mode {
             // The areas' recorded usage lacks what the earlier edits of a dry run would have written.
             for (grown, growth) in &run.growth {
@@ -134,6 +135,16 @@ impl Rounds<'_, '_> {
             edited.map(|edited| Written { edited, total })
         });
         Ok(verdicts.into_iter().zip(&ids).map(|(verdict, id)| self.outcome(id, verdict, &mut written)).collect())
+    }
+
+    /// Finds the rules of each document, and takes the locks that they need.
+    async fn lock_rules(&self, ids: &[DocumentId]) -> Result<(Vec<DocumentRules>, WriteGuard), AccountError> {
+        let mut rules = Vec::new();
+        for id in ids {
+            rules.push(self.writer.rules.for_document(self.by, id).await?);
+        }
+        let guard = self.writer.rules.lock(&rules).await?;
+        Ok((rules, guard))
     }
 
     fn is_dry_run(&self) -> bool {

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::validation::{ValidChanges, validate_changes};
-use crate::accounts::{Access, Caller, Coverage, TOKENS};
+use crate::accounts::{Access, AccountError, Caller, Coverage, TOKENS};
 use crate::documents::DocumentWriter;
 use crate::documents::rules::{DocumentRules, Growth, RuleError, WriteGuard};
 use crate::documents::write::check_right;
@@ -166,7 +166,11 @@ impl Documents {
     }
 
     /// Checks the pushed changes against rights, schemas and quotas, and stores those that pass.
-    pub(super) async fn push(&self, by: Requester, pushes: Vec<(DocumentId, Vec<Bytes>)>) -> Result<Served, Stopped> {
+    pub(super) async fn push(
+        &self,
+        by: Requester,
+        pushes: Vec<(DocumentId, Vec<Bytes>)>,
+    ) -> Result<Served, AccountError> {
         let mut rules = Vec::new();
         for (id, _) in &pushes {
             rules.push(self.writer.rules().for_document(&by.access, id).await?);

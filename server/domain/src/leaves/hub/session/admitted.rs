@@ -239,7 +239,8 @@ impl HubSession<'_> {
             Request::Push(pushes) => {
                 let count = check_names(pushes.iter().map(|(id, _)| id))?;
                 self.budget.charge(WRITE_COST * count);
-                hub.documents.push(by, pushes).await?
+                // A busy or stopping server ends the session. The leaf keeps its changes and reconnects.
+                hub.documents.push(by, pushes).await.map_err(|error| Problem::Unreachable(error.to_string()))?
             }
         })
     }

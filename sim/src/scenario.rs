@@ -3,6 +3,7 @@
 //! Each fault includes its end and random streams are independent, so removing one entry leaves the rest unchanged.
 
 mod bounds;
+pub(crate) mod bugs;
 mod check;
 mod client;
 mod disk_faults;

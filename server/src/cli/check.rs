@@ -8,7 +8,7 @@ use knot_domain::accounts::{SignOn, SignOnSettings};
 use knot_domain::spaces::nomad::Nomad;
 use knot_domain::spaces::runtime::Owner;
 use knot_engine::Address;
-use knot_node::net::{BoxedNetwork, OsNetwork};
+use knot_node::net::{BoxedNetwork, OsNetwork, resolve};
 use knot_node::netcheck::address_mismatch;
 use knot_node::quiet;
 use knot_node::storage::{self, ACCEPT_LOSS_NAME, FolderState, NODE_KEY_FILE, StorageError};
@@ -25,7 +25,7 @@ use crate::config::nomad::NomadSettings;
 use crate::config::{BackupConfig, Config, HostDefaults, Settings};
 use crate::logging;
 use crate::run::RunError;
-use crate::run::ports::{addresses, bind_cluster, check_addresses, listen};
+use crate::run::ports::{bind_cluster, check_addresses, listen};
 use crate::run::services::{SHARED_WITHOUT_EFFECT, identity_provider};
 use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
 
@@ -188,7 +188,7 @@ fn has_earlier_issuer(file: &Path) -> bool {
 /// Returns a warning if the advertised addresses do not lead to the bound one.
 async fn advertised_mismatch(config: &Config) -> Option<String> {
     let cluster = config.cluster.as_ref()?;
-    let bound = *addresses(&OsNetwork, cluster.bind_addr.as_ref()?).await.ok()?.first()?;
+    let bound = *resolve(&OsNetwork, cluster.bind_addr.as_ref()?).await.ok()?.first()?;
     let mismatch = address_mismatch(bound, cluster.advertise_addr.iter().map(Address::from).collect()).await?;
     Some(format!("{mismatch}, unless something forwards the connections"))
 }
@@ -235,8 +235,8 @@ async fn check_addresses_in_use(config: &Config) -> Result<(), RunError> {
     let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) else { return Ok(()) };
     let cluster = async {
         bind_cluster(&OsNetwork, bind_addr).await.map(drop).or_else(ignore_taken)?;
-        let http = addresses(&OsNetwork, &config.listen).await?;
-        let cluster = addresses(&OsNetwork, bind_addr).await?;
+        let http = resolve(&OsNetwork, &config.listen).await?;
+        let cluster = resolve(&OsNetwork, bind_addr).await?;
         // The server takes the first HTTP address, and then any cluster address that is left.
         let is_blocked = http.first().is_some_and(|http| cluster.iter().all(|cluster| overlap(*http, *cluster)));
         if is_blocked { Err(io::Error::other("`listen` has the same port")) } else { Ok(()) }

@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 
 use knot_engine::Address;
-pub(crate) use knot_node::net::resolve as addresses;
-use knot_node::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network, bind_udp_and_tcp};
+use knot_node::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Listener, Network, bind_udp_and_tcp, resolve};
 
 use super::RunError;
 use crate::config::{self, ClusterConfig, Config, HostPort};
@@ -53,7 +52,7 @@ pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) ->
 /// Listens on the first address of `at` that can be bound.
 pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Listener> {
     let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
-    for address in addresses(network, at).await? {
+    for address in resolve(network, at).await? {
         match network.listen(address).await {
             Ok(listener) => return Ok(listener),
             Err(error) => failure = error,
@@ -67,7 +66,7 @@ pub(crate) async fn bind_cluster<N: Network>(
     network: &N,
     bind_addr: &HostPort,
 ) -> std::io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
-    let candidates = addresses(network, bind_addr).await?;
+    let candidates = resolve(network, bind_addr).await?;
     bind_udp_and_tcp(network, candidates).await
 }
 

@@ -182,16 +182,11 @@ impl Facts {
         heads
     }
 
-    /// These changes and their ancestors. Ascending numbers are a causal order.
-    pub(super) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
-        self.tap.ancestry(heads)
-    }
-
     /// Whether each of the last `count` changes descends from all earlier ones. Concurrent changes can prevent a trim.
     pub(crate) fn ends_in_chain(&self, heads: &[ChangeHash], count: usize) -> bool {
         // A change descends from all earlier ones if it has as many ancestors as there are earlier changes.
-        let mut latest = self.ancestry(heads).into_iter().enumerate().rev().take(count);
-        latest.all(|(earlier, number)| self.ancestry(&self.tap.change(number).deps).len() == earlier)
+        let mut latest = self.tap.ancestry(heads).into_iter().enumerate().rev().take(count);
+        latest.all(|(earlier, number)| self.tap.ancestry(&self.tap.change(number).deps).len() == earlier)
     }
 }
 

@@ -19,7 +19,7 @@ use super::durability::contains;
 use super::edited::{Edits, Shown};
 use super::phantom::written_fields;
 use super::{Context, Facts, Invariant, acknowledged, convergence, etag_of, phantom};
-use crate::models::tap::ChangeNo;
+use crate::models::tap::{ChangeNo, Rebuilt};
 use crate::models::workload::field;
 use crate::scenario::{Action, Operation, Target};
 
@@ -45,16 +45,11 @@ pub(crate) fn check_full_history<D: Document>(
         return;
     }
 
-    let changes: Vec<_> =
-        cx.facts.ancestry(heads).iter().map(|number| cx.facts.tap.change(*number).bytes.clone()).collect();
-    let mut full = D::new(id);
-    let applied = full.apply(&changes);
-    let exists =
-        heads.iter().filter_map(|head| cx.facts.tap.number_of(head)).any(|no| !cx.facts.tap.change(no).is_delete);
+    let Rebuilt { document: mut full, is_complete, exists } = cx.facts.tap.rebuild::<D>(id, heads);
     let value = exists.then(|| full.value());
 
     let has_other_conflicts = shown.conflicts.is_some_and(|conflicts| conflicts != full.conflicts());
-    if applied.is_err() || value.as_ref() != shown.value || has_other_conflicts {
+    if !is_complete || value.as_ref() != shown.value || has_other_conflicts {
         cx.report(Invariant::ReplayEqual, node, || {
             format!("{id} is {shown:?}, but its full history gives {value:?} with {:?}", full.conflicts())
         });
@@ -120,7 +115,7 @@ impl<'a> FinalDocument<'a> {
         heads: &[ChangeHash],
         unplaced: &'a [Unplaced],
     ) -> Self {
-        let present = facts.ancestry(heads);
+        let present = facts.tap.ancestry(heads);
         let mut overwritten_heads =
             edits.equivalent_changes(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
 
@@ -148,7 +143,7 @@ impl<'a> FinalDocument<'a> {
             facts,
             present,
             fields: seen.value.iter().flat_map(written_fields).collect(),
-            overwritten: facts.ancestry(overwritten_heads),
+            overwritten: facts.tap.ancestry(overwritten_heads),
             non_deletes,
             replays,
             unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
@@ -159,7 +154,7 @@ impl<'a> FinalDocument<'a> {
     fn resurrected_write(&self, replicas: &[(usize, Seen)]) -> Option<u32> {
         let trimmed = self.facts.trimmed.as_ref()?;
         let purged_heads = replicas.iter().filter_map(|(node, _)| trimmed.purged.get(node)).flatten();
-        let purged = self.facts.ancestry(purged_heads);
+        let purged = self.facts.tap.ancestry(purged_heads);
 
         let shown = self.fields.iter().filter_map(|write| self.facts.tap.number_of_write(*write));
         let resurrected = shown.chain(self.present.iter().copied()).find(|number| purged.contains(number))?;
@@ -176,7 +171,7 @@ impl<'a> FinalDocument<'a> {
 
         // A delete has done its job if nothing that it deleted is left.
         let change = tap.change(number);
-        let ancestors = self.facts.ancestry(&change.deps);
+        let ancestors = self.facts.tap.ancestry(&change.deps);
         if change.is_delete && ancestors.is_disjoint(&self.present) {
             return true;
         }

@@ -77,7 +77,7 @@ fn value_at<D: Document>(
     document_key: &[u8],
     hostile: &Hostile,
 ) -> Option<String> {
-    let mut live: Vec<_> = facts.ancestry(heads).into_iter().map(|number| facts.tap.change(number)).collect();
+    let mut live: Vec<_> = facts.tap.ancestry(heads).into_iter().map(|number| facts.tap.change(number)).collect();
     if live.iter().any(|change| change.is_forged) {
         let headers = live.iter().filter_map(|change| facts.tap.header(&change.bytes));
         let changes: Changes = headers.map(|header| (header.hash, header)).collect();

@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use knot_engine::{Fault, Faults};
 
 use super::CliError;
 use crate::library::LIBRARY;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::scenario::{DocumentKind, Length, Profile, Shape};
 use crate::search::campaign::{named_bugs, options};
 use crate::search::level::{Level, NotRun};
@@ -149,31 +150,24 @@ pub(super) fn planted_by_name(names: &str) -> Result<Faults, String> {
     Ok(planted)
 }
 
-/// The value of `--plant` for a command that can run a swarm.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Bugs {
-    pub(super) in_engine: Faults,
-    /// The name of a bug outside the engine, as the key `mistake` of a swarm takes it.
-    pub(super) in_swarm: Option<String>,
-}
-
 /// Like [`planted_by_name`], but one of the names may be that of a bug outside the engine.
 pub(super) fn bugs_by_name(names: &str) -> Result<Bugs, String> {
-    #[cfg(feature = "l2")]
-    let swarm_bugs = super::swarm::bug_names();
-    #[cfg(not(feature = "l2"))]
-    let swarm_bugs: Vec<String> = Vec::new();
+    let swarm_bugs: &[PlantedBug] = if cfg!(feature = "l2") { PlantedBug::value_variants() } else { &[] };
 
     let mut bugs = Bugs::default();
     for name in names.split(',') {
         match planted_by_name(name) {
             Ok(bug) => bugs.in_engine = bugs.in_engine.union(bug),
-            Err(_) if swarm_bugs.iter().any(|known| known == name) => {
-                if let Some(other) = bugs.in_swarm.replace(name.to_owned()) {
+            Err(expected) => {
+                let Some(bug) = swarm_bugs.iter().find(|bug| bug.name() == name) else {
+                    let mut parts = vec![expected];
+                    parts.extend(swarm_bugs.iter().map(|bug| bug.name()));
+                    return Err(parts.join(", "));
+                };
+                if let Some(other) = bugs.in_swarm.replace(*bug).map(PlantedBug::name) {
                     return Err(format!("{other} and {name} are both outside the engine; plant one at a time"));
                 }
             }
-            Err(expected) => return Err([vec![expected], swarm_bugs].concat().join(", ")),
         }
     }
     Ok(bugs)

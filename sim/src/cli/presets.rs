@@ -17,9 +17,10 @@ use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
+use crate::scenario::bugs::Bugs;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::Level;
-use crate::servers::swarm::{PresetBugs, run_preset};
+use crate::servers::swarm::run_preset;
 use crate::servers::{away, expiry, grants, leaves};
 use crate::swarm::draw::Preset;
 use crate::swarm::scenario::Swarm;
@@ -96,8 +97,8 @@ pub(super) fn expiry(args: &PresetArgs<expiry::Sabotage>) -> Result<Exit, CliErr
 
 pub(super) fn retries(args: &PresetArgs<RetryBug>) -> Result<Exit, CliError> {
     let planted = |bug| match bug {
-        RetryBug::RepeatsKept => PresetBugs::from_engine(PromiseFault::RepeatsKept),
-        RetryBug::ReplayUnkeyed => PresetBugs::from_engine(PromiseFault::ReplayUnkeyed),
+        RetryBug::RepeatsKept => Bugs::from_engine(PromiseFault::RepeatsKept),
+        RetryBug::ReplayUnkeyed => Bugs::from_engine(PromiseFault::ReplayUnkeyed),
     };
     perform("retries", Preset::Retries, args, planted, |seed| {
         json!(Preset::Retries.draw(seed).scenario_to_run().faults)
@@ -121,7 +122,7 @@ fn perform<S: ValueEnum + Copy + Send + Sync>(
     command: &str,
     preset: Preset,
     args: &PresetArgs<S>,
-    resolve_bug: fn(S) -> PresetBugs,
+    resolve_bug: fn(S) -> Bugs,
     faults_json: fn(u64) -> Value,
 ) -> Result<Exit, CliError> {
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, command)).transpose()?;

@@ -9,9 +9,10 @@ use clap::Args;
 use knot_engine::Faults;
 
 use super::CliError;
-use super::arguments::{Bugs, LevelArgs, ShapeArgs, bugs_by_name};
+use super::arguments::{LevelArgs, ShapeArgs, bugs_by_name};
 use crate::library::{about, named};
 use crate::results::report::Report;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::scenario::{Scenario, Shape};
 use crate::search::campaign::{options, plant_option, planted_names};
 use crate::search::level::{Level, NotRun};
@@ -53,8 +54,8 @@ pub(super) struct SelectionArgs {
 impl SelectionArgs {
     /// Generates or loads the run that the arguments name.
     pub(super) fn pick(&self) -> Result<Selection, CliError> {
-        let bugs = self.plant.clone().unwrap_or_default();
-        self.pick_with(bugs.in_engine)?.with_swarm_bug(bugs.in_swarm.as_deref())
+        let bugs = self.plant.unwrap_or_default();
+        self.pick_with(bugs.in_engine)?.with_swarm_bug(bugs.in_swarm)
     }
 
     fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {
@@ -114,8 +115,8 @@ pub(super) struct Selection {
     pub(super) level: Level,
     /// The arguments that select it again, without its [options](Self::options).
     arguments: String,
-    /// The bug outside the engine that `--plant` has named.
-    swarm_bug: Option<String>,
+    /// The bug outside the engine that `--plant` has named. Command lines repeat it, unlike a file's own bug.
+    swarm_bug: Option<PlantedBug>,
     /// The swarm, if the run is one. `scenario` is then its shrinkable form, with one operation for each step.
     #[cfg(feature = "l2")]
     swarm: Option<Swarm>,
@@ -174,18 +175,18 @@ impl Selection {
         Ok(Self { swarm: Some(swarm), ..selection })
     }
 
-    /// Plants the bug outside the engine that has this name, if there is a name.
-    pub(super) fn with_swarm_bug(mut self, name: Option<&str>) -> Result<Self, CliError> {
-        let Some(name) = name else { return Ok(self) };
+    /// Plants a bug outside the engine, if one is given.
+    pub(super) fn with_swarm_bug(mut self, bug: Option<PlantedBug>) -> Result<Self, CliError> {
+        let Some(bug) = bug else { return Ok(self) };
         if !self.is_swarm() || self.level != Level::Servers {
-            return Err(CliError::Usage(format!("--plant {name} needs a swarm at level 2")));
+            return Err(CliError::Usage(format!("--plant {} needs a swarm at level 2", bug.name())));
         }
 
         #[cfg(feature = "l2")]
         if let Some(swarm) = &mut self.swarm {
-            swarm.settings.planted_bug = clap::ValueEnum::from_str(name, false).ok();
+            swarm.settings.planted_bug = Some(bug);
         }
-        self.swarm_bug = Some(name.to_owned());
+        self.swarm_bug = Some(bug);
         Ok(self)
     }
 
@@ -239,9 +240,9 @@ impl Selection {
 
     /// What a file of this run needs on the command line. A swarm implies its level.
     pub(super) fn options(&self) -> String {
-        if let Some(swarm_bug) = &self.swarm_bug {
+        if let Some(swarm_bug) = self.swarm_bug.map(PlantedBug::name) {
             let mut names: Vec<&str> = planted_names(self.planted);
-            names.push(swarm_bug);
+            names.push(&swarm_bug);
             return format!(" --plant {}", names.join(","));
         }
 

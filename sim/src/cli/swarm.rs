@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use comfy_table::Cell;
 use knot_engine::Faults;
 use serde_json::{Value, json};
 
-use super::arguments::{Bugs, LevelArgs, Seeds, bugs_by_name, jobs, parse_jobs};
+use super::arguments::{LevelArgs, Seeds, bugs_by_name, jobs, parse_jobs};
 use super::junit::{Case, JunitFile};
 use super::output::{number, print, print_json, render_table, table};
 use super::selection::{RunOptions, Selection};
@@ -18,13 +18,14 @@ use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
+use crate::scenario::bugs::Bugs;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::level::{Level, NotRun};
 use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{PlantedBug, Swarm, Verb};
+use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -115,7 +116,7 @@ pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
 
 /// Runs the seeds in parallel. It stops early if a seed cannot run, or after [`FAILURES_MAX`] failures.
 fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
-    let planted = args.plant.as_ref().map(|bugs| bugs.in_engine).unwrap_or_default();
+    let planted = args.plant.map(|bugs| bugs.in_engine).unwrap_or_default();
     let run_options = RunOptions { planted, level: args.level.playable(planted)? };
     // Real processes run in real time, so they should not compete for processors.
     let jobs = if run_options.level == Level::Processes { args.jobs.unwrap_or(1) } else { jobs(args.jobs) };
@@ -143,7 +144,7 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 
 /// Runs one seed, and reports its failure at once.
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
-    let swarm_bug = args.plant.as_ref().and_then(|bugs| bugs.in_swarm.as_deref());
+    let swarm_bug = args.plant.and_then(|bugs| bugs.in_swarm);
     let selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
     let Outcome { report, cases, pairs, .. } =
         selection.run_swarm(selection.scenario.clone()).expect("a swarm was picked")?;
@@ -165,12 +166,6 @@ fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report) -
         let _ = print(&lines);
     }
     Case::failed_seed(&report, lines)
-}
-
-/// The names of the bugs outside the engine.
-pub(super) fn bug_names() -> Vec<String> {
-    let values = PlantedBug::value_variants().iter().filter_map(ValueEnum::to_possible_value);
-    values.map(|value| value.get_name().to_owned()).collect()
 }
 
 /// Draws the swarm of a seed, and adapts it to the level.

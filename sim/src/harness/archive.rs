@@ -7,7 +7,7 @@ use knot_engine::{ChangeHash, Etag, Table, Write};
 use serde_json::Value;
 
 use crate::checker::etag_of;
-use crate::models::tap::Tap;
+use crate::models::tap::{Rebuilt, Tap};
 
 /// The changes and the states that any server has committed, whatever it has trimmed since.
 #[derive(Debug)]
@@ -45,16 +45,11 @@ impl Archive {
     /// Builds the state with this etag from all its changes. Fails if the archive lacks the state or one of them.
     pub(crate) fn rebuild(&self, id: &DocumentId, etag: Etag) -> Result<FullDocument, String> {
         let heads = self.heads.get(&etag.0).ok_or_else(|| format!("no server stored {id} as {etag}"))?;
-        let changes: Vec<_> =
-            self.tap.ancestry(heads).iter().map(|number| self.tap.change(*number).bytes.clone()).collect();
-
-        let mut full = AutomergeDocument::new(id);
-        if full.apply(&changes).is_err() {
+        let Rebuilt { document: mut full, is_complete, exists } = self.tap.rebuild::<AutomergeDocument>(id, heads);
+        if !is_complete {
             return Err(format!("the stored changes of {id} do not lead to {etag}"));
         }
 
-        let mut numbers = heads.iter().filter_map(|head| self.tap.number_of(head));
-        let exists = numbers.any(|number| !self.tap.change(number).is_delete);
         Ok(FullDocument { value: exists.then(|| full.value()), conflicts: full.conflicts() })
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use knot_engine::documents::{ChangeHeader, ChangeKind};
+use knot_engine::documents::{ChangeHeader, ChangeKind, Document, DocumentId};
 use knot_engine::{ChangeHash, NodeId, Table, Write};
 
 use crate::models::disk::{Batch, Image};
@@ -14,6 +14,15 @@ use crate::models::workload;
 
 /// Numbers changes in the order in which they first reach a disk.
 pub(crate) type ChangeNo = u32;
+
+/// A document that was built from its full history.
+pub(crate) struct Rebuilt<D> {
+    pub(crate) document: D,
+    /// Whether the document has accepted all changes.
+    pub(crate) is_complete: bool,
+    /// Whether one of its heads is not a delete.
+    pub(crate) exists: bool,
+}
 
 /// A change that some server has submitted to its disk.
 #[derive(Debug)]
@@ -98,6 +107,16 @@ impl Tap {
             }
         }
         found
+    }
+
+    /// Builds the state at `heads` from all its changes, whatever the servers have trimmed.
+    pub(crate) fn rebuild<D: Document>(&self, id: &DocumentId, heads: &[ChangeHash]) -> Rebuilt<D> {
+        let changes: Vec<_> = self.ancestry(heads).iter().map(|number| self.change(*number).bytes.clone()).collect();
+        let mut document = D::new(id);
+        let is_complete = document.apply(&changes).is_ok();
+
+        let exists = heads.iter().filter_map(|head| self.number_of(head)).any(|number| !self.change(number).is_delete);
+        Rebuilt { document, is_complete, exists }
     }
 
     /// The write's first change.

@@ -4,12 +4,12 @@
 
 use knot_engine::ReturnFault;
 
-use super::swarm::{PresetBugs, run_preset};
+use super::swarm::run_preset;
 use crate::results::report::Report;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::swarm::draw::Preset;
 pub use crate::swarm::draw::absences::Absence;
 pub use crate::swarm::draw::presets::absences;
-use crate::swarm::scenario::PlantedBug;
 
 /// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -35,13 +35,13 @@ pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> PresetBugs {
+    pub(crate) fn planted(self) -> Bugs {
         match self {
-            Self::JoinerTrims => PresetBugs::from_engine(ReturnFault::JoinerTrims),
-            Self::ReplayUnawaited => PresetBugs::from_engine(ReturnFault::ReplayUnawaited),
-            Self::ReplayUnrecorded => PresetBugs::from_engine(ReturnFault::ReplayUnrecorded),
-            Self::CreatorKept => PresetBugs::from_engine(ReturnFault::CreatorKept),
-            Self::LeafErases => PresetBugs::from_swarm(PlantedBug::LeafErases),
+            Self::JoinerTrims => Bugs::from_engine(ReturnFault::JoinerTrims),
+            Self::ReplayUnawaited => Bugs::from_engine(ReturnFault::ReplayUnawaited),
+            Self::ReplayUnrecorded => Bugs::from_engine(ReturnFault::ReplayUnrecorded),
+            Self::CreatorKept => Bugs::from_engine(ReturnFault::CreatorKept),
+            Self::LeafErases => Bugs::from_swarm(PlantedBug::LeafErases),
         }
     }
 }

@@ -3,9 +3,10 @@
 
 use knot_engine::{ExpiryFault, PromiseFault};
 
-use super::swarm::{PresetBugs, run_preset};
+use super::swarm::run_preset;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
+use crate::scenario::bugs::Bugs;
 use crate::swarm::draw::Preset;
 
 /// A planted bug that the checker must find.
@@ -36,12 +37,12 @@ pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> PresetBugs {
+    pub(crate) fn planted(self) -> Bugs {
         match self {
-            Self::ExpiryUnchecked => PresetBugs::from_engine(ExpiryFault::ExpiryUnchecked),
-            Self::OwnClockTrusted => PresetBugs::from_engine(ExpiryFault::OwnClockTrusted),
-            Self::MinorityExpires => PresetBugs::from_engine(ExpiryFault::MinorityExpires),
-            Self::LeafHistoryTrimmed => PresetBugs::from_engine(PromiseFault::LeafHistoryTrimmed),
+            Self::ExpiryUnchecked => Bugs::from_engine(ExpiryFault::ExpiryUnchecked),
+            Self::OwnClockTrusted => Bugs::from_engine(ExpiryFault::OwnClockTrusted),
+            Self::MinorityExpires => Bugs::from_engine(ExpiryFault::MinorityExpires),
+            Self::LeafHistoryTrimmed => Bugs::from_engine(PromiseFault::LeafHistoryTrimmed),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! A preset of the swarm: the machines and faults of [`leaves`](super::leaves), with grants that change twice.
 
 pub use super::leaves::scenario;
-use super::swarm::{PresetBugs, run_preset};
+use super::swarm::run_preset;
 use crate::results::report::Report;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::PlantedBug;
 
 /// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -28,12 +28,12 @@ pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
 }
 
 impl Sabotage {
-    pub(crate) fn planted(self) -> PresetBugs {
+    pub(crate) fn planted(self) -> Bugs {
         match self {
-            Self::UserIdIgnored => PresetBugs::from_swarm(PlantedBug::UserIdIgnored),
-            Self::TokenGrantsIgnored => PresetBugs::from_swarm(PlantedBug::TokenGrantsIgnored),
-            Self::AllAnnounced => PresetBugs::from_swarm(PlantedBug::AllAnnounced),
-            Self::LostDocumentsKept => PresetBugs::from_swarm(PlantedBug::LostDocumentsKept),
+            Self::UserIdIgnored => Bugs::from_swarm(PlantedBug::UserIdIgnored),
+            Self::TokenGrantsIgnored => Bugs::from_swarm(PlantedBug::TokenGrantsIgnored),
+            Self::AllAnnounced => Bugs::from_swarm(PlantedBug::AllAnnounced),
+            Self::LostDocumentsKept => Bugs::from_swarm(PlantedBug::LostDocumentsKept),
         }
     }
 }

@@ -6,11 +6,11 @@
 
 use knot_engine::Fault;
 
-use super::swarm::{PresetBugs, run_preset};
+use super::swarm::run_preset;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::swarm::draw::Preset;
-use crate::swarm::scenario::PlantedBug;
 
 /// A planted bug that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -44,13 +44,13 @@ pub fn run(seed: u64, bug: Option<Sabotage>) -> Report {
 impl Sabotage {
     /// Where the bug is planted: in the engine, which calls it a `Fault`, or by the *swarm*, which is the code that
     /// sets up the machines and plays their clients.
-    pub(crate) fn planted(self) -> PresetBugs {
+    pub(crate) fn planted(self) -> Bugs {
         match self {
-            Self::RightsKept => PresetBugs::from_swarm(PlantedBug::RightsKept),
-            Self::RefusalsHidden => PresetBugs::from_swarm(PlantedBug::RefusalsHidden),
-            Self::PurgeForgotten => PresetBugs::from_engine(Fault::PurgeForgotten),
-            Self::CollectionIgnored => PresetBugs::from_swarm(PlantedBug::CollectionIgnored),
-            Self::LeafIsMember => PresetBugs::from_swarm(PlantedBug::LeafIsMember),
+            Self::RightsKept => Bugs::from_swarm(PlantedBug::RightsKept),
+            Self::RefusalsHidden => Bugs::from_swarm(PlantedBug::RefusalsHidden),
+            Self::PurgeForgotten => Bugs::from_engine(Fault::PurgeForgotten),
+            Self::CollectionIgnored => Bugs::from_swarm(PlantedBug::CollectionIgnored),
+            Self::LeafIsMember => Bugs::from_swarm(PlantedBug::LeafIsMember),
         }
     }
 }

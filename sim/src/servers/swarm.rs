@@ -24,32 +24,15 @@ use crate::primitives::shared::Shared;
 use crate::results::panics::caught;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
+use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::swarm::clients::{self, DynWorkload};
 pub use crate::swarm::clients::{Cluster, Response, Workload};
 use crate::swarm::history::History;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{PlantedBug, Settings, Swarm};
+use crate::swarm::scenario::{Settings, Swarm};
 use crate::swarm::{checkers, draw};
 
 const ILLEGAL_START_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The planted bugs of one run of a preset. The default has none.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct PresetBugs {
-    pub(crate) in_engine: Faults,
-    /// A bug outside the engine, which becomes one of the swarm's settings.
-    pub(crate) in_swarm: Option<PlantedBug>,
-}
-
-impl PresetBugs {
-    pub(crate) fn from_engine(bug: impl Into<Faults>) -> Self {
-        Self { in_engine: bug.into(), in_swarm: None }
-    }
-
-    pub(crate) fn from_swarm(bug: PlantedBug) -> Self {
-        Self { in_engine: Faults::default(), in_swarm: Some(bug) }
-    }
-}
 
 /// Runs a swarm with these bugs planted in every engine.
 pub(crate) fn run(swarm: &Swarm, faults: Faults) -> Outcome {
@@ -58,7 +41,7 @@ pub(crate) fn run(swarm: &Swarm, faults: Faults) -> Outcome {
 
 /// Runs a preset with its planted bugs. In the report, `counts.refused` counts unplaced and refused edits, and
 /// `counts.acknowledged` includes the documents with secrets that the cluster holds at the end.
-pub(crate) fn run_preset(mut swarm: Swarm, bugs: PresetBugs) -> Report {
+pub(crate) fn run_preset(mut swarm: Swarm, bugs: Bugs) -> Report {
     swarm.settings.planted_bug = bugs.in_swarm;
     let Outcome { mut report, listed: listed_edits, notes: secret_documents, .. } = run(&swarm, bugs.in_engine);
     report.counts.acknowledged += secret_documents as u64;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
 use crate::harness::living;
+use crate::scenario::bugs::PlantedBug;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, is_default};
 
 /// When the setup ends. The users, the tokens and the ledgers exist by then, and the leaves are in sync.
@@ -112,39 +113,6 @@ pub(crate) struct Settings {
     pub(crate) collections: Vec<String>,
     #[serde(rename = "mistake", skip_serializing_if = "is_default")]
     pub(crate) planted_bug: Option<PlantedBug>,
-}
-
-/// A planted bug outside the engine. `docs/simulate/swarm.md` names the promise that each one breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
-#[value(rename_all = "snake_case")]
-pub(crate) enum PlantedBug {
-    RightsKept,
-    RefusalsHidden,
-    CollectionIgnored,
-    LeafIsMember,
-    LeafErases,
-    UserIdIgnored,
-    TokenGrantsIgnored,
-    AllAnnounced,
-    LostDocumentsKept,
-    ShareOutlivesGrant,
-    UsageForgotten,
-    OldValueChecked,
-    PasswordDropsFactor,
-    CodeReused,
-    SessionRevived,
-    ClaimsKept,
-    BlockIgnored,
-    NamesByArrival,
-    DeletedUserReturns,
-    UseUnrevokes,
-    LastAdministratorGoes,
-    DeletedSpaceReturns,
-    SilentIsTakenOver,
-    StartIsRepeated,
-    /// The leaves do not sync the notes of one collection.
-    NotesIgnored,
 }
 
 impl Swarm {

@@ -133,7 +133,7 @@ impl AccountsAudit<'_> {
             Some("several servers have demoted administrators")
         } else if administration.calls_to(Verb::Demote).any(|call| call.answered.is_none()) {
             Some(UNKNOWN)
-        } else if has_any_server_lost_disk(self.swarm, self.history, Instant::ZERO) {
+        } else if has_any_server_lost_disk(self.swarm, self.history) {
             Some(LOST_DISK)
         } else {
             None

@@ -34,6 +34,6 @@ pub(super) fn may_be_listed(swarm: &Swarm, history: &History, call: &Call) -> Ex
     is_listed.then_some(LISTED)
 }
 
-pub(super) fn has_any_server_lost_disk(swarm: &Swarm, history: &History, since: Instant) -> bool {
-    swarm.servers().any(|node| history.has_lost_disk_since(node, since))
+pub(super) fn has_any_server_lost_disk(swarm: &Swarm, history: &History) -> bool {
+    swarm.servers().any(|node| history.has_lost_disk_since(node, Instant::ZERO))
 }

@@ -117,6 +117,12 @@ impl SpaceAudit<'_> {
         let what = format!("is {view:?}, and runs as {:?}", self.space.running);
         self.judge(self.space.runs_as(view, self.swarm), None, &what, verdicts);
 
+        if view.audiences.len() != WEB_PORTS.len() {
+            // The ports come from the template, which a lost disk can take.
+            let excuse = has_any_server_lost_disk(self.swarm, self.history).then_some(LOST_DISK);
+            let what = format!("has {} web ports instead of {}", view.audiences.len(), WEB_PORTS.len());
+            self.judge(false, excuse, &what, verdicts);
+        }
         for (port, audience) in WEB_PORTS.into_iter().zip(&view.audiences) {
             self.check_audience(port, audience, verdicts);
         }
@@ -132,7 +138,7 @@ impl SpaceAudit<'_> {
 
         let excuse = if !is_default {
             None
-        } else if has_any_server_lost_disk(self.swarm, self.history, Instant::ZERO) {
+        } else if has_any_server_lost_disk(self.swarm, self.history) {
             // A lost disk can also take the owner, whose ports are then private.
             Some(LOST_DISK)
         } else {

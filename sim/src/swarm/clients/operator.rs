@@ -10,8 +10,9 @@ use super::{Client, set_up};
 use crate::harness::site::Order;
 use crate::harness::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
+use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::OperatorAction;
-use crate::swarm::scenario::{PlantedBug, Step, Verb};
+use crate::swarm::scenario::{Step, Verb};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

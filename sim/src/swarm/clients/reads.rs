@@ -12,9 +12,10 @@ use serde_json::Value;
 use super::{Client, collection_path, text};
 use crate::harness::{Answer, Request, path, rows};
 use crate::scenario::Target;
+use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{DocumentState, ListedEdit, Lookup, Query, Read};
-use crate::swarm::scenario::{LEASES, LEDGERS, PlantedBug, Step};
+use crate::swarm::scenario::{LEASES, LEDGERS, Step};
 
 /// Reads the step's document, and records the result. `id` is the step's index in the scenario.
 pub(super) async fn read(client: &Client, id: usize, step: Step) {

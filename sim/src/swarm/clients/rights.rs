@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::{Client, text};
 use crate::harness::{Request, rows};
+use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::secrets::{RightsChange, Setting};
-use crate::swarm::scenario::{COLLECTIONS, Grant, PlantedBug, Right, Step, Verb};
+use crate::swarm::scenario::{COLLECTIONS, Grant, Right, Step, Verb};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

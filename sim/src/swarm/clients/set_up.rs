@@ -16,9 +16,10 @@ use super::{Client, logins, rights, shelves, text};
 use crate::harness::site::Order;
 use crate::harness::{Request, path};
 use crate::scenario::Target;
+use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::secrets::{self, Audience, PASSWORD_HASH, Secret};
-use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, NEW_LEDGER, PlantedBug, Verb};
+use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, NEW_LEDGER, Verb};
 
 pub(super) const PASSWORD: &str = "correct horse battery";
 

@@ -393,7 +393,8 @@ impl<D: Document> Engine<D> {
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
         let sequence = self.joining.first_sync(now)?;
 
-        // A peer with doubtful documents withholds their scope from a new node, whose first sync then goes on.
+        // A peer withholds a scope from new nodes while it suspects that the cluster has purged some of its documents.
+        // The first sync is then incomplete, unless another server has supplied that scope.
         let is_connected = |peer| self.sessions.of(peer).is_some();
         if self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected) {
             return None;

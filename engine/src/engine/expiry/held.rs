@@ -38,7 +38,7 @@ impl HeldEdits {
         self.poll_at
     }
 
-    /// Applies the edits whose document is no longer overdue, or whose hold has ended.
+    /// Applies each held edit once its document has been deleted or renewed, or once it has waited for [`HOLD_MAX`].
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if !take_due(&mut self.poll_at, now) {
             return;

@@ -156,7 +156,7 @@ impl PendingAcks {
         self.answer(group_id, replicated, held_by)
     }
 
-    /// Completes the edits whose deadline has passed, with the holders that they have so far.
+    /// Answers the edits whose wait for replicas has timed out. Each answer counts the acknowledgements so far.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<(EditId, Edited)> {
         let mut answers = Vec::new();
         while let Some((deadline, group_id)) = self.deadlines.first().copied()

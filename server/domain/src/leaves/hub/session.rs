@@ -189,7 +189,7 @@ impl Services {
         Ok(())
     }
 
-    /// Admits a leaf whose token is valid, and whose user has room for another session.
+    /// Opens a session for a leaf. Fails if the token is invalid, or if a limit on sessions is reached.
     async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<HubSession<'_>, Problem> {
         self.ensure_serving(hello.version).await?;
         let access = self.leaf_tokens.access(&Secret::new(hello.token.0).digest()).await??;

@@ -80,7 +80,7 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
         }
     }
 
-    // The next attempt takes those that the server has not purged, and those that could not be checked.
+    // Keep a creation for the next attempt if the server has not confirmed its purge, or if its log was unreadable.
     Ok(store.state.save(|saved| saved.creations = &dropped | &unreadable).await?)
 }
 

@@ -205,44 +205,56 @@ impl HubSession<'_> {
     }
 
     async fn on_request(&self, request: Request, conversation: &mut Conversation) -> Result<Served, Problem> {
-        let hub = self.hub;
         let by = self.requester()?;
-        let began = Instant::now();
-        let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
 
-        Ok(match request {
+        // netcheck only pings, and is not listed as a leaf.
+        let needs_report = !matches!(request, Request::Report(_) | Request::Ping);
+        if needs_report && !conversation.has_reported {
+            return Err(malformed("the first request must be a report"));
+        }
+
+        match request {
             Request::Report(report) => {
                 conversation.report = report.bounded();
                 conversation.is_report_due = true;
                 conversation.has_reported = true;
-                self.pong(conversation).await?.into()
+                self.pong(conversation).await.map(Served::from)
             }
-            // netcheck only pings, and is not listed as a leaf.
-            Request::Ping => self.pong(conversation).await?.into(),
-            _ if !conversation.has_reported => return Err(malformed("the first request must be a report")),
+            Request::Ping => self.pong(conversation).await.map(Served::from),
             Request::Login { name, password } => {
-                Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
+                let response = Response::Login(self.login(&name, password.0).await);
+                Ok(Served { response, work: ACCOUNT_COST, refusal: None })
             }
-            Request::Records(held) => {
-                let records = hub.records.visible_to(&hub.store.directory(), &self.roster_entry.leaf.user_id);
-                conversation.rights.grant.records = records::sum(&records);
-                timed(records::difference(&records, held))
-            }
-            Request::Compare(buckets) => {
-                let compared = self.sync_set(&by, conversation).map(|synced| self.compare(synced, &buckets));
-                timed(Response::Compared(compared.unwrap_or_default()))
-            }
+            Request::Records(held) => Ok(self.on_records(held, conversation)),
+            Request::Compare(buckets) => Ok(self.on_compare(&by, &buckets, conversation)),
             Request::Pull(pulls) => {
                 check_names(pulls.iter().map(|pull| &pull.id))?;
-                hub.documents.pull(by, pulls).await?
+                Ok(self.hub.documents.pull(by, pulls).await?)
             }
             Request::Push(pushes) => {
                 let count = check_names(pushes.iter().map(|(id, _)| id))?;
                 self.budget.charge(WRITE_COST * count);
+
                 // A busy or stopping server ends the session. The leaf keeps its changes and reconnects.
-                hub.documents.push(by, pushes).await.map_err(|error| Problem::Unreachable(error.to_string()))?
+                self.hub.documents.push(by, pushes).await.map_err(|error| Problem::Unreachable(error.to_string()))
             }
-        })
+        }
+    }
+
+    /// Tells the leaf how its records, whose digests are `held`, differ from those that its user may see.
+    fn on_records(&self, held: Vec<u64>, conversation: &mut Conversation) -> Served {
+        let began = Instant::now();
+        let visible = self.hub.records.visible_to(&self.hub.store.directory(), &self.roster_entry.leaf.user_id);
+        conversation.rights.grant.records = records::sum(&visible);
+
+        let response = records::difference(&visible, held);
+        Served { response, work: began.elapsed(), refusal: None }
+    }
+
+    fn on_compare(&self, by: &Requester, buckets: &[(Bucket, bool)], conversation: &Conversation) -> Served {
+        let began = Instant::now();
+        let contents = self.sync_set(by, conversation).map(|synced| self.compare(synced, buckets)).unwrap_or_default();
+        Served { response: Response::Compared(contents), work: began.elapsed(), refusal: None }
     }
 
     /// Purges the actors of creations that the leaf has replayed, so that an old copy of its folder cannot create

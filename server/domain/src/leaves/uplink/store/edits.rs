@@ -44,7 +44,7 @@ pub(super) struct DeadlineEdit {
 pub(super) struct Edits {
     /// A merge patch.
     pub(super) patch: Value,
-    /// The part of `patch` whose nulls are values, not removals.
+    /// The fields that the edits set to `null`. `patch` alone would remove them, as a merge patch does for any `null`.
     pub(super) nulls: Option<Value>,
     pub(super) additions: Option<Additions>,
 }

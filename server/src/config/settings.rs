@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use knot_domain::accounts::{SignOnSettings, UserLimits};
 use knot_domain::spaces::time_zone;
+use knot_engine::Limits;
 
 use super::nomad::{self, NomadSettings};
 use super::raw::RawSettings;
@@ -13,6 +14,9 @@ use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_nam
 const PASSWORDS: &str = "server.accounts.passwords";
 const FEEDS: u32 = 10_000;
 const FEEDS_MAX: u32 = 1_000_000;
+const DOCUMENT_CACHE_MIB: u32 = 12;
+/// The smallest cache holds any document below 3 MiB. The engine has a separate limit for larger ones.
+const DOCUMENT_CACHE_SIZES_MIB: std::ops::RangeInclusive<u32> = 3..=65_536;
 const SIGNUPS_PER_HOUR: u32 = 100;
 /// The valid values of the limits in `[server.accounts]`.
 const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
@@ -42,6 +46,9 @@ pub struct Settings {
     pub cors_origins: Vec<String>,
     /// The most change feeds and live pages that are open at once. The open file limit can lower it.
     pub max_feeds: u32,
+    /// The size of the cache of open documents, in MiB. It sets [`Limits::document_cache_bytes`], and lets
+    /// [`Limits::log_cache_bytes`] grow in proportion.
+    pub document_cache_mib: u32,
     /// The kilobits a second that repairs may fetch from other zones. `None` sets no cap.
     pub catch_up_kbps: Option<u32>,
     /// The name or id of the role that visitors get when they sign up. `None` admits only invited visitors.
@@ -110,6 +117,9 @@ impl Settings {
             user_limits,
             cors_origins: given.texts("server.cors_origins", cors::origin)?.unwrap_or_default(),
             max_feeds: given.number("server.max_feeds", 1..=FEEDS_MAX)?.unwrap_or(FEEDS),
+            document_cache_mib: given
+                .number("server.document_cache_mib", DOCUMENT_CACHE_SIZES_MIB)?
+                .unwrap_or(DOCUMENT_CACHE_MIB),
             catch_up_kbps: given.number("server.cluster.catch_up_kbps", CATCH_UP_KBPS)?,
             source: file.map(|(path, _)| path.to_owned()),
             warnings,
@@ -121,12 +131,23 @@ impl Settings {
         })
     }
 
+    /// The engine's limits, with the configured size of its cache.
+    pub(crate) fn engine_limits(&self) -> Limits {
+        let defaults = Limits::default();
+        let document_cache_bytes = (self.document_cache_mib as usize).saturating_mul(1 << 20);
+
+        // The cache also evicts documents when their logs reach a limit, so that limit must grow with it.
+        let log_cache_bytes = defaults.log_cache_bytes.max(document_cache_bytes / 3);
+        Limits { document_cache_bytes, log_cache_bytes, ..defaults }
+    }
+
     /// The keys whose values a program loses if it keeps only [`Settings::config`].
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
         let Self {
             cors_origins,
             max_feeds,
+            document_cache_mib,
             catch_up_kbps,
             signup_role,
             signups_per_hour,
@@ -144,6 +165,7 @@ impl Settings {
         let keys = [
             ("cors_origins", !cors_origins.is_empty()),
             ("max_feeds", *max_feeds != FEEDS),
+            ("document_cache_mib", *document_cache_mib != DOCUMENT_CACHE_MIB),
             ("catch_up_kbps", catch_up_kbps.is_some()),
             ("signup_role", signup_role.is_some()),
             ("signups_per_hour", *signups_per_hour != SIGNUPS_PER_HOUR),
@@ -197,6 +219,7 @@ impl From<Config> for Settings {
             config,
             cors_origins: Vec::new(),
             max_feeds: FEEDS,
+            document_cache_mib: DOCUMENT_CACHE_MIB,
             catch_up_kbps: None,
             signup_role: None,
             signups_per_hour: SIGNUPS_PER_HOUR,
@@ -323,4 +346,5 @@ pub const SETTINGS: &[Setting] = settings![
     "server.nomad.ca_file" "KNOT_NOMAD_CA_FILE" Text "extra authorities to trust at the agent, PEM",
     "server.nomad.cert_file" "KNOT_NOMAD_CERT_FILE" Text "client certificate for the agent, PEM (none)",
     "server.nomad.key_file" "KNOT_NOMAD_KEY_FILE" Text "its private key, PEM",
+    "server.document_cache_mib" "KNOT_DOCUMENT_CACHE_MIB" Number "cache of open documents in MiB (12)",
 ];

@@ -77,6 +77,21 @@ peers = ['[::1]']\ncompression = false\nfailed_retention = '1h'\nallow_leaf_node
 }
 
 #[test]
+fn the_document_cache_is_configurable() {
+    let sizes = |limits: knot_engine::Limits| (limits.document_cache_bytes, limits.log_cache_bytes);
+    assert_eq!(sizes(parse("").unwrap().engine_limits()), sizes(knot_engine::Limits::default()));
+
+    let text = "[server]\ndocument_cache_mib = 96";
+    assert_eq!(sizes(parse(text).unwrap().engine_limits()), (96 << 20, 32 << 20));
+    let overridden = parse_with(text, &[("KNOT_DOCUMENT_CACHE_MIB", "3")]).unwrap();
+    assert_eq!(sizes(overridden.engine_limits()), (3 << 20, 4 << 20));
+
+    for size in [-1, 2, 65_537] {
+        assert!(refusal(&format!("[server]\ndocument_cache_mib = {size}")).contains("must be 3 to 65536"));
+    }
+}
+
+#[test]
 fn template_variables_are_configurable() {
     let text = "[server]\ntimezone = 'europe/berlin'\nwildcard_domain = '*.spaces.example.com'
 [server.base_image]\nregistry_url = 'registry.example:5000/base'";

@@ -8,7 +8,7 @@ use knot_domain::certificates::SharedCertificate;
 use knot_domain::coordinator::Task;
 use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
 use knot_domain::spaces::Spaces;
-use knot_engine::{Address, Limits, membership};
+use knot_engine::{Address, membership};
 use knot_http::api::{self, ApiState, Indexes, LeafRole};
 use knot_http::metrics::Metrics;
 use knot_http::serve::{self, Serving};
@@ -52,7 +52,7 @@ pub(super) fn engine_config<N>(
             failed_retention: cluster.map_or(defaults.failed_retention, |cluster| cluster.failed_retention),
             ..defaults
         },
-        limits: Limits::default(),
+        limits: settings.engine_limits(),
     };
     // A simulation may change these settings.
     (wiring.tune)(&mut tuned);

@@ -393,7 +393,7 @@ impl<D: Document> Engine<D> {
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
         let sequence = self.joining.first_sync(now)?;
 
-        // A peer withholds a scope from new nodes while it suspects that the cluster has purged some of its documents.
+        // A peer that has lost commits may hold outdated documents, so it withholds their scope from new nodes.
         // The first sync is then incomplete, unless another server has supplied that scope.
         let is_connected = |peer| self.sessions.of(peer).is_some();
         if self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected) {

@@ -181,7 +181,7 @@ impl Options {
             cases: Vec::new(),
             groups: Vec::new(),
             documents: 1_000_000,
-            // knot caches 12 MiB, and an open document takes no less than its JSON.
+            // knot caches 48 MiB, and each of these documents takes several times its JSON when it is open.
             uncached_bytes: 20_000_000,
             update_connections: 16,
             time: Duration::from_secs(2),

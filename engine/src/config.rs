@@ -70,7 +70,7 @@ pub struct Limits {
     /// The total size of the changes with missing dependencies.
     pub orphan_bytes: usize,
     /// The approximate heap size of the cached documents. Those of 3 MiB or more do not count; together they may take
-    /// eight times as much.
+    /// twice as much.
     pub document_cache_bytes: usize,
     /// The approximate heap size of the cached logs.
     pub log_cache_bytes: usize,
@@ -95,7 +95,7 @@ impl Default for Limits {
             incoming_bytes: 16 << 20,
             orphans: 4_096,
             orphan_bytes: 4 << 20,
-            document_cache_bytes: 12 << 20,
+            document_cache_bytes: 48 << 20,
             log_cache_bytes: 4 << 20,
             peer_queue_bytes: 16 << 20,
             replica_waits: 16_384,

@@ -14,7 +14,7 @@ use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_nam
 const PASSWORDS: &str = "server.accounts.passwords";
 const FEEDS: u32 = 10_000;
 const FEEDS_MAX: u32 = 1_000_000;
-const DOCUMENT_CACHE_MIB: u32 = 12;
+const DOCUMENT_CACHE_MIB: u32 = 48;
 /// The smallest cache holds any document below 3 MiB. The engine has a separate limit for larger ones.
 const DOCUMENT_CACHE_SIZES_MIB: std::ops::RangeInclusive<u32> = 3..=65_536;
 const SIGNUPS_PER_HOUR: u32 = 100;
@@ -137,7 +137,9 @@ impl Settings {
         let document_cache_bytes = (self.document_cache_mib as usize).saturating_mul(1 << 20);
 
         // The cache also evicts documents when their logs reach a limit, so that limit must grow with it.
-        let log_cache_bytes = defaults.log_cache_bytes.max(document_cache_bytes / 3);
+        let log_cache_bytes = defaults
+            .log_cache_bytes
+            .max(document_cache_bytes / (defaults.document_cache_bytes / defaults.log_cache_bytes));
         Limits { document_cache_bytes, log_cache_bytes, ..defaults }
     }
 
@@ -346,5 +348,5 @@ pub const SETTINGS: &[Setting] = settings![
     "server.nomad.ca_file" "KNOT_NOMAD_CA_FILE" Text "extra authorities to trust at the agent, PEM",
     "server.nomad.cert_file" "KNOT_NOMAD_CERT_FILE" Text "client certificate for the agent, PEM (none)",
     "server.nomad.key_file" "KNOT_NOMAD_KEY_FILE" Text "its private key, PEM",
-    "server.document_cache_mib" "KNOT_DOCUMENT_CACHE_MIB" Number "cache of open documents in MiB (12)",
+    "server.document_cache_mib" "KNOT_DOCUMENT_CACHE_MIB" Number "cache of open documents in MiB (48)",
 ];

@@ -82,7 +82,7 @@ fn the_document_cache_is_configurable() {
     assert_eq!(sizes(parse("").unwrap().engine_limits()), sizes(knot_engine::Limits::default()));
 
     let text = "[server]\ndocument_cache_mib = 96";
-    assert_eq!(sizes(parse(text).unwrap().engine_limits()), (96 << 20, 32 << 20));
+    assert_eq!(sizes(parse(text).unwrap().engine_limits()), (96 << 20, 8 << 20));
     let overridden = parse_with(text, &[("KNOT_DOCUMENT_CACHE_MIB", "3")]).unwrap();
     assert_eq!(sizes(overridden.engine_limits()), (3 << 20, 4 << 20));
 

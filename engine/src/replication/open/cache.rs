@@ -43,11 +43,10 @@ struct CacheEntry<D> {
     content_weight: usize,
 }
 
-/// Content of this weight is large: about 3,500 fields and elements in a full state, and ten times as many in the flat
-/// form.
+/// Content of this weight is large: about 35,000 fields and elements.
 const LARGE_BYTES: usize = 3 << 20;
 /// The limit for large documents, in multiples of the limit for the others. By default it holds two of the largest.
-const LARGE_SHARE: usize = 8;
+const LARGE_SHARE: usize = 2;
 /// One call of [`Cache::settle`] looks at no more victims than this.
 const EVICTIONS_TRIED: usize = 16;
 /// In a larger cache, an oldest document that is still in use indicates a burst, so searching on is futile.

@@ -11,8 +11,7 @@
 //! is quarantined.
 //!
 //! A *chunk* is an encoded change. A [`Log`] is the graph of a document's changes, and a [`Cut`] stands for those that
-//! a snapshot replaces. A *job* is work that the driver may run on another thread. The *full state* is the form of a
-//! document that can merge, unlike the cheaper flat form.
+//! a snapshot replaces. A *job* is work that the driver may run on another thread.
 //!
 //! The engine uses a [`Document`] in these ways:
 //!
@@ -466,30 +465,27 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// If they do not apply. The document is then unusable.
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine>;
 
-    /// The document that consists of the snapshot and these untrusted changes, if the flat form takes them all. That is
-    /// much faster than a [trial](Document::trial), and means that a trial accepts them.
+    /// The document that consists of the snapshot and these untrusted changes, if a [trial](Document::trial) would
+    /// accept them all, and that takes no longer than decoding them.
     ///
-    /// A change comes with its hash if [`Document::reread`] has just computed that.
-    ///
-    /// The flat form can neither read a snapshot nor merge. For such a history it starts from `image`, a flat form that
-    /// [`Document::take_image`] has saved on this server. `image` is empty if there is none. With the image of another
-    /// history, the result is `None`.
+    /// A change comes with its hash if [`Document::reread`] has just computed that. A snapshot needs the `image` that
+    /// [`Document::take_image`] has saved for it on this server. With an empty or another one, the result is `None`.
     #[doc(hidden)]
-    fn load_flat(
+    fn load_quickly(
         id: &DocumentId,
         snapshot: Option<(&Cut, &Bytes)>,
-        image: &[u8],
+        image: &Bytes,
         changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
     ) -> Option<Self> {
         let _ = (id, snapshot, image, changes);
         None
     }
 
-    /// Saves the flat form for [`Document::load_flat`]. Returns `None` unless it was derived from a full state since
-    /// the last call, and holds at least `values_min` values and changes.
+    /// The document's snapshot in a form for [`Document::load_quickly`]. Returns `None` unless the document has decoded
+    /// a snapshot since the last call, and the image has at least `bytes_min` bytes.
     #[doc(hidden)]
-    fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
-        let _ = values_min;
+    fn take_image(&mut self, bytes_min: usize) -> Option<Bytes> {
+        let _ = bytes_min;
         None
     }
 
@@ -499,6 +495,16 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// # Errors
     /// If `self` is unusable and must be rebuilt from its log.
     fn trial(self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine>;
+
+    /// Like [`Document::trial`], if the changes are few and small. Otherwise it applies none, and returns false.
+    ///
+    /// # Errors
+    /// If one is invalid. The document is then unusable, and a trial must find out which.
+    #[doc(hidden)]
+    fn trial_quickly(&mut self, candidates: &[Bytes]) -> Result<bool, Quarantine> {
+        let _ = candidates;
+        Ok(false)
+    }
 
     /// Applies an edit and returns its change, or `None` for a no-op. If `deleted`, the edit starts from an empty
     /// object.
@@ -533,10 +539,9 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
-    /// Whether a request is slow enough to need a job. `edit` holds the arguments `edit` and `deleted` of
-    /// [`Document::edit`], or `None` for a read of the whole value.
+    /// Whether an edit, or else a read of the whole value, is slow enough to need a job.
     #[doc(hidden)]
-    fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
+    fn is_slow(&mut self, edit: Option<&Edit>) -> bool {
         let _ = edit;
         false
     }
@@ -648,14 +653,16 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     #[doc(hidden)]
     fn watch_increments(&mut self) {}
 
-    /// Makes every later call build on the full state, with which tests and the simulator compare the flat form.
+    /// Makes the next edit search the whole document for what earlier releases would read differently. Tests check that
+    /// it finds no more than the usual, local search.
+    #[cfg(feature = "self-checks")]
     #[doc(hidden)]
-    fn forbid_flat_form(&mut self) {}
+    fn suspect_everything(&mut self) {}
 
-    /// Whether the document is in a form in which most edits cost only what they change.
+    /// False if [`Document::conflicts`] returns at once, and finds none.
     #[doc(hidden)]
-    fn is_flat(&mut self) -> bool {
-        false
+    fn may_have_conflicts(&self) -> bool {
+        true
     }
 
     /// Approximate heap bytes, for the cache limit.

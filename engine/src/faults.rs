@@ -572,7 +572,7 @@ impl Faults {
         Self { slice_increments, ..self }
     }
 
-    /// Makes about half of the nodes keep their open documents in a full state, and never in the flat form.
+    /// Makes about half of the nodes ignore images, and judge all changes in jobs.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_mixed_forms(self, mixes_forms: bool) -> Self {
@@ -611,7 +611,7 @@ impl Faults {
         if cfg!(feature = "planted") { self.slice_increments.map(usize::from) } else { None }
     }
 
-    pub(crate) const fn forbids_flat_form(self, node: NodeId) -> bool {
+    pub(crate) const fn avoids_shortcuts(self, node: NodeId) -> bool {
         cfg!(feature = "planted") && self.mixes_forms && node.0[0] % 2 == 1
     }
 

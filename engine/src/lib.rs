@@ -28,7 +28,7 @@
 //! | `engine` | the protocols between nodes, such as push and repair, and the routing between them |
 //! | `membership` | SWIM failure detection and gossip |
 //! | `replication` | the replica: index, logs, cache, trimming, replay and healing |
-//! | `documents` | the validation of changes, the merge, and the flat form for documents that need no merge |
+//! | `documents` | the validation of changes, edits, merges and reads |
 //! | `session`, `seal` | encrypted streams and datagrams |
 //! | `compat` | deprecated wrappers for replaced names |
 

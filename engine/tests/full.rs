@@ -8,7 +8,9 @@ mod documents {
     mod histories;
     mod large;
     mod long_histories;
+    mod long_lists;
     mod plain_replica;
+    mod rewrites;
 }
 
 #[expect(dead_code, reason = "the target `engine` uses the rest")]

@@ -112,6 +112,7 @@ fn id(number: usize) -> DocumentId {
 fn documents_and_edits_take_few_bytes() {
     a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge();
     an_edit_allocates_no_more_in_a_hundred_times_the_document();
+    a_merge_allocates_no_more_in_ten_times_the_document();
 }
 
 /// What the author and a replica allocate for each of the usual edits. A first round opens the containers.
@@ -144,6 +145,99 @@ fn bytes_of_edits(items: usize) -> [usize; 5] {
 fn an_edit_allocates_no_more_in_a_hundred_times_the_document() {
     let (small, large) = (bytes_of_edits(50), bytes_of_edits(5_000));
     assert!(small.iter().zip(large).all(|(small, large)| large < small + small / 4), "{small:?} {large:?}");
+}
+
+/// How two replicas share a document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Workload {
+    OneWriter,
+    ConflictElsewhere,
+    TwinCreations,
+    ConcurrentFields,
+    ConcurrentAppends,
+    Counter,
+}
+
+impl Workload {
+    /// Two replicas in sync, before the measured edits.
+    fn replicas(self, items: usize) -> [Replica<AutomergeDocument>; 2] {
+        let items: Vec<_> = (0..items).map(|id| json!({"id": id, "tags": ["a", "b"], "n": 0})).collect();
+        let body = json!({"visits": 0, "items": items});
+        let [mut a, mut b] = [1, 2].map(Replica::<AutomergeDocument>::new);
+        a.put(body.clone());
+        if self == Self::TwinCreations {
+            b.put(body);
+        }
+        replica::exchange(&mut a, &mut b);
+
+        if self == Self::ConflictElsewhere {
+            a.edit(&Edit::MergePatch(json!({"owner": "a"})));
+            b.edit(&Edit::MergePatch(json!({"owner": "b"})));
+            replica::exchange(&mut a, &mut b);
+        }
+        [a, b]
+    }
+
+    /// The edit of a replica in a round, if it writes.
+    fn edit(self, writer: usize, round: usize) -> Option<Edit> {
+        let patch = json!({writer.to_string(): round});
+        match self {
+            Self::OneWriter | Self::ConflictElsewhere | Self::TwinCreations => {
+                (writer == 0).then_some(Edit::MergePatch(patch))
+            }
+            Self::ConcurrentFields => Some(Edit::MergePatch(patch)),
+            Self::ConcurrentAppends => {
+                Some(Edit::JsonPatch(json!([{"op": "add", "path": "/items/-", "value": patch}])))
+            }
+            Self::Counter => Some(Edit::Increment { pointer: "/visits".to_owned(), by: 1 }),
+        }
+    }
+
+    /// What a round of edits and their trials allocates. The median leaves out the rounds in which an array grows.
+    fn median_bytes(self, items: usize) -> usize {
+        const ROUNDS: usize = 15;
+        const CHANGE_BYTES_MAX: usize = 600;
+
+        let mut replicas = self.replicas(items);
+        let mut bytes = Vec::new();
+        for round in 0..ROUNDS {
+            let before = ALLOCATOR.total_allocated();
+            let mut sent = Vec::new();
+            for (writer, Replica { doc, actor, .. }) in replicas.iter_mut().enumerate() {
+                let Some(edit) = self.edit(writer, round) else { continue };
+                let chunk = doc.edit(actor, &edit, false, Wall(0)).unwrap().unwrap().chunk;
+                // Not even the first edit after twin creations may copy the array.
+                assert!(chunk.len() <= CHANGE_BYTES_MAX, "{self:?}, round {round}: {} bytes", chunk.len());
+                sent.push((1 - writer, chunk));
+            }
+
+            // `Replica::receive` would clone the document.
+            for (peer, chunk) in sent {
+                let document = std::mem::replace(&mut replicas[peer].doc, AutomergeDocument::new(&replica::id()));
+                replicas[peer].doc = document.trial(&[chunk]).unwrap().document;
+            }
+            bytes.push(ALLOCATOR.total_allocated() - before);
+        }
+
+        let [a, b] = &mut replicas;
+        assert_eq!(a.doc.value(), b.doc.value(), "{self:?}");
+        assert_eq!(a.doc.conflicts().len(), usize::from(self == Self::ConflictElsewhere), "{self:?}");
+        bytes.sort_unstable();
+        bytes[ROUNDS / 2]
+    }
+}
+
+fn a_merge_allocates_no_more_in_ten_times_the_document() {
+    let workloads = [
+        Workload::OneWriter,
+        Workload::ConflictElsewhere,
+        Workload::TwinCreations,
+        Workload::ConcurrentFields,
+        Workload::ConcurrentAppends,
+        Workload::Counter,
+    ];
+    let bytes = workloads.map(|workload| (workload, workload.median_bytes(200), workload.median_bytes(2_000)));
+    assert!(bytes.iter().all(|&(_, small, large)| large < small + small / 4), "{bytes:?}");
 }
 
 fn a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge() {

@@ -11,27 +11,24 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`chunk`], [`rows`], [`op`], [`encode`] | validate, decode and encode changes |
-//! | [`flat`], [`form`], [`image`] | read, edit and load a document that has one head, without building its trees |
-//! | [`history`] | who has seen what, and the creations of the document |
-//! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
+//! | [`chunk`], [`rows`], [`steps`], [`op`], [`encode`] | validate, decode and encode changes |
+//! | [`built`], [`source`], [`single`] | hold the changes, and judge new ones |
+//! | [`state`], [`history`] | apply a change: who has seen what, and the creations of the document |
+//! | [`trees`], [`tree`], [`pool`] | hold and apply its operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`plan`], [`edit`], [`align`], [`whole_arrays`], [`retries`] | decide what a request means |
 //! | [`repeats`] | finds what two attempts of one request have doubled or revived |
 //! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
 //! | [`write`](mod@write), [`written`], [`note`], [`identity`] | record that decision |
-//! | [`source`], [`snapshot`] | replace old changes |
+//! | [`snapshot`], [`image`] | replace old changes |
 //! | [`provenance`] | tells a replay which writes made each value |
 //! | [`legacy`] | the changes of earlier releases |
 //!
-//! The Automerge library decodes the changes for a full state. It panics on hostile input, so bytes reach it only
+//! A document has one form, whether it was ever merged or not. Each step visits only what the request or the change
+//! touches: `docs/decisions/one-form.md` explains how.
+//!
+//! The Automerge library decodes only changes in an unusual layout. It panics on hostile input, so bytes reach it only
 //! through [`chunk`]. Chunks are never compressed.
-//!
-//! # Forms
-//!
-//! A document builds only as much as it needs. Its creation leaves it *unbuilt*. While it has one head, it can use the
-//! cheap *flat form*. A change that this form declines, such as a concurrent one, builds the *full state*, which stays
-//! until it is *calm*. Most methods here therefore try the flat form first, and fall back on the full state.
 //!
 //! # Terms
 //!
@@ -41,11 +38,10 @@
 //! | note | the part of a change that says what its operations mean, such as a move |
 //! | merged tree | all written values, as their notes mean them; reads use it |
 //! | plain tree | the same operations without notes, as an earlier release reads them |
-//! | full state | both trees with the causal history; a document needs it only to merge |
-//! | view | the document as JSON, with the ids and conflicts of each value |
-//! | source | the snapshot and changes from which the flat form or the full state is built |
-//! | unbuilt | of a document: it has only its source, because nothing has needed a form yet |
-//! | calm | of a full state: it has had one head for long enough to return to the flat form |
+//! | state | both trees with the causal history |
+//! | view | the parts of the document that a request has opened, with the ids and conflicts of each value |
+//! | source | the snapshot and changes from which the state is built |
+//! | unbuilt | of a document: it has only its source, because nothing has needed the state yet |
 //! | joined | the reading of concurrent changes that all come from earlier releases, by the rules of those releases |
 //! | style | one way to write an edit as operations; if they exceed a change, the next style is tried |
 //! | seal, commit | to encode a local change; to seal it and apply it in memory |
@@ -58,29 +54,31 @@
 //! | correction | a server's own change that removes what a retried request has written twice |
 
 mod align;
+mod built;
 mod chunk;
 mod edit;
 mod encode;
-mod flat;
-mod form;
 mod history;
-mod id_map;
 mod identity;
 mod image;
 mod legacy;
 mod note;
 mod op;
 mod plan;
+mod pool;
 mod provenance;
 mod read;
 mod repeats;
 mod retries;
 mod revivals;
 mod rows;
+mod single;
 mod snapshot;
 mod source;
 mod state;
+mod steps;
 mod tree;
+mod trees;
 mod view;
 mod whole_arrays;
 mod write;
@@ -93,21 +91,21 @@ use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
+use self::built::Built;
 use self::encode::{Envelope, Operations, SEQ, START_OP};
-use self::form::Built;
+use self::image::StateImage;
 use self::legacy::Joined;
 use self::op::Op;
 pub use self::plan::Plan;
 use self::plan::Style;
 use self::retries::Receipt;
 use self::rows::Encoded;
-use self::source::{Decoded, HeldChange, Source};
-use self::state::{FullState, Invalid};
-use self::view::Object;
+use self::source::{HeldChange, Source};
+use self::state::DocumentState;
 use self::written::Written;
 use super::{
     Actor, Authored, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect, Document, DocumentId, Edit, EditRefused,
-    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, lifetime,
+    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, json, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -118,16 +116,12 @@ const DELETE_MESSAGE: &str = "delete";
 /// A JSON document whose changes are Automerge changes.
 #[derive(Clone, Debug)]
 pub struct AutomergeDocument {
-    /// The changes, and the flat form or full state that is built from them.
+    /// The changes, and the state that is built from them.
     built: Built,
     /// The value and conflicts by the rules of an earlier release. Present only while those rules apply.
     joined: Option<Box<Joined>>,
-}
-
-/// What a trial decides about one change.
-enum TrialOutcome {
-    Accepted,
-    Refused(ChangeHash, Quarantine),
+    /// Whether the document has decoded its snapshot, and the image of that was not taken yet.
+    has_new_image: bool,
 }
 
 impl Document for AutomergeDocument {
@@ -152,55 +146,55 @@ impl Document for AutomergeDocument {
     }
 
     fn new(id: &DocumentId) -> Self {
-        Self { built: Built::new(Source::new(genesis(id))), joined: None }
+        Self::from_built(Built::new(genesis(id)))
     }
 
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
         if changes.is_empty() {
             return Ok(());
         }
-        catch_unwind(AssertUnwindSafe(|| self.apply_trusted(changes))).map_err(|_panic| Quarantine::Panic)??;
-        self.choose_rules_and_form();
+        catch_unwind(AssertUnwindSafe(|| self.built.apply_trusted(changes))).map_err(|_panic| Quarantine::Panic)??;
+        self.choose_rules();
         Ok(())
     }
 
-    fn load_flat(
+    fn load_quickly(
         id: &DocumentId,
         snapshot: Option<(&Cut, &Bytes)>,
-        image: &[u8],
+        image: &Bytes,
         changes: &mut dyn Iterator<Item = (&Bytes, Option<ChangeHash>)>,
     ) -> Option<Self> {
         let genesis = genesis(id);
-        let source = snapshot
-            .map_or(Source::new(genesis), |(cut, snapshot_bytes)| Source::from_snapshot(genesis, cut, snapshot_bytes));
-        Built::flat_of(source, image, changes).map(|built| Self { built, joined: None })
+        let image = match snapshot {
+            Some((cut, snapshot_bytes)) => Some(StateImage::from_stored(image, genesis, cut, snapshot_bytes)?),
+            None => None,
+        };
+        let changes = changes.map(|(chunk, hash)| {
+            let header = chunk::reread_with(chunk, hash.unwrap_or_else(|| chunk::hash(chunk))).ok()?;
+            Some(Authored { chunk: chunk.clone(), header })
+        });
+
+        let mut built = Built::from_changes(&Source::new(genesis, image), changes.collect::<Option<_>>()?)?;
+        let (source, state) = built.parts();
+        (!legacy::may_join(source, state)).then(|| Self::from_built(built))
     }
 
-    fn take_image(&mut self, values_min: usize) -> Option<Bytes> {
-        if self.joined.is_some() {
-            return None;
+    fn take_image(&mut self, bytes_min: usize) -> Option<Bytes> {
+        let image = self.built.source().image().filter(|image| image.bytes().len() >= bytes_min)?;
+        std::mem::take(&mut self.has_new_image).then(|| image.bytes().clone())
+    }
+
+    fn trial_quickly(&mut self, candidates: &[Bytes]) -> Result<bool, Quarantine> {
+        let is_applied = self.built.trial_quickly(candidates)?;
+        if is_applied {
+            self.choose_rules();
         }
-        self.built.take_image(values_min)
+        Ok(is_applied)
     }
 
     fn trial(mut self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
-        let mut refused = Vec::new();
-        let mut refused_hashes = BTreeSet::new();
-        for candidate in candidates {
-            let outcome = self.apply_untrusted(candidate, &refused_hashes)?;
-            self.built.track_heads();
-            let TrialOutcome::Refused(hash, why) = outcome else { continue };
-
-            // The change may need the history that the snapshot replaces. The error makes the caller retry without it.
-            if self.built.source().has_snapshot() {
-                return Err(Quarantine::Apply);
-            }
-            if refused_hashes.insert(hash) {
-                refused.push((hash, why));
-            }
-        }
-
-        self.choose_rules_and_form();
+        let refused = self.built.trial(candidates)?;
+        self.choose_rules();
         Ok(Trial { document: self, refused })
     }
 
@@ -236,19 +230,18 @@ impl Document for AutomergeDocument {
     }
 
     fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
-        self.built.flatten_if_calm();
         if *edit == Edit::Delete {
             return None;
         }
         Some(self.plan_for_any_author(by, edit, deleted))
     }
 
-    fn is_slow(&mut self, edit: Option<(&Edit, bool)>) -> bool {
-        !matches!(edit, Some((Edit::Delete, _))) && self.takes_long(edit)
+    fn is_slow(&mut self, edit: Option<&Edit>) -> bool {
+        !matches!(edit, Some(Edit::Delete)) && self.takes_long(edit)
     }
 
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
-        self.built.receipts().map_or(Ok(false), |receipts| receipts.contains(&Receipt::new(key, editor, edit)))
+        self.built.state_if_built().map_or(Ok(false), |state| state.receipts.contains(&Receipt::new(key, editor, edit)))
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
@@ -266,10 +259,10 @@ impl Document for AutomergeDocument {
 
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         // A correction names array elements by their indexes in the view, which a joined value does not share.
-        if self.joined.is_some() {
+        if self.joined.is_some() || self.built.is_unbuilt() {
             return None;
         }
-        let (source, state) = self.built.state()?;
+        let (source, state) = self.built.parts();
 
         if let Some(delete) = state.revivals.take_undone(&state.history)
             && let Some(repeated_delete) = revivals::repetition(&delete, source.changes(), may_correct)
@@ -280,25 +273,27 @@ impl Document for AutomergeDocument {
     }
 
     fn value(&mut self) -> Value {
-        match (&self.joined, self.built.flat()) {
-            (Some(joined), _) => Value::Object(joined.value.clone()),
-            (None, Some(flat)) => flat.value(),
-            (None, None) => Value::Object(self.view().value()),
+        match &self.joined {
+            Some(joined) => Value::Object(joined.value.clone()),
+            None => self.built.state().shown().value(),
         }
     }
 
     fn value_at(&mut self, pointer: &str) -> Option<Value> {
-        match self.built.flat() {
-            Some(flat) => flat.value_at(pointer),
-            None => self.value().pointer_mut(pointer).map(Value::take),
+        if self.joined.is_some() {
+            return self.value().pointer_mut(pointer).map(Value::take);
         }
+        let root = self.built.state().shown();
+        json::pointer_tokens(pointer)?.iter().try_fold(root, |parent, token| parent.child(token)).map(|it| it.value())
     }
 
     fn json(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
-        match self.built.flat() {
-            Some(flat) => (flat.json_bytes_min() <= bytes_max).then(|| flat.json()),
-            None => serde_json::to_vec(&self.value()).ok(),
+        if let Some(joined) = &self.joined {
+            return serde_json::to_vec(&joined.value).ok();
         }
+        let state = self.built.state();
+        let is_too_long = !state.is_contested() && state.size_max().json_bytes_min() > bytes_max;
+        (!is_too_long).then(|| state.shown().json())
     }
 
     fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
@@ -307,18 +302,18 @@ impl Document for AutomergeDocument {
     }
 
     fn first_value_of_intact(chunk: &[u8]) -> Option<Vec<u8>> {
-        flat::first_json(chunk)
+        single::first_json(chunk)
     }
 
     fn is_ordinary(chunk: &[u8]) -> bool {
-        flat::is_ordinary(chunk)
+        single::is_ordinary(chunk)
     }
 
     fn conflicts(&mut self) -> Vec<Conflict> {
-        match (&self.joined, self.built.flat()) {
-            (Some(joined), _) => joined.conflicts.clone(),
-            (None, Some(_)) => Vec::new(),
-            (None, None) => self.view().conflicts(),
+        match &self.joined {
+            Some(joined) => joined.conflicts.clone(),
+            None if self.built.is_unbuilt() => Vec::new(),
+            None => self.built.state().view().conflicts(),
         }
     }
 
@@ -327,28 +322,27 @@ impl Document for AutomergeDocument {
     }
 
     fn lineage(&mut self) -> Lineage {
-        let (_, state) = self.built.full();
-        provenance::lineage(state)
+        provenance::lineage(self.built.unpruned_state())
     }
 
     fn replayed(&self) -> Vec<(Actor, u64)> {
-        let replayed = self.built.replayed().into_iter().flatten();
+        let replayed = self.built.state_if_built().into_iter().flat_map(|state| &state.replayed);
         // `increments` is a sequence number: the last change that the actor's own server has replayed.
         replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
     }
 
     fn watch_increments(&mut self) {
-        let (_, state) = self.built.full();
         // While this list exists, the state adds each increment without an idempotency key to it.
-        state.unkeyed = Some(Vec::new());
+        self.built.unpruned_state().unkeyed = Some(Vec::new());
     }
 
-    fn forbid_flat_form(&mut self) {
-        self.built.forbid_flat();
+    #[cfg(feature = "self-checks")]
+    fn suspect_everything(&mut self) {
+        self.built.state().may_drift_anywhere = true;
     }
 
-    fn is_flat(&mut self) -> bool {
-        self.built.flat().is_some()
+    fn may_have_conflicts(&self) -> bool {
+        self.joined.is_some() || self.built.state_if_built().is_some_and(DocumentState::is_contested)
     }
 
     fn weight(&self) -> usize {
@@ -372,94 +366,31 @@ impl Document for AutomergeDocument {
 }
 
 impl AutomergeDocument {
+    const fn from_built(built: Built) -> Self {
+        Self { built, joined: None, has_new_image: false }
+    }
+
     fn from_snapshot(genesis: ChangeHash, cut: &Cut, snapshot_bytes: &Bytes) -> Option<Self> {
-        let source = Source::from_snapshot(genesis, cut, snapshot_bytes);
-        let state = catch_unwind(AssertUnwindSafe(|| source.build_state(|_| true))).ok()?.ok()?;
-        Some(Self { built: Built::with_state(source, state), joined: None })
+        let state = catch_unwind(AssertUnwindSafe(|| snapshot::decode(genesis, cut, snapshot_bytes))).ok()??;
+        let source = Source::new(genesis, Some(StateImage::new(&state, genesis, cut, snapshot_bytes)));
+        Some(Self { has_new_image: true, ..Self::from_built(Built::with_state(source, state)) })
     }
 
     fn is_unwritten(&self) -> bool {
         self.built.source().changes().is_empty() && !self.built.source().has_snapshot()
     }
 
-    /// Whether the edit is a first change that can be [encoded](encode) straight from its JSON, without any form.
+    /// Whether the edit is a first change that can be [encoded](encode) straight from its JSON, without a state.
     fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
         let has_note = by.key.is_some() || by.replays.is_some();
         self.is_unwritten() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
     }
 
-    fn view(&mut self) -> Object {
-        let (_, state) = self.built.full();
-        read::document(state)
-    }
-
-    /// Decides which rules and which form serve reads. Call it after applying the changes of others.
-    fn choose_rules_and_form(&mut self) {
-        let Self { built, joined } = self;
-        let join = || built.state().and_then(|(source, state)| legacy::joined(source, state)).map(Box::new);
-        *joined = catch_unwind(AssertUnwindSafe(join)).unwrap_or_default();
-        built.flatten_if_calm();
-    }
-
-    fn apply_trusted(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
-        for chunk in changes {
-            if self.built.apply_flat(chunk, None) {
-                continue;
-            }
-
-            let (source, state) = self.built.full();
-            let change = Decoded::from_chunk(chunk).map_err(|_| Quarantine::Apply)?;
-            if state.history.contains(&change.header.hash) {
-                continue;
-            }
-
-            match source.apply(state, change) {
-                Ok(()) => {}
-                // An earlier release accepted some invalid operations, so a trusted change may have them. After a
-                // snapshot, however, they may be valid ones that need the replaced history.
-                Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
-                Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
-            }
-            self.built.track_heads();
-        }
-        Ok(())
-    }
-
-    /// Applies a change, or refuses it and leaves the value as it was. After an error, the document is unusable.
-    fn apply_untrusted(&mut self, chunk: &Bytes, refused: &BTreeSet<ChangeHash>) -> Result<TrialOutcome, Quarantine> {
-        // After a refusal, each change takes the longer path, which looks for refused dependencies.
-        if refused.is_empty() && self.built.apply_flat(chunk, None) {
-            return Ok(TrialOutcome::Accepted);
-        }
-
-        let change = match Decoded::from_chunk(chunk) {
-            Ok(change) => change,
-            Err(hash) => return Ok(TrialOutcome::Refused(hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply)),
-        };
-        let hash = change.header.hash;
-        let (source, state) = self.built.full();
-        if state.history.contains(&hash) {
-            return Ok(TrialOutcome::Accepted);
-        }
-        if change.header.deps.iter().any(|dep| refused.contains(dep)) {
-            return Ok(TrialOutcome::Refused(hash, Quarantine::Ancestor));
-        }
-
-        let why = match catch_unwind(AssertUnwindSafe(|| source.apply(state, change))) {
-            Ok(Ok(())) => return Ok(TrialOutcome::Accepted),
-            Ok(Err(Invalid::Header)) => return Ok(TrialOutcome::Refused(hash, Quarantine::Apply)),
-            Ok(Err(Invalid::Operations(_))) => {
-                // The source has recorded the change in spite of the error.
-                source.pop();
-                Quarantine::Apply
-            }
-            Err(_panic) => Quarantine::Panic,
-        };
-
-        // The state holds a part of the change, so rebuild it from the accepted ones.
-        *state =
-            catch_unwind(AssertUnwindSafe(|| source.build_state(|_| true))).map_err(|_panic| Quarantine::Panic)??;
-        Ok(TrialOutcome::Refused(hash, why))
+    /// Decides which rules serve reads. Call it after applying the changes of others.
+    fn choose_rules(&mut self) {
+        let (source, state) = self.built.parts();
+        self.joined =
+            catch_unwind(AssertUnwindSafe(|| legacy::joined(source, state).map(Box::new))).unwrap_or_default();
     }
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
@@ -468,14 +399,11 @@ impl AutomergeDocument {
         let (snapshot_bytes, later) = snapshot_at(source, cut)?;
 
         let mut document = Self::from_snapshot(source.genesis(), cut, &snapshot_bytes)?;
-        if !self.built.may_flatten() {
-            document.built.forbid_flat();
-        }
-        document.built.flatten_if_calm();
         document.apply(&later).ok()?;
 
         // The old changes may go only because the document has just been loaded without them, and reads the same.
-        let reads_the_same = document.value() == self.value() && document.conflicts() == self.conflicts();
+        let reads_the_same =
+            document.json(usize::MAX) == self.json(usize::MAX) && document.conflicts() == self.conflicts();
         reads_the_same.then_some((document, snapshot_bytes))
     }
 
@@ -509,7 +437,7 @@ impl AutomergeDocument {
         Ok(authored)
     }
 
-    /// Commits a change without operations, if possible without building a form: a work queue deletes documents that it
+    /// Commits a change without operations, if possible without building a state: a work queue deletes documents that it
     /// has only created, and never reads them.
     fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
         let last = match self.built.source().changes().last() {
@@ -534,24 +462,18 @@ impl AutomergeDocument {
     fn commit_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
-        let request = self.request(by, edit, receipt.as_ref(), deleted, author);
+        let request = self.request(edit, receipt.as_ref(), deleted, author);
 
         let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
-        let authored = loop {
+        loop {
             let result = self
                 .write(by, &request, style)
                 .and_then(|written| self.commit_with_note(by, written, receipt, deleted));
             match (result, style.next()) {
                 (Err(EditRefused::TooLarge), Some(next)) => style = next,
-                (authored, _) => break authored?,
+                (authored, _) => return authored,
             }
-        };
-
-        // A planned edit must not block the engine's task, so it leaves flattening to the job of the next plan.
-        if by.plan.is_none() {
-            self.built.flatten_if_calm();
         }
-        Ok(authored)
     }
 
     /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
@@ -574,7 +496,7 @@ impl AutomergeDocument {
 
     /// Encodes the next local change, without applying it.
     fn seal(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
-        let history = self.built.history();
+        let history = &self.built.state().history;
         let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
         let start_op = u64::from(history.last_op()) + 1;
         Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.seal(operations)
@@ -583,15 +505,10 @@ impl AutomergeDocument {
     /// Encodes a local change and applies it. On error, the document is unchanged.
     fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
         let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
-        let Authored { chunk, header } = self.seal(by, message, &operations)?;
-
-        if !self.built.apply_flat(&chunk, Some(&header)) {
-            let (source, state) = self.built.full();
-            let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });
-            assert_eq!(applied, Ok(()), "a local change is valid");
-        }
+        let authored = self.seal(by, message, &operations)?;
+        self.built.apply_local(authored.clone());
         self.joined = None;
-        Ok(Authored { chunk, header })
+        Ok(authored)
     }
 }
 
@@ -617,14 +534,14 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
         return None;
     }
 
-    let snapshot_bytes = snapshot::encode(&state, &later)?;
+    let snapshot_bytes = snapshot::encode(state, &later)?;
     Some((snapshot_bytes, later.iter().map(|change| change.chunk.clone()).collect()))
 }
 
 /// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].
 fn next_surplus_removal(
     source: &Source,
-    state: &mut FullState,
+    state: &mut DocumentState,
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
     while let Some(repeat) = state.repeats.pop_unchecked() {

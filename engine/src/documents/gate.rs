@@ -27,6 +27,7 @@
 mod cut;
 mod deadlines;
 mod dots;
+mod work;
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -78,6 +79,7 @@ pub struct Log {
     last_concurrent: u32,
     /// A few changes before the cut, which repair names to find common history.
     landmarks: Vec<cut::Landmark>,
+    work: work::LogWork,
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +97,8 @@ struct LogEntry {
     effect: DeadlineEffect,
     /// The last position among it and its ancestors that has set or removed the deadline. Zero if none is known.
     decision: u32,
+    /// What applying it costs; see [`work`].
+    work: u32,
     /// It has passed all rules but equivocation, so it competes with other changes for its actor and `seq`.
     contends: bool,
     quarantined: Option<Quarantine>,
@@ -141,6 +145,7 @@ impl Log {
             kept: 0,
             last_concurrent: 0,
             landmarks: Vec::new(),
+            work: work::LogWork::default(),
         }
     }
 
@@ -174,6 +179,7 @@ impl Log {
             kind: header.kind,
             effect: DeadlineEffect::default(),
             decision: 0,
+            work: 0,
             contends,
             quarantined,
         };
@@ -209,6 +215,7 @@ impl Log {
             advance_heads(&mut self.live_heads, &deps, position);
         }
 
+        self.work.add(entry.work);
         self.entries.push(LogEntry { deps_start: to_u32(self.deps.len()), deps_len: to_u32(deps.len()), ..entry });
         self.track_concurrent(position, &deps);
         self.deps.extend(deps);

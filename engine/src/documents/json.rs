@@ -1,10 +1,18 @@
 //! JSON limits, pointers (RFC 6901), merge patches (RFC 7396) and patches (RFC 6902). Recursion is bounded by
 //! [`JSON_DEPTH_MAX`].
 
+pub(super) mod patch;
+
+use std::ops::{AddAssign, SubAssign};
+
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use smallvec::SmallVec;
 
-use super::{CHANGE_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
+use super::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 
+/// What a scalar other than a text adds to the size of a document.
+pub(super) const SCALAR_BYTES: usize = 8;
 /// The fields that can identify an object in an array, in order of priority.
 pub(super) const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
@@ -22,8 +30,12 @@ pub(super) fn check(value: &Value) -> Result<(), EditRefused> {
 
 /// The fields of a valid document that has at most `nodes_max` fields and elements.
 pub(super) fn fields(value: &Value, mut nodes_max: usize) -> Result<&Map<String, Value>, EditRefused> {
-    let fields = value.as_object().ok_or_else(|| EditRefused::NotAnObject(kind(value)))?;
+    let fields = object(value)?;
     measure(value, 0, &mut nodes_max).map(|()| fields)
+}
+
+pub(super) fn object(value: &Value) -> Result<&Map<String, Value>, EditRefused> {
+    value.as_object().ok_or_else(|| EditRefused::NotAnObject(kind(value)))
 }
 
 /// Checks only the depth. The nodes are counted in the edit's result.
@@ -53,6 +65,13 @@ fn measure(value: &Value, level: usize, room: &mut usize) -> Result<(), EditRefu
     }
 }
 
+/// The fields in the order of their names, even if another crate has enabled serde_json's `preserve_order`.
+pub(super) fn sorted(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
+    let mut sorted: SmallVec<[(&str, &Value); 8]> = fields.iter().map(|(name, field)| (&**name, field)).collect();
+    sorted.sort_unstable_by_key(|(name, _)| *name);
+    sorted.into_iter()
+}
+
 pub(super) fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -64,33 +83,61 @@ pub(super) fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// The approximate size of JSON values.
-#[derive(Default)]
-struct JsonSize {
-    bytes: usize,
-    nodes: usize,
+/// What the limits of a document count.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Size {
+    /// The fields and elements at all levels.
+    pub(super) nodes: usize,
+    /// The bytes of all names and texts, and [`SCALAR_BYTES`] for each other scalar.
+    pub(super) bytes: usize,
 }
 
-impl JsonSize {
-    /// Adds a value with all its contents. Its depth must already be checked.
-    fn count(&mut self, value: &Value) {
-        self.nodes += 1;
-        self.bytes += value.as_str().map_or(8, str::len);
-
+impl Size {
+    /// Measures a value, which is itself no node. Its depth must already be checked.
+    pub(super) fn from_value(value: &Value) -> Self {
         match value {
-            Value::Array(elements) => {
-                for element in elements {
-                    self.count(element);
-                }
-            }
             Value::Object(fields) => {
-                for (key, field) in fields {
-                    self.bytes += key.len();
-                    self.count(field);
-                }
+                Self::from_children(fields.iter().map(|(name, field)| (&**name, Self::from_value(field))))
             }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+            Value::Array(elements) => {
+                Self::from_children(elements.iter().map(|element| ("", Self::from_value(element))))
+            }
+            Value::String(text) => Self { nodes: 0, bytes: text.len() },
+            Value::Null | Value::Bool(_) | Value::Number(_) => Self { nodes: 0, bytes: SCALAR_BYTES },
         }
+    }
+
+    /// The JSON of a value of this size has at least this many bytes.
+    pub(super) fn json_bytes_min(self) -> usize {
+        /// One character, and a comma or bracket.
+        const NODE_BYTES_MIN: usize = 2;
+
+        // `bytes` charges a fixed size for a scalar, whose JSON may be shorter. Any node may be such a scalar.
+        let text_bytes_min = self.bytes.saturating_sub(SCALAR_BYTES * self.nodes);
+        text_bytes_min + NODE_BYTES_MIN * self.nodes
+    }
+
+    /// Measures a container by the names and sizes of its values.
+    pub(super) fn from_children<'a>(children: impl Iterator<Item = (&'a str, Self)>) -> Self {
+        let mut size = Self::default();
+        for (name, child) in children {
+            size += Self { nodes: 1 + child.nodes, bytes: name.len() + child.bytes };
+        }
+        size
+    }
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, other: Self) {
+        self.nodes += other.nodes;
+        self.bytes += other.bytes;
+    }
+}
+
+impl SubAssign for Size {
+    fn sub_assign(&mut self, other: Self) {
+        self.nodes -= other.nodes;
+        self.bytes -= other.bytes;
     }
 }
 
@@ -168,154 +215,8 @@ pub fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-pub(super) fn json_patch(target: Value, patch: &Value) -> Result<Value, EditRefused> {
-    let Value::Array(operations) = patch else {
-        return Err(EditRefused::Patch("a patch must be an array".to_owned()));
-    };
-
-    let mut patching = Patching { target, index: 0, copied: JsonSize::default() };
-    for (index, operation) in operations.iter().enumerate() {
-        patching.index = index;
-        patching.apply(operation)?;
-    }
-    Ok(patching.target)
-}
-
-/// A document while a JSON Patch is applied to it.
-struct Patching {
-    target: Value,
-    /// The index of the current operation, for errors.
-    index: usize,
-    /// Bytes and nodes created by `copy`, the only operation that can outgrow its patch.
-    copied: JsonSize,
-}
-
-impl Patching {
-    fn apply(&mut self, operation: &Value) -> Result<(), EditRefused> {
-        let name = self.text(operation, "op")?;
-        let path = self.pointer(operation, "path")?;
-
-        match name {
-            "add" => {
-                let value = self.value(operation)?.clone();
-                self.add(&path, value)
-            }
-            "remove" => self.remove(&path).map(drop),
-            "replace" => {
-                let value = self.value(operation)?.clone();
-                check_part(&value, path.len())?;
-                *self.find(&path)? = value;
-                Ok(())
-            }
-            "move" => self.move_from(&self.pointer(operation, "from")?, &path),
-            "copy" => self.copy(&self.pointer(operation, "from")?, &path),
-            "test" => {
-                let expected = self.value(operation)?;
-                let index = self.index;
-                match lookup(&self.target, &path) {
-                    Some(found) if same(found, expected) => Ok(()),
-                    Some(_) | None => Err(EditRefused::PatchTest(index)),
-                }
-            }
-            _ => Err(self.refuse("op must be add, remove, replace, move, copy or test")),
-        }
-    }
-
-    fn move_from(&mut self, from: &[String], path: &[String]) -> Result<(), EditRefused> {
-        if path.starts_with(from) && path.len() > from.len() {
-            return Err(self.refuse("a value cannot move into itself"));
-        }
-        let value = self.remove(from)?;
-        self.add(path, value)
-    }
-
-    fn copy(&mut self, from: &[String], path: &[String]) -> Result<(), EditRefused> {
-        let Some(value) = lookup(&self.target, from) else {
-            return Err(self.refuse("from does not exist"));
-        };
-
-        self.copied.count(value);
-        if self.copied.bytes > CHANGE_BYTES_MAX {
-            return Err(EditRefused::TooLarge);
-        }
-        if self.copied.nodes > JSON_NODES_MAX {
-            return Err(EditRefused::TooManyNodes);
-        }
-
-        let value = value.clone();
-        self.add(path, value)
-    }
-
-    fn add(&mut self, path: &[String], value: Value) -> Result<(), EditRefused> {
-        check_part(&value, path.len())?;
-        let Some((last, parent)) = path.split_last() else {
-            self.target = value;
-            return Ok(());
-        };
-
-        let index = self.index;
-        match self.find(parent)? {
-            Value::Object(fields) => {
-                fields.insert(last.clone(), value);
-                Ok(())
-            }
-            Value::Array(elements) => {
-                let at = match last.as_str() {
-                    "-" => Some(elements.len()),
-                    token => array_index(token).filter(|at| *at <= elements.len()),
-                };
-                let at = at.ok_or_else(|| refuse(index, "the array has no such index"))?;
-                elements.insert(at, value);
-                Ok(())
-            }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                Err(refuse(index, "the parent is neither object nor array"))
-            }
-        }
-    }
-
-    fn remove(&mut self, path: &[String]) -> Result<Value, EditRefused> {
-        let Some((last, parent)) = path.split_last() else {
-            return Ok(std::mem::take(&mut self.target));
-        };
-
-        let index = self.index;
-        let removed = match self.find(parent)? {
-            Value::Object(fields) => fields.remove(last),
-            Value::Array(elements) => array_index(last).filter(|at| *at < elements.len()).map(|at| elements.remove(at)),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
-        };
-        removed.ok_or_else(|| refuse(index, "the path does not exist"))
-    }
-
-    fn find(&mut self, path: &[String]) -> Result<&mut Value, EditRefused> {
-        let index = self.index;
-        lookup_mut(&mut self.target, path).ok_or_else(|| refuse(index, "the path does not exist"))
-    }
-
-    fn text<'a>(&self, operation: &'a Value, field: &str) -> Result<&'a str, EditRefused> {
-        operation
-            .get(field)
-            .and_then(Value::as_str)
-            .ok_or_else(|| self.refuse(&format!("{field} is missing or not a string")))
-    }
-
-    fn pointer(&self, operation: &Value, field: &str) -> Result<Vec<String>, EditRefused> {
-        pointer_tokens(self.text(operation, field)?)
-            .ok_or_else(|| self.refuse(&format!("{field} is not a JSON pointer")))
-    }
-
-    fn value<'a>(&self, operation: &'a Value) -> Result<&'a Value, EditRefused> {
-        operation.get("value").ok_or_else(|| self.refuse("value is missing"))
-    }
-
-    fn refuse(&self, why: &str) -> EditRefused {
-        refuse(self.index, why)
-    }
-}
-
-fn refuse(index: usize, why: &str) -> EditRefused {
-    EditRefused::Patch(format!("operation {index}: {why}"))
+pub(super) fn json_patch(mut target: Value, patch: &Value) -> Result<Value, EditRefused> {
+    patch::apply(&mut target, patch).map(|()| target)
 }
 
 fn lookup<'a>(value: &'a Value, path: &[String]) -> Option<&'a Value> {
@@ -335,7 +236,7 @@ pub(super) fn lookup_mut<'a>(value: &'a mut Value, path: &[String]) -> Option<&'
 }
 
 /// RFC 6902 equality: 1 equals 1.0.
-pub(super) fn same(left: &Value, right: &Value) -> bool {
+fn same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(a), Value::Number(b)) => a == b || (a.is_f64() || b.is_f64()) && a.as_f64() == b.as_f64(),
         (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),

@@ -264,6 +264,11 @@ impl<D: Document> Documents<D> {
             return DocumentStep::again_if(self.start_content(store, key));
         }
 
+        // A peer can send large changes faster than jobs apply them, and they would pile up in memory.
+        if open.is_in_job() && open.has_large_backlog() {
+            return DocumentStep::Blocked;
+        }
+
         if open.trials_awaited < TRIALS_AWAITED_MAX
             && let Some(incoming) = open.incoming.pop_front()
         {

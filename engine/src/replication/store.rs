@@ -197,9 +197,9 @@ impl Store {
         if author::is_system(id.collection()) { self.faults().with_nodes_max(None) } else { self.faults() }
     }
 
-    /// Whether a simulation has switched the flat form off on this node.
-    pub(crate) fn forbids_flat_form(&self) -> bool {
-        self.faults().forbids_flat_form(self.author().node())
+    /// Whether a simulation has switched quick loads and trials off on this node.
+    pub(crate) fn avoids_shortcuts(&self) -> bool {
+        self.faults().avoids_shortcuts(self.author().node())
     }
 
     pub(crate) const fn index(&self) -> &Index {

@@ -190,5 +190,6 @@ fn an_unopened_document_is_small() {
     let made = document.edit(&actor(), &Edit::Put(json!({"a": "x".repeat(1_000)})), true, Wall(7)).unwrap().unwrap();
     assert!(document.weight() < made.chunk.len() + 500, "{}", document.weight());
     assert_eq!(document.conflicts(), vec![]);
+    document.value();
     assert!(document.weight() > 4_000);
 }

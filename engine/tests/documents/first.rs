@@ -67,9 +67,7 @@ fn agrees(chunk: &Bytes) -> bool {
             assert_eq!(judgement, Judgement::Admit, "{chunk:x}");
         }
     }
-    let mut full = AutomergeDocument::new(&id());
-    full.forbid_flat_form();
-    let mut trial = full.trial(std::slice::from_ref(chunk)).unwrap();
+    let mut trial = AutomergeDocument::new(&id()).trial(std::slice::from_ref(chunk)).unwrap();
     assert_eq!(
         (header.kind, trial.refused, trial.document.conflicts()),
         (ChangeKind::Edit, vec![], vec![]),

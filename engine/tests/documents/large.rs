@@ -5,7 +5,9 @@ use knot_engine::documents::{CHANGE_OPS_MAX, Document, Edit, EditRefused, JSON_N
 use serde_json::{Map, Value, json};
 
 use super::both_paths::create;
+use super::long_lists::assert_list_reads_as_in_automerge;
 use super::plain_replica::{Auto, Plain};
+use super::rewrites::Rewrites;
 
 #[test]
 fn both_paths_reject_the_same_number_of_nodes() {
@@ -42,4 +44,16 @@ fn an_array_whose_difference_does_not_fit_a_change_is_replaced_as_a_whole() {
     let other = json!({"in": {"a/b": vec![1; many + 1], "kept": [1]}, "new": null});
     let second = a.put(other.clone()).unwrap();
     assert!(a.doc.value() == other && Plain::new(9, &[first, second]).value() == other);
+}
+
+#[test]
+fn a_thousand_rewrites_leave_the_weight_bounded() {
+    Rewrites::new(500, 1_000).assert_weight_is_bounded();
+}
+
+#[test]
+fn lists_of_thousands_of_elements_merge_as_in_automerge() {
+    for seed in 0..4 {
+        assert_list_reads_as_in_automerge(seed, 3_000, 20);
+    }
 }

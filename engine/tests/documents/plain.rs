@@ -1,14 +1,18 @@
 //! Changes stay ordinary Automerge changes. The Automerge library stands in for an earlier release here; the black-box
 //! tests run the released binaries.
 
+use automerge::legacy::{Key, ObjectId, Op, OpId, OpType};
 use automerge::transaction::Transactable;
-use automerge::{AutoCommit, ObjType, ROOT, ScalarValue};
-use knot_engine::documents::{Document, Edit};
+use automerge::{AutoCommit, ObjId, ObjType, ROOT, ReadDoc, ScalarValue};
+use bytes::Bytes;
+use knot_engine::documents::{Document, Edit, Judgement};
 use knot_measure::sampled;
 use knot_testkit::draw::Draw;
 use knot_testkit::replica::exchange;
 use serde_json::{Value, json};
 
+use super::first::{encoded, expanded};
+use super::long_lists::assert_list_reads_as_in_automerge;
 use super::plain_replica::{Auto, Plain};
 
 fn patch(operation: Value) -> Edit {
@@ -200,4 +204,107 @@ fn an_element_too_large_to_copy_still_moves_and_takes_edits() {
     let value = b.doc.value();
     assert_eq!((&value["l"][1]["n"], &value["l"][1]["tags"]), (&json!(2), &json!([{"new": [1]}, "x"])));
     assert!(Plain::new(9, &a.changes).value() == value, "the last change had room for the copy");
+}
+
+#[test]
+fn lists_of_hundreds_of_elements_merge_as_in_automerge() {
+    for seed in 0..sampled(20) {
+        assert_list_reads_as_in_automerge(seed, 300, 4);
+    }
+}
+
+/// Two replicas that have created the same body concurrently, and merged. A later edit has left its arrays uncopied.
+fn twins(body: &Value) -> [Auto; 2] {
+    let [mut a, mut b] = [1, 2].map(Auto::new);
+    a.put(body.clone());
+    b.put(body.clone());
+    a.pull(&b);
+    a.edit(&Edit::MergePatch(json!({"merged": true})));
+    exchange(&mut a, &mut b);
+    [a, b]
+}
+
+fn rows(count: usize) -> Value {
+    (0..count).map(|id| json!({"id": id, "name": format!("row {id}"), "tags": ["x"]})).collect()
+}
+
+/// The size of a snapshot of all changes. Asserts that Automerge reads the same value from it.
+fn snapshot_bytes(mut replica: Auto) -> usize {
+    let value = replica.doc.value();
+    let snapshot = replica.doc.compact(&replica.log.cut(0).unwrap()).unwrap();
+    assert_eq!(Plain(AutoCommit::load(&snapshot).unwrap()).value(), value);
+    snapshot.len()
+}
+
+#[test]
+fn a_snapshot_of_twins_loads_in_automerge_and_is_about_twice_as_large() {
+    let body = json!({"l": rows(100)});
+    let [twin, _] = twins(&body);
+    let mut single = Auto::new(1);
+    single.put(body);
+
+    let [single, double] = [single, twin].map(snapshot_bytes);
+    assert!(double < 3 * single, "{double} bytes against {single}");
+}
+
+/// Concurrent changes use the same operation counters, so their operations alternate in the order of ids.
+#[test]
+fn a_snapshot_of_interleaved_changes_loads_in_automerge_and_is_about_twice_as_large() {
+    let mut single = tasks();
+    let mut a = tasks();
+    let mut b = Auto::new(2);
+    b.pull(&a);
+    for round in 0..5 {
+        for (replica, name) in [(&mut single, "a"), (&mut a, "a"), (&mut b, "b")] {
+            replica.edit(&patch(json!({"op": "add", "path": format!("/{name}{round}"), "value": rows(20)})));
+        }
+        exchange(&mut a, &mut b);
+    }
+
+    let [single, double] = [single, a].map(snapshot_bytes);
+    assert!(double < 3 * single, "{double} bytes against {single}");
+}
+
+/// Edits the winner of two lists `l` as release 4847fd2 does: the same change deletes the loser.
+fn edit_winning_list(changes: &[Bytes]) -> Bytes {
+    let mut plain = Plain::new(9, changes);
+    let winner = plain.at(&ROOT, "l");
+    let loser = plain.0.get_all(ROOT, "l").unwrap().into_iter().map(|(_, id)| id).find(|id| *id != winner);
+    let Some(ObjId::Id(counter, actor, _)) = loser else { panic!("an edit has copied the twin lists") };
+
+    plain.0.put(plain.at(&winner, 0), "n", 1).unwrap();
+    plain.0.delete(&winner, 1).unwrap();
+    plain.0.insert(&winner, 2, "new").unwrap();
+    plain.0.commit();
+
+    // Automerge's API can only delete all values of a field.
+    let mut change = expanded(plain.0.get_last_local_change().unwrap().raw_bytes());
+    change.operations.push(Op {
+        action: OpType::Delete,
+        obj: ObjectId::Root,
+        key: Key::Map("l".into()),
+        pred: vec![OpId(counter, actor)].into(),
+        insert: false,
+    });
+    encoded(change)
+}
+
+#[test]
+fn an_earlier_release_edits_twin_arrays_that_were_never_copied() {
+    for is_concurrent in [false, true] {
+        let [mut a, mut b] = twins(&json!({"l": [{"id": 1, "n": 0}, "removed", "kept"]}));
+        let change = edit_winning_list(&a.changes);
+        if is_concurrent {
+            b.edit(&Edit::MergePatch(json!({"other": 1})));
+        }
+        assert_eq!(a.receive(&change), Judgement::Admit);
+        exchange(&mut a, &mut b);
+        assert_eq!(a.doc.value()["l"], json!([{"id": 1, "n": 1}, "kept", "new"]));
+        assert_eq!(a.doc.conflicts(), []);
+
+        b.edit(&patch(json!({"op": "remove", "path": "/l/1"})));
+        exchange(&mut a, &mut b);
+        assert_eq!(a.doc.value()["l"], json!([{"id": 1, "n": 1}, "new"]));
+        assert_eq!(Plain::new(8, &a.changes).value(), a.doc.value());
+    }
 }

@@ -1,4 +1,4 @@
-//! A document loads in the flat form even if it was trimmed, compacted or merged.
+//! A document loads without a job even if it was trimmed, compacted or merged.
 
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
@@ -13,7 +13,7 @@ fn ann() -> DocumentId {
     id(Scope::Global, "ann")
 }
 
-/// Too large for the engine's task to build its full state, and small enough to load it flat there.
+/// Too large for the engine's task to decode its snapshot, and small enough to load its image there.
 fn items() -> Value {
     json!({"items": (0..120).map(|id| json!({"name": format!("{id:040}")})).collect::<Vec<_>>()})
 }
@@ -31,7 +31,7 @@ fn started(disk: &Disk) -> TestNode<AutomergeDocument> {
 }
 
 /// Whether a restarted server edits the document without a job.
-fn loads_flat(disk: &Disk) -> bool {
+fn loads_quickly(disk: &Disk) -> bool {
     let mut node = started(disk);
     node.faults.drops_jobs = true;
     let edit = node.edit(EditRequest::new(ann(), Edit::MergePatch(json!({"new": 1}))));
@@ -51,17 +51,17 @@ fn a_trim_leaves_an_image_and_a_received_base_gets_one_at_its_first_load() {
         let mut cluster = cluster();
         cluster.count_to(0, &ann(), changes);
         cluster.run(EXPIRY_MS);
-        assert!(cluster.nodes.iter().all(|node| node.engine.history_start(&ann()) > 0 && loads_flat(&node.disk)));
+        assert!(cluster.nodes.iter().all(|node| node.engine.history_start(&ann()) > 0 && loads_quickly(&node.disk)));
         cluster.start(2, Disk::new());
         cluster.converge();
-        assert!(!loads_flat(&cluster.nodes[2].disk));
+        assert!(!loads_quickly(&cluster.nodes[2].disk));
         assert_eq!(cluster.read(2, &ann()), cluster.read(0, &ann()));
-        assert!(loads_flat(&cluster.nodes[2].disk));
+        assert!(loads_quickly(&cluster.nodes[2].disk));
     }
 }
 
 #[test]
-fn a_merge_costs_later_loads_a_full_state_only_until_the_document_is_calm() {
+fn a_merged_document_loads_quickly_without_an_image() {
     let mut cluster = Cluster::keeping(2, std::time::Duration::from_secs(3_600));
     cluster.nodes.iter_mut().for_each(|node| node.engine.compact_after(128, 64));
     cluster.patch(0, &ann(), items());
@@ -70,12 +70,9 @@ fn a_merge_costs_later_loads_a_full_state_only_until_the_document_is_calm() {
     (0..2).for_each(|node| cluster.patch(node, &ann(), json!({node.to_string(): true})));
     cluster.heal();
     cluster.converge();
-    cluster.count_to(0, &ann(), 11);
-    let mut node = TestNode::<AutomergeDocument>::numbered(1, "au", cluster.nodes[0].disk.clone(), Limits::default());
-    node.settle();
-    assert_eq!(node.read(&ann()), cluster.read(1, &ann()));
-    assert!(image_key(&node.disk).is_some());
-    node.restart();
+
+    let mut node = started(&cluster.nodes[0].disk);
+    assert_eq!(image_key(&node.disk), None);
     node.faults.drops_jobs = true;
     assert_eq!(node.read(&ann()), cluster.read(1, &ann()));
 }
@@ -87,16 +84,16 @@ fn a_snapshot_has_an_image_and_a_damaged_image_is_replaced() {
     for count in 0..20 {
         node.edit(EditRequest::new(ann(), Edit::MergePatch(json!({"count": count}))));
     }
-    assert!(loads_flat(&node.disk));
+    assert!(loads_quickly(&node.disk));
     let key = image_key(&node.disk).unwrap();
     for at in [0, 1, 2, 300] {
         let (mut disk, mut row) = (node.disk.clone(), node.disk[&key].to_vec());
         row[at] ^= 1;
         disk.insert(key.clone(), row.into());
-        assert!(!loads_flat(&disk));
+        assert!(!loads_quickly(&disk));
         let mut again = started(&disk);
         assert_eq!(again.read(&ann()), node.read(&ann()));
-        assert!(loads_flat(&again.disk));
+        assert!(loads_quickly(&again.disk));
     }
 }
 

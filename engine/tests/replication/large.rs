@@ -52,6 +52,22 @@ fn only_requests_that_grow_with_the_document_wait_for_a_job() {
 }
 
 #[test]
+fn only_a_large_change_of_a_peer_waits_for_a_job() {
+    for (elements, is_quick) in [(1, true), (1_000, false)] {
+        let mut node = node();
+        node.read(&large()).unwrap();
+        let mut other = Node::numbered(2, "au", node.disk.clone(), Limits::default());
+        other.settle();
+        assert!(is_answered(&mut other, large(), Edit::MergePatch(json!({"version": vec![0; elements]}))));
+
+        node.faults.drops_jobs = true;
+        let peer = node.connect_from(2, "au");
+        node.push(peer, &large(), chunks(&other.disk).split_off(1));
+        assert_eq!(is_answered(&mut node, large(), Edit::MergePatch(json!({"seen": true}))), is_quick);
+    }
+}
+
+#[test]
 fn a_large_creation_waits_for_a_job_and_stores_no_value() {
     let mut node = node();
     assert_eq!(stored(&node, &large()), None);

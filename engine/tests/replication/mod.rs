@@ -10,6 +10,7 @@ mod displaced;
 mod distance;
 mod expiry;
 mod healing;
+mod heavy;
 mod history;
 mod images;
 mod large;

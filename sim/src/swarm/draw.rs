@@ -99,7 +99,7 @@ fn vary_engine_paths(settings: &mut Settings, seed: u64) {
     settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
 
     let mut paths = Draw::new(seed, "swarm paths");
-    // Some machines never use the flat form of documents.
+    // Some machines ignore the images of documents, and verify all changes in jobs.
     settings.mixed_forms = paths.chance(500);
     // The engine prepares every edit and read in the background, as for large documents.
     settings.all_prepared = paths.chance(300);

@@ -87,7 +87,7 @@ pub(crate) struct Settings {
     /// Lowers the number of increments after which a replay pauses.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) slice_increments: Option<u8>,
-    /// About half of the servers and leaves never use the flat form of documents.
+    /// About half of the servers and leaves ignore the images of documents, and verify all changes in jobs.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) mixed_forms: bool,
     /// About a third of the servers speak the wire version of earlier releases.

@@ -12,12 +12,14 @@
 //!
 //! An element's *name* is its unique identifier as text. Elements that are the same get the same *number*.
 
+mod ends;
 mod subsequence;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::Value;
 
+pub(super) use self::ends::sources;
 pub(super) use self::subsequence::{ascending, common_subsequence};
 use crate::documents::element_identifier;
 
@@ -27,6 +29,8 @@ pub(super) type Pair = (usize, usize);
 /// Where a new element comes from. The number is an old index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ElementSource {
+    /// It stays, and is equal to the old element.
+    Unchanged(usize),
     Stays(usize),
     Moves(usize),
     Replaces(usize),
@@ -44,14 +48,15 @@ enum ElementKind {
 impl ElementSource {
     pub(super) const fn index(self) -> Option<usize> {
         match self {
-            Self::Stays(index) | Self::Moves(index) | Self::Replaces(index) => Some(index),
+            Self::Unchanged(index) | Self::Stays(index) | Self::Moves(index) | Self::Replaces(index) => Some(index),
             Self::New => None,
         }
     }
 
     /// The same source if this many more elements precede the old ones.
-    pub(super) const fn after(self, elements: usize) -> Self {
+    const fn after(self, elements: usize) -> Self {
         match self {
+            Self::Unchanged(index) => Self::Unchanged(index + elements),
             Self::Stays(index) => Self::Stays(index + elements),
             Self::Moves(index) => Self::Moves(index + elements),
             Self::Replaces(index) => Self::Replaces(index + elements),
@@ -60,14 +65,9 @@ impl ElementSource {
     }
 }
 
-/// One source for each new element. Old elements that are no source are removed.
-pub(super) fn sources(old: &[Value], new: &[Value]) -> Vec<ElementSource> {
-    named_sources(old, new, names(old, new))
-}
-
 /// Like [`sources`], for the parts of two arrays between their common ends. `is_unique` tells whether an element has an
 /// identifier that neither whole array repeats.
-pub(super) fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&Value) -> bool) -> Vec<ElementSource> {
+fn sources_in_part(old: &[Value], new: &[Value], is_unique: impl Fn(&Value) -> bool) -> Vec<ElementSource> {
     let unique_name = |value: &Value| {
         let name = name(value)?;
         is_unique(value).then_some(name)
@@ -85,7 +85,7 @@ fn named_sources(old: &[Value], new: &[Value], [old_names, new_names]: [Vec<Opti
 
     let stays = common_subsequence(&old_numbers, &new_numbers);
     for &(from, to) in &stays {
-        sources[to] = ElementSource::Stays(from);
+        sources[to] = if old[from] == new[to] { ElementSource::Unchanged(from) } else { ElementSource::Stays(from) };
     }
 
     let mut displaced = displaced_by_number(&old_numbers, &stays);
@@ -165,30 +165,7 @@ pub(super) fn numbered(texts: [impl Iterator<Item = String>; 2]) -> [Vec<usize>;
     texts.map(|texts| texts.map(&mut number).collect())
 }
 
-/// Each element's identifier, unless another element of either array has it too. No JSON text equals a name.
-fn names(old: &[Value], new: &[Value]) -> [Vec<Option<String>>; 2] {
-    let mut names: [Vec<Option<String>>; 2] = [old, new].map(|values| values.iter().map(name).collect());
-
-    let mut repeated: Vec<String> = Vec::new();
-    for side in &names {
-        let mut sorted: Vec<&String> = side.iter().flatten().collect();
-        sorted.sort_unstable();
-        for neighbours in sorted.windows(2) {
-            if neighbours[0] == neighbours[1] {
-                repeated.push(neighbours[0].clone());
-            }
-        }
-    }
-    repeated.sort_unstable();
-
-    for name in names.iter_mut().flatten() {
-        if name.as_ref().is_some_and(|name| repeated.binary_search(name).is_ok()) {
-            *name = None;
-        }
-    }
-    names
-}
-
+/// An element's identifier as text. No JSON text equals a name.
 fn name(element: &Value) -> Option<String> {
     element_identifier(element).map(|(field, id)| format!("{field} {id}"))
 }

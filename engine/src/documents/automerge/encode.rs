@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 use self::columns::{EncodedColumns, OpTable, prefixed, signed, unsigned};
 use super::DELETE_MESSAGE;
 use super::chunk::{CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, CHECKSUM_BYTES, CHUNK_CHANGE, MAGIC, hash};
-use super::op::{Atom, Author, Id, Op, OpAction, OpKey};
-use super::rows::{Literal, Reference, RowAction, RowKey};
+use super::op::{Author, Id, Op, OpKey};
+use super::rows::{Reference, RowKey};
 use crate::documents::gate::OPERATION_COUNTER_MAX;
 use crate::documents::{
     Actor, Authored, CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused,
@@ -101,7 +101,7 @@ impl Operations {
                 name_bytes += name.len() as u64;
             }
             let container = if target.container == Id::ROOT { None } else { Some(reference(target.container)) };
-            table.push(container, key, effect(action));
+            table.push(container, key, action.borrowed());
 
             sorted_preds.clone_from(preds);
             sorted_preds.sort_unstable();
@@ -202,13 +202,4 @@ fn frame(body: &[u8]) -> (Vec<u8>, ChangeHash) {
     #[cfg(feature = "self-checks")]
     assert_eq!(automerge::Change::try_from(&chunk[..]).ok().map(|change| change.hash().0), Some(hash.0));
     (chunk, hash)
-}
-
-fn effect(action: &OpAction) -> RowAction<'_> {
-    match action {
-        OpAction::Set(Atom::Float(number)) => RowAction::Set(Literal::Float(*number)),
-        OpAction::Set(atom) => RowAction::Set(Literal::from_atom(atom).expect("only a float can lack a literal")),
-        OpAction::Delete => RowAction::Delete,
-        OpAction::Increment(by) => RowAction::Increment(*by),
-    }
 }

@@ -29,7 +29,6 @@ use crate::identity::ChangeHash;
 pub(super) struct History {
     /// The stamp of each known change. A change before the cut needs none if every later change that depends on it also
     /// depends on one of its descendants, whose stamp covers it.
-    #[serde(with = "indexed")]
     stamps: BTreeMap<ChangeHash, Option<Arc<Stamp>>>,
     authors: BTreeMap<Author, Authorship>,
     /// Authors by the index of their latest change.
@@ -92,6 +91,13 @@ pub(super) struct Life {
 
 /// The stamps that a snapshot keeps.
 pub(super) type Stamps = Vec<(ChangeHash, Stamp)>;
+
+impl VectorClock {
+    /// For the clock of the latest change: whether that has seen all others.
+    pub(super) fn has_no_exceptions(&self) -> bool {
+        self.behind.is_empty()
+    }
+}
 
 impl History {
     pub(super) fn new(genesis: ChangeHash) -> Self {
@@ -235,9 +241,16 @@ impl History {
         !self.authors.contains_key(&id.author) || self.seen_prefix(clock, &id.author).last_op >= id.counter
     }
 
-    /// Whether every applied change is this one or its ancestor.
-    pub(super) fn has_seen_all(&self, stamp: &Arc<Stamp>) -> bool {
-        stamp.progress.last_op == self.last_op && self.clock_after(std::slice::from_ref(stamp)).behind.is_empty()
+    /// The number of changes since the cut.
+    pub(super) const fn applied(&self) -> u32 {
+        self.applied
+    }
+
+    /// Whether a change with these dependencies has seen all of the first `applied` changes.
+    pub(super) fn follows_first(&self, applied: u32, deps: &[ChangeHash]) -> bool {
+        let Some(parents) = self.parents(deps) else { return false };
+        let first = VectorClock { index: applied, behind: BTreeMap::new() };
+        self.clock_after(&parents).behind.iter().all(|(author, seen)| *seen >= self.seen_prefix(&first, author))
     }
 
     /// Whether the change with the operation `by` has seen `id`. It searches all changes since the cut.
@@ -340,38 +353,4 @@ fn ascending<'a>(lives: impl Iterator<Item = &'a Arc<Life>>) -> Vec<Arc<Life>> {
     lives.sort_by_key(|life| life.root);
     lives.dedup_by_key(|life| life.root);
     lives
-}
-
-/// Serialises stamps with the indexes of their clocks, which a snapshot leaves out.
-mod indexed {
-    use serde::{Deserializer, Serializer};
-
-    use super::{Arc, BTreeMap, ChangeHash, Deserialize, Stamp};
-
-    type ByHash = BTreeMap<ChangeHash, Option<Arc<Stamp>>>;
-
-    pub(super) fn serialize<S: Serializer>(stamps: &ByHash, serializer: S) -> Result<S::Ok, S::Error> {
-        let entries = stamps.iter().map(|(hash, stamp)| (hash, stamp.as_ref().map(|stamp| (stamp, indexes(stamp)))));
-        serializer.collect_seq(entries)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ByHash, D::Error> {
-        let entries = Vec::<(ChangeHash, Option<_>)>::deserialize(deserializer)?;
-        Ok(entries.into_iter().map(|(hash, stamp)| (hash, stamp.map(with_indexes))).collect())
-    }
-
-    /// The indexes of the clocks of the stamp's lives, and then that of its own clock.
-    fn indexes(stamp: &Stamp) -> Vec<u32> {
-        let lives = stamp.lives.iter().chain(&stamp.lingering);
-        lives.map(|life| life.clock.index).chain([stamp.clock.index]).collect()
-    }
-
-    fn with_indexes((mut stamp, indexes): (Stamp, Vec<u32>)) -> Arc<Stamp> {
-        let lives = stamp.lives.iter_mut().chain(&mut stamp.lingering);
-        let clocks = lives.map(|life| &mut Arc::make_mut(life).clock).chain([&mut stamp.clock]);
-        for (clock, index) in clocks.zip(indexes) {
-            clock.index = index;
-        }
-        Arc::new(stamp)
-    }
 }

@@ -8,8 +8,11 @@
 //! that of `a` and the shape of `b`, so they merge to `[a, b]` instead of `[a, b, b]`.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::op::{Atom, Id};
+use super::op::Id;
+use super::rows::Literal;
+use crate::documents::json;
 
 /// A shape or an identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,16 +31,31 @@ enum HashDomain {
 }
 
 impl Digest {
+    /// The shape of a JSON value.
+    pub(super) fn value_shape(value: &Value) -> Self {
+        match value {
+            Value::Object(fields) => {
+                Self::map_shape(json::sorted(fields).map(|(name, field)| (name, Self::value_shape(field))))
+            }
+            Value::Array(elements) => Self::list_shape(elements.iter().map(Self::value_shape)),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+                Self::scalar_shape(Literal::from_json(value))
+            }
+        }
+    }
+
     /// The shape of a value that is not a container.
-    pub(super) fn scalar_shape(atom: &Atom) -> Self {
+    pub(super) fn scalar_shape(scalar: Literal<'_>) -> Self {
         Self::hash(HashDomain::Scalar, |hasher| {
-            match atom {
-                Atom::Null | Atom::Map | Atom::List => hasher.update(&[0]),
-                Atom::Bool(yes) => hasher.update(&[1, u8::from(*yes)]),
-                Atom::Integer(number) | Atom::Counter(number) => hasher.update(&[2]).update(&number.to_le_bytes()),
-                Atom::Unsigned(number) => hasher.update(&[3]).update(&number.to_le_bytes()),
-                Atom::Float(number) => hasher.update(&[4]).update(&number.to_le_bytes()),
-                Atom::Text(text) => hasher.update(&[5]).update(text.as_bytes()),
+            match scalar {
+                Literal::Null | Literal::Map | Literal::List => hasher.update(&[0]),
+                Literal::Bool(yes) => hasher.update(&[1, u8::from(yes)]),
+                Literal::Integer(number) | Literal::Counter(number) => {
+                    hasher.update(&[2]).update(&number.to_le_bytes())
+                }
+                Literal::Unsigned(number) => hasher.update(&[3]).update(&number.to_le_bytes()),
+                Literal::Float(number) => hasher.update(&[4]).update(&number.to_le_bytes()),
+                Literal::Text(text) => hasher.update(&[5]).update(text.as_bytes()),
             };
         })
     }

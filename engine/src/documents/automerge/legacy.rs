@@ -27,7 +27,7 @@ pub(super) use self::translation::Translation;
 use super::history::all_lives;
 use super::snapshot;
 use super::source::{HeldChange, Source};
-use super::state::{FullState, Rules};
+use super::state::{DocumentState, Rules};
 use crate::documents::{Conflict, Cut};
 use crate::identity::ChangeHash;
 
@@ -42,8 +42,8 @@ pub(super) struct Joined {
     pub(super) conflicts: Vec<Conflict>,
 }
 
-/// Reads the document with the guesses of 4847fd2. Returns `None` if the merged tree applies instead. May panic on
-/// hostile changes.
+/// Reads concurrent legacy changes as 4847fd2 did, by guessing what their authors meant. Returns `None` if the merged
+/// tree applies instead. May panic on hostile changes.
 ///
 /// It steps back through the history three times. Each set contains the next:
 ///
@@ -52,15 +52,15 @@ pub(super) struct Joined {
 /// | `shared` | every head has seen | the others are concurrent, and decide whether to guess |
 /// | `common` | every change outside `shared` has seen | the guesses compare the others |
 /// | `earlier` | every change outside `common` has seen | they collapse into one state; the others are copied onto it |
-pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
+pub(super) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
     let heads = state.history.heads();
-    if heads.len() < 2 || !source.changes().iter().any(|change| change.rules == Rules::Legacy) {
+    if !may_join(source, state) {
         return None;
     }
 
     // Earlier releases show the values of a deleted document again if a server that never saw it creates the key. Those
     // values must stay deleted, so the merged tree applies. A *life* lasts from a creation to its delete.
-    if all_lives(&state.history.head_stamps()).len() != state.lives().len() {
+    if all_lives(&state.history.head_stamps()).len() != state.roots.lives.len() {
         return None;
     }
 
@@ -79,8 +79,13 @@ pub(super) fn joined(source: &Source, state: &FullState) -> Option<Joined> {
     let earlier = graph.seen_by_all_except(&common);
     let later: Vec<&HeldChange> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
-    let base = source.build_state(|header| earlier.contains(&header.hash)).ok()?;
+    let (_, base) = source.rebuilt(|header| earlier.contains(&header.hash)).ok()?;
     join(snapshot::plain_changes(&base, &later)?, &later, &common)
+}
+
+/// False if [`joined()`] returns at once.
+pub(super) fn may_join(source: &Source, state: &DocumentState) -> bool {
+    state.history.heads().len() > 1 && source.has_legacy_changes()
 }
 
 /// Whether the changes outside `shared` include a legacy edit that does more than increment, and none with a note.

@@ -85,29 +85,6 @@ pub(super) enum OpRole {
 pub(super) struct UnreadableNote;
 
 impl Note {
-    /// Removes the note from a change's operations, and returns it with the id of its operation.
-    pub(super) fn take(ops: &mut Vec<Op>) -> Result<Option<(Id, Self)>, UnreadableNote> {
-        let [.., set, delete] = &mut ops[..] else { return Ok(None) };
-        let (OpAction::Set(Atom::Text(text)), OpAction::Delete) = (&set.action, &delete.action) else {
-            return Ok(None);
-        };
-        let is_note = set.preds.is_empty() && delete.preds.contains(&set.id) && set.target == Target::scratch();
-        if !is_note {
-            return Ok(None);
-        }
-        let Some(note) = Self::read(text).transpose()? else { return Ok(None) };
-
-        // The last operation stays if it also deletes other operations in the scratch field.
-        let id = set.id;
-        delete.preds.retain(|pred| *pred != id);
-        let has_other_preds = !delete.preds.is_empty();
-        ops.remove(ops.len() - OPS);
-        if !has_other_preds {
-            ops.pop();
-        }
-        Ok(Some((id, note)))
-    }
-
     /// Parses a note. Returns `None` if the text is no note of this version.
     pub(super) fn read(text: &str) -> Option<Result<Self, UnreadableNote>> {
         let packed = text.strip_prefix(EMPTY)?;

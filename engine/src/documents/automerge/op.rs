@@ -9,8 +9,8 @@ use std::sync::Arc;
 use automerge::legacy::{self, ElementId, Key, ObjectId, OpId, OpType};
 use automerge::{ExpandedChange, ObjType, ScalarValue};
 use serde::{Deserialize, Serialize};
-use serde_json::{Number, Value};
 
+use super::rows::{Encoded, Literal, RowAction, RowKey};
 use crate::documents::ACTOR_BYTES;
 use crate::identity::NodeId;
 
@@ -135,6 +135,30 @@ impl Op {
         change.operations.iter().zip(counters).map(decode).collect()
     }
 
+    /// Like [`Op::decode_all`] for a change in Automerge's usual layout, but much faster. `None` for any other.
+    pub(super) fn from_rows(change: &Encoded<'_>) -> Option<Vec<Self>> {
+        let mut ops = Vec::with_capacity(change.len() as usize);
+        let mut rows = change.rows();
+        for index in 0..change.len() {
+            let row = rows.next()?;
+            let key = match row.address {
+                RowKey::Field(name) => OpKey::Field(name.into()),
+                RowKey::Element(position) => OpKey::Element(change.id(position)),
+                RowKey::After(position) => OpKey::After(position.map(|position| change.id(position))),
+            };
+            let action = match row.effect {
+                RowAction::Set(literal) => OpAction::Set(literal.atom()),
+                RowAction::Delete => OpAction::Delete,
+                RowAction::Increment(by) => OpAction::Increment(by),
+            };
+
+            let container = row.container.map_or(Id::ROOT, |container| change.id(container));
+            let preds = rows.predecessors().iter().map(|pred| change.id(*pred)).collect();
+            ops.push(Self { id: change.first.plus(index)?, target: Target { container, key }, action, preds });
+        }
+        rows.is_finished().then_some(ops)
+    }
+
     fn decode(op: &legacy::Op, id: Id) -> Option<Self> {
         let container = match &op.obj {
             ObjectId::Root => Id::ROOT,
@@ -167,41 +191,17 @@ impl Op {
     }
 }
 
-impl Atom {
-    /// Converts a JSON value, without the contents of an object or array.
-    pub(super) fn from_json(value: &Value) -> Self {
-        match value {
-            Value::Null => Self::Null,
-            Value::Bool(yes) => Self::Bool(*yes),
-            Value::Number(number) => match (number.as_i64(), number.as_u64()) {
-                (Some(integer), _) => Self::Integer(integer),
-                (None, Some(unsigned)) => Self::Unsigned(unsigned),
-                (None, None) => number.as_f64().map_or(Self::Null, Self::Float),
-            },
-            Value::String(text) => Self::Text(text.as_str().into()),
-            Value::Array(_) => Self::List,
-            Value::Object(_) => Self::Map,
-        }
-    }
-
-    pub(super) fn value(&self) -> Value {
+impl OpAction {
+    pub(super) fn borrowed(&self) -> RowAction<'_> {
         match self {
-            Self::Null => Value::Null,
-            Self::Bool(yes) => Value::Bool(*yes),
-            Self::Integer(number) | Self::Counter(number) => Value::from(*number),
-            Self::Unsigned(number) => Value::from(*number),
-            // Only a hostile author writes a number that is not finite.
-            Self::Float(number) => Number::from_f64(*number).map_or(Value::Null, Value::Number),
-            Self::Text(text) => Value::from(text.as_ref()),
-            Self::Map => Value::Object(serde_json::Map::new()),
-            Self::List => Value::Array(Vec::new()),
+            Self::Set(atom) => RowAction::Set(Literal::from_atom(atom)),
+            Self::Delete => RowAction::Delete,
+            Self::Increment(by) => RowAction::Increment(*by),
         }
     }
+}
 
-    pub(super) const fn is_container(&self) -> bool {
-        matches!(self, Self::Map | Self::List)
-    }
-
+impl Atom {
     fn decode(scalar: &ScalarValue) -> Option<Self> {
         Some(match scalar {
             ScalarValue::Null => Self::Null,

@@ -8,9 +8,9 @@
 //! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or `seal_planned`
 //!    then only fills in the author. If the document has changed in the meantime, they ignore the plan.
 //!
-//! An edit that the flat form declines needs the *full state*, which has two trees of values. This release reads the
-//! *merged* tree, and earlier releases read the *plain* tree. To show them a move, a change must also hold a *copy* of
-//! the moved value. If a change grows too large, the writer falls back to another [`Style`].
+//! A document has two trees of values. This release reads the *merged* tree, and earlier releases read the *plain* tree.
+//! To show them a move, a change must also hold a *copy* of the moved value. If a change grows too large, the writer
+//! falls back to another [`Style`].
 
 use std::borrow::Cow;
 
@@ -20,12 +20,13 @@ use serde_json::{Map, Value};
 use super::AutomergeDocument;
 use super::edit::Editing;
 use super::encode::Operations;
-use super::flat::FlatEdit;
 use super::op::{self, Author, Id};
 use super::retries::Receipt;
-use super::view::Object;
+use super::state::DocumentState;
+use super::view::{Object, ViewReader};
 use super::written::Written;
 use super::{whole_arrays, write};
+use crate::documents::json::Size;
 use crate::documents::{
     ACTOR_BYTES, Actor, Authored, CHANGE_OPS_MAX, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, IdempotencyKey,
     Signature, json,
@@ -35,10 +36,11 @@ use crate::identity::ChangeHash;
 
 /// Stands for the author in a [`Plan`].
 const ANY_AUTHOR: Author = [u8::MAX; ACTOR_BYTES];
-/// Work on this many values takes about a quarter of a millisecond in the flat form, and two in a full state.
-const QUICK_FLAT_NODES_MAX: usize = 2_000;
-const QUICK_FULL_NODES_MAX: usize = 1_000;
-/// Applying this many operations to a full state takes about two milliseconds.
+/// Reading or comparing this many values takes about a quarter of a millisecond.
+const QUICK_NODES_MAX: usize = 2_000;
+/// Among this many values, choosing between concurrent writes can take some milliseconds, but usually takes far less.
+const QUICK_CONTESTED_NODES_MAX: usize = 20_000;
+/// Writing and applying this many operations takes about a quarter of a millisecond.
 const QUICK_OPS_MAX: usize = 200;
 /// Building a document from this many bytes of changes takes about as long.
 const QUICK_UNBUILT_BYTES_MAX: usize = 32 << 10;
@@ -60,6 +62,17 @@ enum PlannedOperations {
     Creation(Result<Operations, EditRefused>),
     /// The operations of any other edit. They are valid only while the document has these `heads`.
     Operations { heads: Vec<ChangeHash>, style: Style, written: Result<Written, EditRefused> },
+}
+
+/// An edit with all that its operations depend on.
+#[derive(Clone, Copy)]
+pub(super) struct EditToWrite<'a> {
+    edit: &'a Edit,
+    receipt: Option<&'a Receipt>,
+    /// The document is absent or deleted, so the edit starts from an empty object.
+    recreates: bool,
+    /// The id of the first operation.
+    first: Id,
 }
 
 /// The ways to write an edit. If the change is too large, the next one is tried.
@@ -100,7 +113,7 @@ impl AutomergeDocument {
         // An edit that changes no value still needs operations if it renews the deadline. The engine decides that only
         // after the job, so assume that it does.
         let by = Signature { renews: true, ..by };
-        let request = self.request(by, edit, receipt.as_ref(), recreates, ANY_AUTHOR);
+        let request = self.request(edit, receipt.as_ref(), recreates, ANY_AUTHOR);
 
         let mut style = Style::Exact;
         let written = loop {
@@ -113,7 +126,7 @@ impl AutomergeDocument {
 
         Plan {
             key: receipt.map(Receipt::hashes).map(|(key, edit)| IdempotencyKey::recorded(key, edit)),
-            found: PlannedOperations::Operations { heads: self.built.history().heads().to_vec(), style, written },
+            found: PlannedOperations::Operations { heads: self.built.state().history.heads().to_vec(), style, written },
         }
     }
 
@@ -152,31 +165,30 @@ impl AutomergeDocument {
         self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
     }
 
-    /// Bundles an edit with the id of its first operation. Despite its name, the result serves a full state too.
+    /// Bundles an edit with the id of its first operation.
     /// A `receipt` records the idempotency key in the change, so that a retry is recognised.
     pub(super) fn request<'a>(
         &mut self,
-        by: Signature<'_>,
         edit: &'a Edit,
         receipt: Option<&'a Receipt>,
         recreates: bool,
         author: Author,
-    ) -> FlatEdit<'a> {
-        let first = Id { counter: self.built.history().last_op() + 1, author };
-        FlatEdit { edit, receipt, recreates, first, nodes_max: by.faults.nodes_max() }
+    ) -> EditToWrite<'a> {
+        let first = Id { counter: self.built.state().history.last_op() + 1, author };
+        EditToWrite { edit, receipt, recreates, first }
     }
 
     /// What the signature's plan has found, if the document has not changed since.
     pub(super) fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
         let PlannedOperations::Operations { heads, style, written } = &by.plan?.found else { return None };
-        (heads == self.built.history().heads()).then_some((*style, written))
+        (heads == self.built.state().history.heads()).then_some((*style, written))
     }
 
     /// Finds the operations of a request in one style, or takes them from the signature's plan.
     pub(super) fn write(
         &mut self,
         by: Signature<'_>,
-        request: &FlatEdit<'_>,
+        request: &EditToWrite<'_>,
         style: Style,
     ) -> Result<Written, EditRefused> {
         if let Some((planned_style, written)) = self.planned(by)
@@ -186,35 +198,25 @@ impl AutomergeDocument {
         }
 
         match style {
-            Style::Exact => self.write_exact(by, request),
+            Style::Exact => self.write_view(by, request, style),
             Style::WholeArrays => self.write_whole_arrays(by, request),
             Style::MergedOnly => self.write_merged_only(by, request),
         }
     }
 
-    fn write_exact(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
-        if let Some(flat) = self.built.flat()
-            && by.replays.is_none()
-            && let Some(written) = flat.write(request)
-        {
-            return written;
-        }
-        self.write_full(by, request, Style::Exact)
-    }
-
     /// Fails with `TooLarge` wherever this style does not apply, so that the caller tries the next.
-    fn write_whole_arrays(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
+    fn write_whole_arrays(&mut self, by: Signature<'_>, request: &EditToWrite<'_>) -> Result<Written, EditRefused> {
         // A recreation has no old arrays. A replay must not overwrite the elements that its author had left alone.
         if request.recreates || by.replays.is_some() {
             return Err(EditRefused::TooLarge);
         }
 
         let edit = &whole_arrays::patch(&self.value(), request.edit).ok_or(EditRefused::TooLarge)?;
-        self.write_full(by, &FlatEdit { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
+        self.write_view(by, &EditToWrite { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
     }
 
-    fn write_merged_only(&mut self, by: Signature<'_>, request: &FlatEdit<'_>) -> Result<Written, EditRefused> {
-        let written = self.write_full(by, request, Style::MergedOnly)?;
+    fn write_merged_only(&mut self, by: Signature<'_>, request: &EditToWrite<'_>) -> Result<Written, EditRefused> {
+        let written = self.write_view(by, request, Style::MergedOnly)?;
 
         // A later change must bring the plain tree up to date, so the edit without its copies must fit into one.
         if (written.len() + written.overwrites()) as u64 > CHANGE_OPS_MAX {
@@ -223,63 +225,93 @@ impl AutomergeDocument {
         Ok(written)
     }
 
-    /// Applies the edit to a view of the full state, and turns the edited view into operations.
-    fn write_full(&mut self, by: Signature<'_>, request: &FlatEdit<'_>, style: Style) -> Result<Written, EditRefused> {
-        let FlatEdit { edit, receipt, recreates, first, nodes_max } = *request;
-        let mut root = if recreates { Object::default() } else { self.view() };
-        let mut editing = Editing::default();
+    /// Applies the edit to a view, and turns the edited view into operations.
+    fn write_view(
+        &mut self,
+        by: Signature<'_>,
+        request: &EditToWrite<'_>,
+        style: Style,
+    ) -> Result<Written, EditRefused> {
+        let EditToWrite { edit, receipt, recreates, first } = *request;
+        let (_, state) = self.built.parts();
+        let state = &*state;
+        let reader = ViewReader::new(state);
+
         // Concurrent changes of an earlier release read as that release merged them, which is `joined`. The client has
         // seen that value, so the edit starts from it.
-        if !recreates && let Some(joined) = &self.joined {
-            editing.adopt(&mut root, &joined.value, &joined.conflicts);
-        }
+        let start = || {
+            let mut root = if recreates { reader.object(&[]) } else { reader.document() };
+            let mut editing = Editing::new(reader);
+            if !recreates && let Some(joined) = &self.joined {
+                editing.adopt(&mut root, &joined.value, &joined.conflicts);
+            }
+            (root, editing)
+        };
+        let (mut root, mut editing) = start();
+        editing.apply(&mut root, edit, receipt)?;
 
-        // A merge can pass a limit. Such a document may still change, as long as it does not grow.
-        let room = nodes_max.max(root.nodes());
-        planted!(by.faults, MergedFrozen, let room = nodes_max);
-        editing.apply(&mut root, edit, receipt, room)?;
+        // Only a document near a limit needs to be measured.
+        let mut size_max = state.size_max();
+        size_max += editing.written;
+        if size_max.nodes > by.faults.nodes_max() || size_max.bytes > DOCUMENT_BYTES_MAX {
+            check_limits(by, &start().0, &root)?;
+        }
 
         let always_has_effect = recreates || by.replays.is_some();
         if !editing.is_changed && !always_has_effect && !by.renews {
             return Ok(Written::new(first));
         }
-        let bytes = root.bytes();
-        if bytes > DOCUMENT_BYTES_MAX && (recreates || bytes > self.view().bytes()) {
-            return Err(EditRefused::DocumentTooLarge);
-        }
-
-        let (_, state) = self.built.full();
         let updates_plain = style != Style::MergedOnly;
-        let mut written = write::document(state, &root, &editing.overwritten, first, updates_plain);
+        let mut written = write::document(state, root, &editing.overwritten, first, updates_plain);
         written.has_effect = (editing.is_changed && written.has_effect) || always_has_effect;
         Ok(written)
     }
 
     /// Whether an edit, or else a read of the whole document, is too slow for the engine's task.
-    ///
-    /// The edit comes with whether it recreates the document.
-    pub(super) fn takes_long(&mut self, edit: Option<(&Edit, bool)>) -> bool {
+    pub(super) fn takes_long(&mut self, edit: Option<&Edit>) -> bool {
+        if edit.is_some_and(is_large) {
+            return true;
+        }
         if self.is_unwritten() {
-            return edit.is_some_and(|(edit, _)| is_large(edit));
+            return false;
         }
         // An unbuilt document has only its encoded changes, and must apply them first.
         if self.built.is_unbuilt() && self.built.source().weight() > QUICK_UNBUILT_BYTES_MAX {
             return true;
         }
 
-        let Some(flat) = self.built.flat() else {
-            let nodes = self.built.state().map_or(0, |(_, state)| state.merged.len());
-            return nodes > QUICK_FULL_NODES_MAX || edit.is_some_and(|(edit, _)| is_large(edit));
-        };
-
-        let (nodes, bytes) = flat.size();
-        let nodes = nodes + bytes / BYTES_PER_NODE;
-        match edit {
-            // An edit that the flat form declines has to build the full state.
-            Some((edit, recreates)) => is_large(edit) || nodes > QUICK_FULL_NODES_MAX && !flat.takes(edit, recreates),
-            None => nodes > QUICK_FLAT_NODES_MAX,
-        }
+        let state = self.built.state();
+        let Size { nodes, bytes } = state.size_max();
+        let is_small = nodes + bytes / BYTES_PER_NODE <= QUICK_NODES_MAX;
+        !is_small && (self.joined.is_some() || edit.is_none_or(|edit| may_visit_much(state, edit)))
     }
+}
+
+/// A merge can pass a limit. Such a document may still change, as long as it does not grow.
+fn check_limits(by: Signature<'_>, before: &Object<'_>, after: &Object<'_>) -> Result<(), EditRefused> {
+    let [before, after] = [before, after].map(Object::size);
+    let nodes_max = by.faults.nodes_max().max(before.nodes);
+    planted!(by.faults, MergedFrozen, let nodes_max = by.faults.nodes_max());
+
+    if after.nodes > nodes_max {
+        return Err(EditRefused::TooManyNodes);
+    }
+    if after.bytes > DOCUMENT_BYTES_MAX.max(before.bytes) {
+        return Err(EditRefused::DocumentTooLarge);
+    }
+    Ok(())
+}
+
+/// Whether a small edit may have to visit a large part of the document.
+fn may_visit_much(state: &DocumentState, edit: &Edit) -> bool {
+    let must_compare_trees = state.may_drift_anywhere || state.trees.merged.touched().len() > QUICK_OPS_MAX;
+    let may_resolve_much = state.is_contested() && state.size_max().nodes > QUICK_CONTESTED_NODES_MAX;
+
+    // A move or a copy writes a stored value again.
+    let reads_stored_value = |operation: &Value| operation.get("from").is_some() || operation["path"] == "";
+    let copies = matches!(edit, Edit::JsonPatch(Value::Array(operations)) if operations.iter().any(reads_stored_value));
+    let removes_most = matches!(edit, Edit::Put(_));
+    must_compare_trees || may_resolve_much || copies || removes_most
 }
 
 /// Encodes the operations of a first change. Uses the signature's plan, if it has one for a creation.
@@ -298,7 +330,7 @@ pub(super) fn creation<'a>(by: Signature<'a>, edit: &Edit) -> Result<Cow<'a, Ope
 }
 
 fn is_large(edit: &Edit) -> bool {
-    let mut room = QUICK_FLAT_NODES_MAX;
+    let mut room = QUICK_NODES_MAX;
     match edit {
         Edit::Put(value) | Edit::MergePatch(value) | Edit::JsonPatch(value) => !fits(value, &mut room),
         Edit::Increment { .. } | Edit::Delete => false,

@@ -10,42 +10,41 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::op::{Atom, Id};
+use super::op::Id;
+use super::pool::Serial;
 use super::read;
 use super::retries::Increment;
-use super::state::FullState;
-use super::tree::Tree;
-use super::view::{Content, Item, Rival};
+use super::rows::Literal;
+use super::state::DocumentState;
+use super::tree::TreeRef;
+use super::view::{Content, Item, Rival, ViewReader};
 use crate::documents::lineage::{Fingerprint, Incremented, Lineage, OperationId, Provenance};
 use crate::documents::pointer_push;
 
 /// Walks the values of the document, and adds what it remembers of requests and replays.
-pub(super) fn lineage(state: &FullState) -> Lineage {
-    let lives = state.lives();
-    // Concurrent creations all contribute fields, but a creation after a delete replaces those that it has seen.
-    let current_lives = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
-
-    let mut walk = LineageWalk::new(&state.merged);
-    walk.visit(&Item::of(Content::Object(read::document(state))), Recorded::AllValues);
+pub(super) fn lineage(state: &DocumentState) -> Lineage {
+    let tree = state.trees.merged();
+    let mut walk = LineageWalk::new(tree);
+    walk.visit(ViewReader::new(state).new_item(Content::Object(Box::new(state.view()))), Recorded::AllValues);
 
     // A replay also needs the fields that each request has written, even if they were overwritten since. The view lacks
     // those, so a second walk reads the tree of all writes. `Document::watch_increments` sets `unkeyed` for it.
     let is_watched_by_replay = state.unkeyed.is_some();
     let mut writes = Vec::new();
     if is_watched_by_replay {
-        for life in &lives {
-            collect_writes(&state.merged, life.root, &"".into(), &mut writes);
+        for root in state.roots.lives.iter().filter_map(|life| tree.pool.serial(life.root)) {
+            collect_writes(tree, root, &"".into(), &mut writes);
         }
     }
 
     Lineage {
-        creations: current_lives.map(|life| operation_id(&life.root)).collect(),
+        creations: state.roots.shown.iter().rev().map(|root| operation_id(&tree.id(*root))).collect(),
         values: walk.values,
         losers: walk.losers,
         merged: state.history.last_changes().collect(),
         replayed: state.replayed.clone(),
         keys: state.receipts.keys().collect(),
-        undone: state.repeats.undone(&state.merged).collect(),
+        undone: state.repeats.undone(tree).collect(),
         written: state.repeats.by_request(writes),
         increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
         unkeyed: state.unkeyed.iter().flatten().copied().map(incremented).collect(),
@@ -54,34 +53,32 @@ pub(super) fn lineage(state: &FullState) -> Lineage {
 
 /// Adds each operation that has written or removed a value inside `container`, with the pointer of its field. All that
 /// is inside an array has the array's pointer.
-fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
-    for (field, values) in tree.fields(container) {
+fn collect_writes(tree: TreeRef<'_>, container: Serial, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
+    for slot in tree.slots(container) {
         let mut field_pointer = pointer.to_string();
-        pointer_push(&mut field_pointer, field);
+        pointer_push(&mut field_pointer, tree.name(slot));
         let field_pointer: Arc<str> = field_pointer.into();
 
-        // Recurse into objects. A value that has children but no fields is an array.
         let mut inside_arrays = Vec::new();
-        for id in values {
-            collect_writes(tree, *id, &field_pointer, writes);
-            record_write(tree, *id, &field_pointer, writes);
-            let has_fields = tree.fields(*id).next().is_some();
-            if !has_fields {
-                inside_arrays.extend(tree.children(*id));
+        for value in tree.values(slot) {
+            record_write(tree, value, &field_pointer, writes);
+            if tree.literal(value) == Literal::Map {
+                collect_writes(tree, value, &field_pointer, writes);
+            } else {
+                inside_arrays.extend(tree.children(value));
             }
         }
 
-        while let Some(id) = inside_arrays.pop() {
-            record_write(tree, id, &field_pointer, writes);
-            inside_arrays.extend(tree.children(id));
+        while let Some(value) = inside_arrays.pop() {
+            record_write(tree, value, &field_pointer, writes);
+            inside_arrays.extend(tree.children(value));
         }
     }
 }
 
 /// Adds the operation that has written `value`, and those that have overwritten it.
-fn record_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
-    let removals = tree.node(value).into_iter().flat_map(|node| &node.overwritten_by).map(|by| by.id);
-    writes.extend(removals.chain([value]).map(|id| (id, Arc::clone(pointer))));
+fn record_write(tree: TreeRef<'_>, value: Serial, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
+    writes.extend(tree.removers(value).chain([tree.id(value)]).map(|id| (id, Arc::clone(pointer))));
 }
 
 /// Which of the visited values get an entry in [`Lineage::values`].
@@ -94,7 +91,7 @@ enum Recorded {
 
 /// A walk over a view that collects [`Lineage::values`] and [`Lineage::losers`].
 struct LineageWalk<'a> {
-    tree: &'a Tree,
+    tree: TreeRef<'a>,
     /// The JSON pointer of the value that the walk is visiting.
     pointer: String,
     values: BTreeMap<String, Provenance>,
@@ -102,44 +99,43 @@ struct LineageWalk<'a> {
 }
 
 impl<'a> LineageWalk<'a> {
-    const fn new(tree: &'a Tree) -> Self {
+    const fn new(tree: TreeRef<'a>) -> Self {
         Self { tree, pointer: String::new(), values: BTreeMap::new(), losers: Vec::new() }
     }
 
     /// Visits a value and its contents. Its fingerprint hashes the ids of its writes and the fingerprints inside it.
-    fn visit(&mut self, item: &Item, recorded: Recorded) -> Fingerprint {
+    fn visit(&mut self, mut item: Item<'_>, recorded: Recorded) -> Fingerprint {
         let mut bytes = Vec::new();
         // Concurrent writes can read as one value, so it may have several ids.
-        for id in &item.stored {
+        let ids = self.tree.pool.ids(&item.stored);
+        for id in &ids {
             bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
         }
 
-        self.record_losers(None, &item.rivals);
-        match &item.content {
-            Content::Object(object) => {
-                for (key, field) in &object.fields {
-                    bytes.extend(self.visit_child(key, field, recorded));
-                }
-                for (key, rivals) in &object.removed {
-                    self.record_losers(Some(key), rivals);
-                }
+        self.record_losers(None, std::mem::take(&mut item.rivals));
+        if let Content::Object(object) = item.open() {
+            object.open_where(|_| true);
+            for (name, field) in &mut object.open_fields {
+                bytes.extend(field.item.take().into_iter().flat_map(|item| self.visit_child(name, *item, recorded)));
             }
-            Content::Array(array) => {
-                for (index, element) in array.elements.iter().enumerate() {
-                    bytes.extend(self.visit_child(&index.to_string(), &element.item, Recorded::OnlyCounters));
-                }
-                self.record_losers(None, &array.removed);
+            for (name, field) in std::mem::take(&mut object.open_fields) {
+                self.record_losers(Some(&name), field.removed);
             }
+        } else if let Content::Array(array) = item.open() {
+            for (index, piece) in array.take_elements().into_iter().enumerate() {
+                bytes.extend(self.visit_child(&index.to_string(), array.opened(piece).item, Recorded::OnlyCounters));
+            }
+            self.record_losers(None, std::mem::take(&mut array.removed));
+        } else if let Literal::Counter(total) = item.literal() {
             // An increment leaves a counter's ids as they are, so hash its total too.
-            Content::Scalar(Atom::Counter(total)) => bytes.extend(total.to_le_bytes()),
-            Content::Scalar(_) | Content::Incremented { .. } => {}
+            bytes.extend(total.to_le_bytes());
         }
         let fingerprint = blake3::hash(&bytes).as_bytes().first_chunk().copied().unwrap_or_default();
 
-        let is_counter = matches!(item.content, Content::Scalar(Atom::Counter(_)));
+        let is_counter = matches!(item.literal(), Literal::Counter(_));
         if is_counter || recorded == Recorded::AllValues {
-            let created_by = item.stored.iter().map(operation_id).collect();
-            let start = item.stored.iter().filter_map(|id| self.tree.node(*id)).find_map(read::start);
+            let created_by = ids.iter().map(operation_id).collect();
+            let start = item.stored.iter().find_map(|value| read::start(self.tree, *value));
             self.values.insert(self.pointer.clone(), Provenance { created_by, fingerprint, is_counter, start });
         }
         fingerprint
@@ -148,7 +144,7 @@ impl<'a> LineageWalk<'a> {
     /// Records the values that have lost a conflict here. Losers inside a rival get the rival's pointer.
     ///
     /// The walk does not visit a removed field, so its object reports that field's rivals under `removed_field`.
-    fn record_losers(&mut self, removed_field: Option<&str>, rivals: &[Rival]) {
+    fn record_losers(&mut self, removed_field: Option<&str>, rivals: Vec<Rival<'_>>) {
         for rival in rivals {
             let mut pointer = self.pointer.clone();
             if let Some(field) = removed_field {
@@ -156,7 +152,7 @@ impl<'a> LineageWalk<'a> {
             }
 
             let mut inside = Self::new(self.tree);
-            let fingerprint = inside.visit(&rival.item, Recorded::OnlyCounters);
+            let fingerprint = inside.visit(rival.item, Recorded::OnlyCounters);
             for (_, loser) in inside.losers {
                 self.losers.push((pointer.clone(), loser));
             }
@@ -169,7 +165,7 @@ impl<'a> LineageWalk<'a> {
     }
 
     /// Visits the field or element `token` of the current value.
-    fn visit_child(&mut self, token: &str, item: &Item, recorded: Recorded) -> Fingerprint {
+    fn visit_child(&mut self, token: &str, item: Item<'_>, recorded: Recorded) -> Fingerprint {
         let parent_len = self.pointer.len();
         pointer_push(&mut self.pointer, token);
         let fingerprint = self.visit(item, recorded);

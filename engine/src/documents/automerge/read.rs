@@ -1,370 +1,329 @@
-//! Chooses the winners and conflicts of a document: reads the merged [tree](super::tree) as a [view](super::view).
+//! Reads the winning values of the merged [tree](super::tree) as JSON, without copying them.
 //!
-//! The tree holds every written value. A value is *live* until it is overwritten. A write inside an overwritten
-//! container is *uncovered* if the overwriting author had not seen it, and that container is then *stranded*. The rules
-//! look only at live values and uncovered writes, which every snapshot keeps:
-//!
-//! - The live values of a field or element form groups that [*unite*](Kinship): each reads as one value. The group with
-//!   the greatest id wins, and the others are *rivals*, which reads list as conflicts.
-//! - A stranded value is a rival too. If A deletes an object while B sets a field in it, the object stays deleted, and
-//!   reads list it as a conflict.
-//! - Insertions with one *identity* hash are one element. A move gives it a further position, a *marker*. It is shown
-//!   at the first of its markers in list order, or else at the first of its insertions. Taking the first keeps the
-//!   order of an array that several servers have written alike.
-//!
-//! For example, three servers concurrently set a field to `7`, `{"a": 1}` and `{"b": 2}`, with ascending ids. The
-//! objects unite and win as `{"a": 1, "b": 2}`, and `7` is a rival.
-//!
-//! A *counter* is a number that was incremented, and its *start* is the integer that was set before. An increment of a
-//! missing field creates a counter without a start. A *legacy* value was written by an earlier release.
+//! A *slot* is a field or element. Nearly all have one live value, which a read simply follows. Only where it meets
+//! concurrent writes does it ask [`groups`](mod@groups) for the winner, or a [`Layout`] for the elements of an array.
+//! The [view](super::view) adds the losers.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+mod groups;
 
+use serde_json::{Map, Number, Value};
+use smallvec::smallvec;
+
+pub(super) use self::groups::{are_interchangeable, groups, start};
 use super::identity::Digest;
-use super::op::{Atom, Id};
-use super::state::FullState;
-use super::tree::{Node, Position, Tree};
-use super::view::{Array, Content, Element, ElementOrigin, Item, Object, Rival, StoredElement};
+use super::pool::{Serial, Serials};
+use super::rows::Literal;
+use super::tree::{Flag, Layout, SlotIter, TreeRef};
+use crate::documents::json::{SCALAR_BYTES, Size, array_index};
 
-/// Reads the whole document. Each creation of it is a *life* with its own top-level map, and concurrent lives unite.
-pub(super) fn document(state: &FullState) -> Object {
-    let history = &state.history;
-    let tree = &state.merged;
-    let lives = state.lives();
-    let replacing = |life| lives.iter().filter(move |other| history.replaces(other, life));
-
-    let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
-    let roots: Vec<Id> = shown.map(|life| life.root).collect();
-    let mut object = ViewReader { tree, is_seen_by_recreation: &|_| false }.object(&roots);
-
-    // If a life was deleted and replaced, the writes that the new creation had not seen become rivals.
-    for life in lives.iter().rev() {
-        let Some(removed_by) = replacing(life).map(|other| other.root).max() else { continue };
-        let is_seen_by_recreation = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
-        let reader = ViewReader { tree, is_seen_by_recreation: &is_seen_by_recreation };
-        for (key, values) in tree.fields(life.root) {
-            let rivals = descending(values).into_iter().filter_map(|id| {
-                let includes_legacy_writes = true;
-                let written_by = tree.uncovered_at(id, includes_legacy_writes, &is_seen_by_recreation)?;
-                Some(reader.rival(&[id], written_by, Some(removed_by)))
-            });
-            object.add_rivals(key, rivals.collect());
-        }
-    }
-    object
+/// A value as reads show it.
+#[derive(Clone, Debug)]
+pub(super) struct Shown<'a> {
+    tree: TreeRef<'a>,
+    group: Group,
 }
 
-impl Object {
-    fn add_rivals(&mut self, key: &Arc<str>, rivals: Vec<Rival>) {
-        match self.fields.get_mut(key) {
-            Some(item) => item.rivals.extend(rivals),
-            None if rivals.is_empty() => {}
-            None => self.removed.entry(Arc::clone(key)).or_default().extend(rivals),
-        }
-    }
+/// The stored values that read as one, the greatest id first.
+#[derive(Clone, Debug)]
+enum Group {
+    One(Serial),
+    /// It is empty for a document without a change.
+    Several(Box<[Serial]>),
 }
 
-/// Concurrent values with equal kinship read as one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kinship {
-    /// Objects in one field.
-    Map,
-    /// Arrays, and objects in one element, that were created equal.
-    Shape(Digest),
-    /// Numbers with this start, if one of them is a counter.
-    Start(i64),
-    /// Counters that began in a missing field.
-    NoStart,
-    /// A value that unites with no other.
-    Alone(Id),
+/// The fields of an object with their names, or the elements of an array with empty names.
+pub(super) struct ShownChildren<'a> {
+    tree: TreeRef<'a>,
+    source: ChildSource<'a>,
 }
 
-/// What holds a set of concurrent values. Objects unite more readily in a field: see [`Kinship`].
+enum ChildSource<'a> {
+    Slots(SlotIter<'a>),
+    Resolved(std::vec::IntoIter<(&'a str, Shown<'a>)>),
+}
+
+/// When two numbers are equal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ValueSlot {
-    Field,
-    Element,
+pub(super) enum Equality {
+    /// As for `==` on a `Value`.
+    Value,
+    /// They have the same JSON text, so `0.0` is not `-0.0`.
+    Text,
 }
 
-struct ViewReader<'a> {
-    tree: &'a Tree,
-    /// Writes that count as covered, because a recreation of the document has seen them.
-    is_seen_by_recreation: &'a dyn Fn(Id) -> bool,
-}
+impl<'a> Shown<'a> {
+    /// Reads values that unite, of which the one with the greatest id is first.
+    pub(super) fn new(tree: TreeRef<'a>, group: &[Serial]) -> Self {
+        Self { tree, group: if let [only] = group { Group::One(*only) } else { Group::Several(group.into()) } }
+    }
 
-/// The result of [`Position::key`], which all insertions of one element share: their identity, and whether that has
-/// passed to a new element since this one was removed. The flag keeps the two apart if the removed one comes back.
-type ElementKey = (Digest, bool);
+    /// Reads the winner among the slots of one field or element. `None` if it was removed.
+    #[inline(always)]
+    pub(super) fn from_slots(tree: TreeRef<'a>, slots: &[Serial]) -> Option<Self> {
+        if let [slot] = slots
+            && let Some(value) = tree.sole_value(*slot)
+        {
+            return Some(Self { tree, group: Group::One(value) });
+        }
+        Self::from_concurrent(tree, slots)
+    }
 
-/// An element while its list is read.
-#[derive(Default)]
-struct ElementParts {
-    values: Vec<Id>,
-    /// The insertions that have a live value. The one that is shown comes first.
-    insertions: Vec<Id>,
-    markers: Vec<Id>,
-    /// The index in the sequence of the position that shows it.
-    shown_at: Option<usize>,
-}
-
-impl ViewReader<'_> {
-    /// Reads the union of `maps`, of which the one with the greatest id is first.
-    fn object(&self, maps: &[Id]) -> Object {
-        let mut object = Object::default();
-        let mut read = |key: &Arc<str>, values: &[Id]| match self.field_or_element(values, ValueSlot::Field) {
-            Ok(item) => drop(object.fields.insert(Arc::clone(key), item)),
-            Err(rivals) => object.add_rivals(key, rivals),
-        };
-        if let [map] = maps {
-            self.tree.fields(*map).for_each(|(key, values)| read(key, values));
+    fn from_concurrent(tree: TreeRef<'a>, slots: &[Serial]) -> Option<Self> {
+        let live = &tree.live_descending(slots);
+        let greatest = live.get(..1)?;
+        Some(if are_interchangeable(tree, live) {
+            Self::new(tree, greatest)
         } else {
-            let mut united: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
-            for (key, values) in maps.iter().flat_map(|map| self.tree.fields(*map)) {
-                united.entry(key).or_default().extend(values);
-            }
-            united.into_iter().for_each(|(key, values)| read(key, &values));
-        }
-        object
+            Self::new(tree, &groups(tree, live)[0])
+        })
     }
 
-    /// Reads the union of `lists`, of which the one with the greatest id is first.
-    fn array(&self, lists: &[Id]) -> Array {
-        let mut sequence: Vec<(Id, &Position)> = lists.iter().flat_map(|list| self.tree.sequence(*list)).collect();
-        if lists.len() > 1 {
-            // The lists were created with the same elements, which divide each into segments. The stable sort puts
-            // together what the lists hold in the same segment.
-            sequence.sort_by_key(|(_, position)| position.segment);
+    /// The scalar, or the kind of the container. A counter has its total.
+    #[inline(always)]
+    pub(super) fn literal(&self) -> Literal<'a> {
+        if let Group::One(value) = self.group
+            && !self.tree.has(value, Flag::Incremented)
+        {
+            return self.tree.literal(value);
         }
-
-        let mut gathered = self.gather_insertions(&sequence);
-        self.apply_moves(&sequence, &mut gathered);
-
-        // Read the elements in list order.
-        let mut gathered: Vec<_> = gathered.into_iter().collect();
-        gathered.sort_by_key(|(_, element)| element.shown_at);
-        let mut array = Array::default();
-        for ((identity, _), ElementParts { values, insertions, markers, shown_at }) in gathered {
-            match (self.field_or_element(&values, ValueSlot::Element), shown_at.and_then(|index| sequence.get(index))) {
-                (Ok(item), Some((id, position))) => {
-                    let position = (*id, position.list);
-                    let values = item.stored.clone();
-                    let stored = StoredElement { identity, position, insertions, markers, values, is_moved: false };
-                    array.elements.push(Element { item, origin: ElementOrigin::Stored(Box::new(stored)) });
-                }
-                (Ok(_), None) => unreachable!("an element with a live value has a position"),
-                (Err(rivals), _) => array.removed.extend(rivals),
-            }
-        }
-        array.removed.sort_by_key(|rival| rival.item.stored.first().copied());
-        array
+        self.united_literal()
     }
 
-    /// Groups the insertions by element, and shows each element at its first live insertion.
-    fn gather_insertions(&self, sequence: &[(Id, &Position)]) -> BTreeMap<ElementKey, ElementParts> {
-        let mut gathered: BTreeMap<ElementKey, ElementParts> = BTreeMap::new();
-        for (index, (id, position)) in sequence.iter().enumerate() {
-            if position.values.is_empty() {
-                continue;
-            }
-
-            let element = gathered.entry(position.key()).or_default();
-            element.values.extend(&position.values);
-            if position.values.iter().any(|value| self.tree.node(*value).is_some_and(Node::is_live)) {
-                element.insertions.push(*id);
-                element.shown_at.get_or_insert(index);
-            }
+    fn united_literal(&self) -> Literal<'a> {
+        let literal = self.group().first().map_or(Literal::Map, |value| self.tree.literal(*value));
+        let is_number = matches!(literal, Literal::Integer(_) | Literal::Counter(_));
+        if is_number && self.group().iter().any(|value| self.tree.is_counter(*value)) {
+            return Literal::Counter(groups::counter_total(self.tree, self.group()));
         }
-        gathered
+        literal
     }
 
-    /// Shows each moved element at its first marker that no later move has superseded.
-    fn apply_moves(&self, sequence: &[(Id, &Position)], gathered: &mut BTreeMap<ElementKey, ElementParts>) {
-        for (index, (id, marker)) in sequence.iter().enumerate() {
-            if !marker.superseded_by.is_empty() {
-                continue;
+    #[inline(always)]
+    pub(super) fn children(&self) -> ShownChildren<'a> {
+        let tree = self.tree;
+        let source = match self.group {
+            Group::One(container) if !tree.has(container, Flag::Tangled) => {
+                ChildSource::Slots(tree.tree.slots(container))
             }
-
-            // A marker names the insertions of its element, and moves the first that is still live.
-            for insertion in &marker.moves {
-                let Some(position) = self.tree.position(*insertion) else { continue };
-                let Some(element) = gathered.get_mut(&position.key()) else { continue };
-                let Some(moved) = element.insertions.iter().position(|live| live == insertion) else { continue };
-                if element.markers.is_empty() {
-                    element.insertions.swap(0, moved);
-                    element.shown_at = Some(index);
-                }
-                element.markers.push(*id);
-                break;
-            }
-        }
-    }
-
-    /// Reads all values of a field or element as the winner with its rivals.
-    ///
-    /// `Err` is no failure: no value is live, so the field or element is absent, and only its stranded values are left.
-    fn field_or_element(&self, values: &[Id], slot: ValueSlot) -> Result<Item, Vec<Rival>> {
-        if matches!(values, [only] if self.tree.node(*only).is_some_and(Node::is_live)) {
-            return Ok(self.item(values));
-        }
-
-        let mut live = Vec::new();
-        let mut stranded = Vec::new();
-        for (id, node) in values.iter().filter_map(|id| Some((*id, self.tree.node(*id)?))) {
-            if node.is_live() {
-                live.push((id, node));
-            } else if let Some(written_by) = self.tree.stranded_in(id, self.is_seen_by_recreation) {
-                stranded.push(self.rival(&[id], written_by, node.overwritten_by.iter().map(|by| by.id).max()));
-            }
-        }
-        stranded.sort_by_key(|rival| Reverse(rival.item.stored.first().copied()));
-
-        let mut item = match &live[..] {
-            [] => return Err(stranded),
-            [(only, _)] => self.item(&[*only]),
-            _ => {
-                let mut groups = groups(live, slot).into_iter();
-                let mut item = self.item(&groups.next().unwrap_or_default());
-                item.rivals.extend(groups.filter_map(|group| Some(self.rival(&group, *group.first()?, None))));
-                item
-            }
+            Group::One(_) | Group::Several(_) => ChildSource::Resolved(self.resolved_children().into_iter()),
         };
-        item.rivals.extend(stranded);
+        ShownChildren { tree, source }
+    }
 
-        if !item.rivals.is_empty() {
-            let value = item.value();
-            item.rivals.iter_mut().for_each(|rival| rival.was_equal = rival.item.equals(&value));
+    pub(super) fn field(&self, name: &str) -> Option<Self> {
+        match &self.group {
+            Group::One(map) => Self::from_slots(self.tree, &[self.tree.field(*map, name)?]),
+            Group::Several(maps) => Self::from_slots(self.tree, &self.tree.fields(maps, name)),
         }
-        Ok(item)
     }
 
-    /// Reads a group that has lost. `written_by` is the write that makes it a conflict, and `removed_by` the operation
-    /// that has overwritten it, if any.
-    fn rival(&self, group: &[Id], written_by: Id, removed_by: Option<Id>) -> Rival {
-        // A rival is current if it holds an uncovered write that does not come from an earlier release.
-        let includes_legacy_writes = false;
-        let is_current = group
-            .iter()
-            .any(|id| self.tree.uncovered_at(*id, includes_legacy_writes, self.is_seen_by_recreation).is_some());
-        Rival { item: self.item(group), written_by, removed_by, is_current, was_equal: false }
+    /// Follows one token of a JSON pointer.
+    pub(super) fn child(&self, token: &str) -> Option<Self> {
+        if self.literal() != Literal::List {
+            return self.field(token);
+        }
+        let layout = Layout::new(self.tree, self.group());
+        let index = array_index(token).filter(|index| *index < layout.len())?;
+        Self::from_slots(self.tree, &layout.slots(index))
     }
 
-    /// Reads a group of values that unite, of which the one with the greatest id is first.
-    fn item(&self, group: &[Id]) -> Item {
-        let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
-        let content = match nodes().next().map_or(&Atom::Null, |node| &node.atom) {
-            Atom::Map => Content::Object(self.object(group)),
-            Atom::List => Content::Array(self.array(group)),
-            Atom::Integer(_) | Atom::Counter(_) if nodes().any(is_counter) => {
-                Content::Scalar(Atom::Counter(self.counter_total(group)))
+    pub(super) fn value(&self) -> Value {
+        let literal = self.literal();
+        if literal == Literal::Map {
+            Value::Object(self.children().map(|(name, field)| (name.to_owned(), field.value())).collect())
+        } else if literal == Literal::List {
+            Value::Array(self.children().map(|(_, element)| element.value()).collect())
+        } else {
+            literal.value()
+        }
+    }
+
+    /// The bytes that `serde_json` writes for the value.
+    pub(super) fn json(&self) -> Vec<u8> {
+        /// A capacity hint: punctuation, and the digits of a number.
+        const BYTES_PER_VALUE: usize = 6;
+
+        let size = self.tree.size_max(self.group());
+        let mut json = Vec::with_capacity(size.bytes + (size.nodes + 1) * BYTES_PER_VALUE);
+        self.write_json(&mut json);
+        json
+    }
+
+    #[inline(always)]
+    fn write_json(&self, json: &mut Vec<u8>) {
+        match self.literal() {
+            Literal::Null => write_scalar(json, ()),
+            Literal::Bool(yes) => write_scalar(json, yes),
+            Literal::Integer(number) | Literal::Counter(number) => write_scalar(json, number),
+            Literal::Unsigned(number) => write_scalar(json, number),
+            Literal::Float(number) => write_scalar(json, number),
+            Literal::Text(text) => write_text(json, text),
+            Literal::Map => self.write_children(json, *b"{}"),
+            Literal::List => self.write_children(json, *b"[]"),
+        }
+    }
+
+    fn write_children(&self, json: &mut Vec<u8>, [opening, closing]: [u8; 2]) {
+        json.push(opening);
+        let start = json.len();
+        for (name, child) in self.children() {
+            if json.len() > start {
+                json.push(b',');
             }
-            scalar @ (Atom::Null
-            | Atom::Bool(_)
-            | Atom::Integer(_)
-            | Atom::Unsigned(_)
-            | Atom::Float(_)
-            | Atom::Text(_)
-            | Atom::Counter(_)) => Content::Scalar(scalar.clone()),
+            if opening == b'{' {
+                write_text(json, name);
+                json.push(b':');
+            }
+            child.write_json(json);
+        }
+        json.push(closing);
+    }
+
+    #[inline(always)]
+    pub(super) fn equals(&self, value: &Value, equality: Equality) -> bool {
+        match (self.literal(), value) {
+            (Literal::Map, Value::Object(fields)) => self.has_fields(fields, equality),
+            (Literal::List, Value::Array(elements)) => self.has_elements(elements, equality),
+            (Literal::Text(text), Value::String(other)) => text == other,
+            (Literal::Bool(yes), Value::Bool(other)) => yes == *other,
+            (Literal::Null, Value::Null) => true,
+            (Literal::Float(number), Value::Null) => !number.is_finite(),
+            (literal, Value::Number(other)) => literal.number().is_some_and(|number| equality.holds(&number, other)),
+            (_, _) => false,
+        }
+    }
+
+    fn has_fields(&self, fields: &Map<String, Value>, equality: Equality) -> bool {
+        let mut others = fields.iter();
+        for (name, field) in self.children() {
+            // The names are in the same order, unless another crate has enabled serde_json's `preserve_order`.
+            let other = others.next().filter(|(key, _)| *key == name).map(|(_, other)| other);
+            let Some(other) = other.or_else(|| fields.get(name)) else { return false };
+            if !field.equals(other, equality) {
+                return false;
+            }
+        }
+        others.len() == 0
+    }
+
+    fn has_elements(&self, elements: &[Value], equality: Equality) -> bool {
+        let mut children = self.children();
+        for other in elements {
+            let Some((_, element)) = children.next() else { return false };
+            if !element.equals(other, equality) {
+                return false;
+            }
+        }
+        children.next().is_none()
+    }
+
+    /// Whether both have the same JSON value. It stops at the first difference.
+    pub(super) fn reads_like(&self, other: &Self) -> bool {
+        let [literal, other_literal] = [self, other].map(Self::literal);
+        if !literal.is_container() {
+            return literal == other_literal || literal.value() == other_literal.value();
+        }
+
+        let mut others = other.children();
+        let is_equal = |(name, one): (&str, Self)| {
+            others.next().is_some_and(|(other_name, other)| name == other_name && one.reads_like(&other))
         };
-        Item { content, stored: group.to_vec(), rivals: Vec::new() }
+        literal == other_literal && self.children().all(is_equal) && others.next().is_none()
     }
 
-    /// The value of united numbers: their shared start, which counts once, plus the increments of each.
-    fn counter_total(&self, group: &[Id]) -> i64 {
-        let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
-        let mut total = nodes().find_map(start).unwrap_or(0);
-        for node in nodes() {
-            let added = node.total().unwrap_or(0).wrapping_sub(start(node).unwrap_or(0));
-            total = total.wrapping_add(added);
-
-            // A retried increment does not count if another attempt of its request went to a counter of this group.
-            let Some(tally) = &node.tally else { continue };
-            for (amount, other_counters) in tally.repeats.values() {
-                if other_counters.iter().any(|id| group.contains(id)) {
-                    total = total.wrapping_sub(*amount);
-                }
-            }
+    /// A hash of the value with all its contents.
+    pub(super) fn shape(&self) -> Digest {
+        let literal = self.literal();
+        if literal == Literal::Map {
+            Digest::map_shape(self.children().map(|(name, field)| (name, field.shape())))
+        } else if literal == Literal::List {
+            Digest::list_shape(self.children().map(|(_, element)| element.shape()))
+        } else {
+            Digest::scalar_shape(literal)
         }
-        total
+    }
+
+    /// Like [`Size::from_value`].
+    pub(super) fn size(&self) -> Size {
+        let literal = self.literal();
+        if literal.is_container() {
+            return Size::from_children(self.children().map(|(name, child)| (name, child.size())));
+        }
+        Size { nodes: 0, bytes: if let Literal::Text(text) = literal { text.len() } else { SCALAR_BYTES } }
+    }
+
+    fn group(&self) -> &[Serial] {
+        match &self.group {
+            Group::One(value) => std::slice::from_ref(value),
+            Group::Several(values) => values,
+        }
+    }
+
+    fn resolved_children(&self) -> Vec<(&'a str, Self)> {
+        let read = |slots: Serials| Some((self.tree.name(slots[0]), Self::from_slots(self.tree, &slots)?));
+        if self.literal() != Literal::List {
+            return field_slots(self.tree, self.group()).into_iter().filter_map(read).collect();
+        }
+        let layout = Layout::new(self.tree, self.group());
+        (0..layout.len()).filter_map(|index| read(layout.slots(index))).collect()
     }
 }
 
-/// Sorts concurrent values into groups that unite. The winner is first.
-fn groups(mut live: Vec<(Id, &Node)>, slot: ValueSlot) -> Vec<Vec<Id>> {
-    live.sort_by_key(|(id, _)| Reverse(*id));
-    let mut kinships = kinships_of(&live, slot);
-    let joined = join_counters_without_start(&mut kinships, &live);
+impl<'a> Iterator for ShownChildren<'a> {
+    type Item = (&'a str, Shown<'a>);
 
-    let mut indexes: BTreeMap<Kinship, usize> = BTreeMap::new();
-    let mut groups: Vec<Vec<Id>> = Vec::new();
-    for (kinship, (id, _)) in kinships.iter().zip(&live) {
-        let index = *indexes.entry(*kinship).or_insert(groups.len());
-        match groups.get_mut(index) {
-            Some(group) => group.push(*id),
-            None => groups.push(vec![*id]),
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let tree = self.tree;
+        let slots = match &mut self.source {
+            ChildSource::Slots(slots) => slots,
+            ChildSource::Resolved(children) => return children.next(),
+        };
+        loop {
+            let slot = slots.next()?;
+            if tree.has_live_value(slot) {
+                return Some((tree.name(slot), Shown::from_slots(tree, &[slot])?));
+            }
         }
     }
-
-    // Move the group of the counters without a start to the front if an integer would win. For example, A adds 2 to a
-    // missing field while B sets it to 10. If 10 won, adding 1 would make it a counter, which A's would then join: the
-    // field would jump from 10 to 13.
-    if let Some(joined) = joined
-        && live.first().is_some_and(|(_, greatest)| start(greatest).is_some())
-        && let Some(up_to_joined) = indexes.get(&joined).and_then(|index| groups.get_mut(..=*index))
-    {
-        up_to_joined.rotate_right(1);
-    }
-    groups
 }
 
-/// The kinship of each of these concurrent values.
-fn kinships_of(live: &[(Id, &Node)], slot: ValueSlot) -> Vec<Kinship> {
-    let counter_starts: BTreeSet<i64> =
-        live.iter().filter(|(_, node)| is_counter(node)).filter_map(|(_, node)| start(node)).collect();
-    let kinship = |id: Id, node: &Node| match (&node.atom, node.shape) {
-        (Atom::Map, _) if slot == ValueSlot::Field || node.is_legacy => Kinship::Map,
-        (Atom::Map | Atom::List, Some(shape)) => Kinship::Shape(shape),
-        (Atom::Integer(start), _) if counter_starts.contains(start) => Kinship::Start(*start),
-        // A legacy counter stays alone, because earlier releases did not record a counter's start.
-        (Atom::Counter(_), _) if !node.is_legacy => Kinship::NoStart,
-        (_, _) => Kinship::Alone(id),
+impl Equality {
+    fn holds(self, one: &Number, other: &Number) -> bool {
+        let is_negative = |number: &Number| number.as_f64().is_some_and(f64::is_sign_negative);
+        one == other && (self == Self::Value || is_negative(one) == is_negative(other))
+    }
+}
+
+/// Writes a JSON string. Most need no escape, and are simply copied.
+#[inline(always)]
+fn write_text(json: &mut Vec<u8>, text: &str) {
+    /// From this length on, a search without an early exit is faster: the compiler checks many bytes at once.
+    const LONG_BYTES: usize = 32;
+
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    let needs_escape = match text.len() {
+        ..LONG_BYTES => text.bytes().any(is_special),
+        _ => text.bytes().fold(false, |found, byte| found | is_special(byte)),
     };
-    live.iter().map(|(id, node)| kinship(*id, node)).collect()
-}
-
-/// Lets the counters without a start join the greatest other counter, or else the numbers that start at zero. Returns
-/// their new kinship, or `None` if there are no such counters.
-fn join_counters_without_start(kinships: &mut [Kinship], live: &[(Id, &Node)]) -> Option<Kinship> {
-    if !kinships.contains(&Kinship::NoStart) {
-        return None;
+    if needs_escape {
+        return write_scalar(json, text);
     }
+    json.push(b'"');
+    json.extend_from_slice(text.as_bytes());
+    json.push(b'"');
+}
 
-    let other_counter = kinships.iter().zip(live).find(|(kinship, (_, node))| {
-        **kinship != Kinship::NoStart && (matches!(kinship, Kinship::Start(_)) || is_counter(node))
-    });
-    let joined = other_counter.map_or(Kinship::Start(0), |(kinship, _)| *kinship);
+fn write_scalar(json: &mut Vec<u8>, scalar: impl serde::Serialize) {
+    serde_json::to_writer(json, &scalar).expect("a scalar can be written to memory");
+}
 
-    for (kinship, (_, node)) in kinships.iter_mut().zip(live) {
-        let shares_start_of_zero = joined == Kinship::Start(0) && node.atom == Atom::Integer(0);
-        if *kinship == Kinship::NoStart || shares_start_of_zero {
-            *kinship = joined;
-        }
+/// The slots of each field in the union of `maps`, in the order of their names. Removed fields are included.
+pub(super) fn field_slots(tree: TreeRef<'_>, maps: &[Serial]) -> Vec<Serials> {
+    if let [map] = maps {
+        return tree.slots(*map).map(|slot| smallvec![slot]).collect();
     }
-    Some(joined)
-}
-
-const fn is_counter(node: &Node) -> bool {
-    node.tally.is_some() || matches!(node.atom, Atom::Counter(_))
-}
-
-/// The integer that was set, before any increments.
-pub(super) const fn start(node: &Node) -> Option<i64> {
-    if let Atom::Integer(start) = node.atom { Some(start) } else { None }
-}
-
-fn descending(values: &[Id]) -> Vec<Id> {
-    let mut values = values.to_vec();
-    values.sort_unstable_by_key(|id| Reverse(*id));
-    values
+    let mut slots: Vec<Serial> = maps.iter().flat_map(|map| tree.slots(*map)).collect();
+    slots.sort_by_key(|slot| tree.name(*slot));
+    slots.chunk_by(|one, next| tree.name(*one) == tree.name(*next)).map(Serials::from_slice).collect()
 }

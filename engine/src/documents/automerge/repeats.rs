@@ -30,7 +30,7 @@ use std::sync::Arc;
 use super::history::Stamp;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id};
-use super::tree::Tree;
+use super::tree::TreeRef;
 use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
 use crate::time::Wall;
@@ -170,8 +170,8 @@ impl Repeats {
     }
 
     /// The requests that have inserted an element which is now removed, each with its author and sequence number.
-    pub(super) fn undone(&self, tree: &Tree) -> impl Iterator<Item = (KeyHash, (Author, u64))> {
-        let is_removed = |id: &Id| tree.node(*id).is_some_and(|node| !node.is_live());
+    pub(super) fn undone(&self, tree: TreeRef<'_>) -> impl Iterator<Item = (KeyHash, (Author, u64))> {
+        let is_removed = move |id: &Id| tree.find(*id).is_some_and(|value| !tree.is_live(value));
         self.attempts.iter().flat_map(move |((key, _), attempts)| {
             let undone = attempts.iter().filter(move |attempt| attempt.inserted.iter().any(is_removed));
             undone.map(|attempt| (*key, (attempt.stamp.author, attempt.stamp.progress.seq)))

@@ -129,7 +129,7 @@ impl Receipts {
         self.attempts.contains_key(&Receipt::new(key, None, &Edit::Delete).key)
     }
 
-    /// Records an attempt without looking for repeats, as a replay and the flat form do.
+    /// Records an attempt without looking for repeats, as a replay does.
     pub(super) fn remember(&mut self, key: KeyHash, edit: EditHash) {
         self.record(&Receipt { key, edit }, None, &|_| true);
     }

@@ -1,21 +1,23 @@
 //! Reads the operations of a change without allocating for each.
 //!
-//! Only the layout that Automerge's encoder writes is accepted: the shortest runs and integers, and sorted actors. An
-//! operation may have one predecessor at most. Whatever this module accepts, Automerge decodes to the same operations.
+//! Only the layout that Automerge's encoder writes is accepted: the shortest runs and integers, and sorted actors and
+//! predecessors. Whatever this module accepts, Automerge decodes to the same operations.
 //! [`chunk::parse`] judges every other change.
 //!
 //! A reader here returns `None` for bytes that it does not accept. A column can hold nulls, which read as `Some(None)`.
 //!
-//! A change stores its operations as a table, column by column, and each *row* is one operation. Its *predecessor* is
-//! the operation whose value it replaces, removes or increments.
+//! A change stores its operations as a table, column by column, and each *row* is one operation. Its *predecessors*
+//! are the operations whose values it replaces, removes or increments.
 
 use std::sync::Arc;
 
-use serde_json::Number;
+use serde_json::{Number, Value};
+use smallvec::SmallVec;
 
 use super::chunk::{
-    self, ACTION, ByteReader, Columns, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER,
-    PREDECESSOR_ACTOR, PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META,
+    self, ACTION, ByteReader, CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, Columns, INSERT, KEY_ACTOR, KEY_COUNTER,
+    KEY_TEXT, OBJECT_ACTOR, OBJECT_COUNTER, PREDECESSOR_ACTOR, PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE,
+    VALUE_META,
 };
 use super::encode::{
     COUNTER, DELETE, DOUBLE, FALSE, INCREMENT, MAKE_LIST, MAKE_MAP, NULL, SET, SIGNED, TEXT, TRUE, UNSIGNED,
@@ -36,14 +38,12 @@ pub(super) struct Encoded<'a> {
     columns: Columns<'a>,
 }
 
-/// One operation.
-#[derive(PartialEq)]
+/// One operation. [`Rows::predecessors`] has the rest of it.
 pub(super) struct Row<'a> {
     /// `None` for the top-level map.
     pub(super) container: Option<Reference>,
     pub(super) address: RowKey<'a>,
     pub(super) effect: RowAction<'a>,
-    pub(super) predecessor: Option<Reference>,
 }
 
 /// An [`Id`] as a change encodes it.
@@ -70,7 +70,7 @@ pub(super) enum RowAction<'a> {
     Increment(i64),
 }
 
-/// An [`Atom`] that borrows its text. A float is finite.
+/// An [`Atom`] that borrows its text.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Literal<'a> {
     Null,
@@ -136,12 +136,16 @@ impl<'a> Encoded<'a> {
         self.columns.get(KEY_TEXT).len() + self.columns.get(VALUE).len()
     }
 
-    pub(super) fn id(&self, Reference { actor, counter }: Reference) -> Option<Id> {
-        let author = match (actor as usize).checked_sub(1) {
-            Some(other) => *self.other_actors.get(other)?,
-            None => self.first.author,
-        };
-        Some(Id { counter, author })
+    /// The reference must come from the change's rows.
+    pub(super) fn id(&self, Reference { actor, counter }: Reference) -> Id {
+        let author = (actor as usize).checked_sub(1).map_or(self.first.author, |other| self.other_actors[other]);
+        Id { counter, author }
+    }
+
+    /// The index of an operation of this change, or beyond it. `None` for one of another change.
+    #[inline(always)]
+    pub(super) const fn own_index(&self, Reference { actor, counter }: Reference) -> Option<u32> {
+        if actor == 0 { counter.checked_sub(self.first.counter) } else { None }
     }
 
     /// The text of the last but one operation, if the last one has no value. Read the rows to confirm that.
@@ -158,8 +162,8 @@ impl<'a> Encoded<'a> {
         std::str::from_utf8(&values[start..]).ok()
     }
 
-    pub(super) fn rows(&self) -> Rows<'a> {
-        Rows::new(&self.columns, self.other_actors.len() as u64)
+    pub(super) fn rows(&self) -> Rows<'_> {
+        Rows::new(self)
     }
 
     /// Whether all rows can be read.
@@ -170,20 +174,34 @@ impl<'a> Encoded<'a> {
 }
 
 impl<'a> Literal<'a> {
-    /// Returns `None` for a float that is not finite.
-    pub(super) fn from_atom(atom: &'a Atom) -> Option<Self> {
-        Some(match atom {
+    /// Converts a JSON value, without the contents of an object or array.
+    pub(super) fn from_json(value: &'a Value) -> Self {
+        match value {
+            Value::Null => Self::Null,
+            Value::Bool(yes) => Self::Bool(*yes),
+            Value::Number(number) => match (number.as_i64(), number.as_u64()) {
+                (Some(integer), _) => Self::Integer(integer),
+                (None, Some(unsigned)) => Self::Unsigned(unsigned),
+                (None, None) => number.as_f64().map_or(Self::Null, Self::Float),
+            },
+            Value::String(text) => Self::Text(text),
+            Value::Array(_) => Self::List,
+            Value::Object(_) => Self::Map,
+        }
+    }
+
+    pub(super) fn from_atom(atom: &'a Atom) -> Self {
+        match atom {
             Atom::Null => Self::Null,
             Atom::Bool(yes) => Self::Bool(*yes),
             Atom::Integer(number) => Self::Integer(*number),
             Atom::Unsigned(number) => Self::Unsigned(*number),
-            Atom::Float(number) if number.is_finite() => Self::Float(*number),
-            Atom::Float(_) => return None,
+            Atom::Float(number) => Self::Float(*number),
             Atom::Text(text) => Self::Text(text),
             Atom::Counter(number) => Self::Counter(*number),
             Atom::Map => Self::Map,
             Atom::List => Self::List,
-        })
+        }
     }
 
     pub(super) fn atom(self) -> Atom {
@@ -200,6 +218,24 @@ impl<'a> Literal<'a> {
         }
     }
 
+    pub(super) fn value(self) -> Value {
+        match self {
+            Self::Null => Value::Null,
+            Self::Bool(yes) => Value::Bool(yes),
+            Self::Integer(number) | Self::Counter(number) => Value::from(number),
+            Self::Unsigned(number) => Value::from(number),
+            // Only a hostile author writes a number that is not finite.
+            Self::Float(number) => Number::from_f64(number).map_or(Value::Null, Value::Number),
+            Self::Text(text) => Value::from(text),
+            Self::Map => Value::Object(serde_json::Map::new()),
+            Self::List => Value::Array(Vec::new()),
+        }
+    }
+
+    pub(super) const fn is_container(self) -> bool {
+        matches!(self, Self::Map | Self::List)
+    }
+
     pub(super) fn number(self) -> Option<Number> {
         match self {
             Self::Integer(number) | Self::Counter(number) => Some(number.into()),
@@ -212,7 +248,12 @@ impl<'a> Literal<'a> {
 
 /// Reads all columns in step.
 pub(super) struct Rows<'a> {
-    other_actors: u64,
+    change: &'a Encoded<'a>,
+    /// What the limits of a change still allow.
+    name_bytes_left: u64,
+    predecessors_left: u64,
+    /// Those of the last row.
+    predecessors: SmallVec<[Reference; 2]>,
     object_actors: Runs<'a, u64>,
     object_counters: Runs<'a, u64>,
     key_actors: Runs<'a, u64>,
@@ -228,9 +269,13 @@ pub(super) struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    fn new(columns: &Columns<'a>, other_actors: u64) -> Self {
+    fn new(change: &'a Encoded<'a>) -> Self {
+        let columns = &change.columns;
         Self {
-            other_actors,
+            change,
+            name_bytes_left: CHANGE_NAME_BYTES_MAX,
+            predecessors_left: CHANGE_PREDECESSORS_MAX,
+            predecessors: SmallVec::new(),
             object_actors: Runs::new(columns.get(OBJECT_ACTOR)),
             object_counters: Runs::new(columns.get(OBJECT_COUNTER)),
             key_actors: Runs::new(columns.get(KEY_ACTOR)),
@@ -246,13 +291,19 @@ impl<'a> Rows<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Row<'a>> {
         let container = self.container()?;
         let address = self.address()?;
         let effect = self.effect()?;
-        let predecessor = self.predecessor()?;
-        Some(Row { container, address, effect, predecessor })
+        self.read_predecessors()?;
+        Some(Row { container, address, effect })
+    }
+
+    /// The predecessors of the last row, ascending.
+    #[inline(always)]
+    pub(super) fn predecessors(&self) -> &[Reference] {
+        &self.predecessors
     }
 
     /// Whether every column has been read to its end.
@@ -275,16 +326,16 @@ impl<'a> Rows<'a> {
             && self.values.0.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     fn reference(&self, actor: u64, counter: u64) -> Option<Reference> {
-        if actor > self.other_actors || counter == 0 {
+        if actor > self.change.other_actors.len() as u64 || counter == 0 {
             return None;
         }
         Some(Reference { actor: u32::try_from(actor).ok()?, counter: u32::try_from(counter).ok()? })
     }
 
     /// Returns `Some(None)` for the top-level map.
-    #[inline]
+    #[inline(always)]
     fn container(&mut self) -> Option<Option<Reference>> {
         let actor = self.object_actors.next(ByteReader::unsigned)?;
         let counter = self.object_counters.next(ByteReader::unsigned)?;
@@ -294,7 +345,7 @@ impl<'a> Rows<'a> {
         self.reference(actor?, counter?).map(Some)
     }
 
-    #[inline]
+    #[inline(always)]
     fn address(&mut self) -> Option<RowKey<'a>> {
         let actor = self.key_actors.next(ByteReader::unsigned)?;
         let text = self.key_texts.next(ByteReader::text)?;
@@ -302,7 +353,10 @@ impl<'a> Rows<'a> {
         let is_insertion = self.inserts.next()?;
 
         Some(match (actor, counter, text, is_insertion) {
-            (None, None, Some(key), false) => RowKey::Field(key),
+            (None, None, Some(key), false) => {
+                self.name_bytes_left = self.name_bytes_left.checked_sub(key.len() as u64)?;
+                RowKey::Field(key)
+            }
             (None, Some(0), None, true) => RowKey::After(None),
             (Some(actor), Some(counter), None, true) => RowKey::After(Some(self.reference(actor, counter)?)),
             (Some(actor), Some(counter), None, false) => RowKey::Element(self.reference(actor, counter)?),
@@ -310,7 +364,7 @@ impl<'a> Rows<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn effect(&mut self) -> Option<RowAction<'a>> {
         let meta = self.value_metas.next(ByteReader::unsigned)??;
         let action = self.actions.next(ByteReader::unsigned)??;
@@ -328,22 +382,26 @@ impl<'a> Rows<'a> {
         })
     }
 
-    /// Returns `Some(None)` for an operation without a predecessor.
-    #[inline]
-    fn predecessor(&mut self) -> Option<Option<Reference>> {
-        match self.predecessor_counts.next(ByteReader::unsigned)?? {
-            0 => Some(None),
-            1 => {
-                let actor = self.predecessor_actors.next(ByteReader::unsigned)??;
-                let counter = self.predecessor_counters.next()??;
-                self.reference(actor, counter).map(Some)
+    #[inline(always)]
+    fn read_predecessors(&mut self) -> Option<()> {
+        let count = self.predecessor_counts.next(ByteReader::unsigned)??;
+        self.predecessors_left = self.predecessors_left.checked_sub(count)?;
+
+        self.predecessors.clear();
+        for _ in 0..count {
+            let actor = self.predecessor_actors.next(ByteReader::unsigned)??;
+            let counter = self.predecessor_counters.next()??;
+            let next = self.reference(actor, counter)?;
+            if self.predecessors.last().is_some_and(|last| self.change.id(*last) >= self.change.id(next)) {
+                return None;
             }
-            _ => None,
+            self.predecessors.push(next);
         }
+        Some(())
     }
 
     /// `meta` is `length << 4 | type`.
-    #[inline]
+    #[inline(always)]
     fn scalar(&mut self, meta: u64) -> Option<Literal<'a>> {
         let bytes = self.values.take(usize::try_from(meta >> 4).ok()?)?;
         let mut reader = ByteReader(bytes);
@@ -375,7 +433,7 @@ struct Sums<'a> {
 
 impl Sums<'_> {
     /// `Some(None)` for a null.
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Option<u64>> {
         let Some(difference) = self.differences.next(ByteReader::signed)? else { return Some(None) };
         self.sum = self.sum.checked_add_signed(difference)?;
@@ -411,7 +469,7 @@ impl<'a, T: Copy + PartialEq> Runs<'a, T> {
     }
 
     /// `Some(None)` for a null.
-    #[inline]
+    #[inline(always)]
     fn next(&mut self, read: impl Fn(&mut ByteReader<'a>) -> Option<T>) -> Option<Option<T>> {
         match (self.run, self.left) {
             (Run::Omitted, _) => return Some(None),
@@ -462,7 +520,7 @@ struct Flags<'a> {
 }
 
 impl Flags<'_> {
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<bool> {
         while self.left == 0 {
             self.left = self.reader.unsigned().filter(|run| *run > 0 || self.value.is_none())?;

@@ -1,31 +1,45 @@
 //! The *source* of a document: the snapshot and encoded changes that its state was built from.
 //!
 //! A state cannot undo a change. To drop an invalid change, or to take a snapshot at an earlier point (a *cut*), the
-//! document builds a new state from its source. The *genesis* is the implicit first change.
+//! document builds a new state from its source. A *chunk* is one encoded change, and the *genesis* the implicit first.
 //!
-//! The state is either the flat form, or a *full state*, which can also merge concurrent changes. A *chunk* is one
-//! change in Automerge's encoding.
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
+//! # Long histories
+//!
+//! A state holds every overwritten value, so 1,000 rewrites would take 1,000 times the document's memory. While it
+//! applies so many operations, the source therefore *prunes* the state now and then, exactly as a snapshot would. The
+//! rule of snapshots then holds too: a change that was not known at that time must have seen all that was applied. For
+//! any other change, and to judge an invalid one, the document builds its state again.
 
 use bytes::Bytes;
 
 use super::history::History;
-use super::op::{Op, OpAction};
-use super::state::{FullState, Invalid, Rules};
-use super::{chunk, snapshot};
-use crate::documents::{ChangeHeader, Cut, Quarantine};
+use super::image::StateImage;
+use super::snapshot;
+use super::state::{DocumentState, Invalid, Rules};
+use super::steps::{Step, Steps};
+use crate::documents::{Authored, ChangeHeader, Quarantine};
 use crate::identity::ChangeHash;
+
+/// A state is pruned once it has this many operations, plus [`OPS_PER_VALUE_MAX`] for each value that it shows.
+const UNPRUNED_OPS_MAX: usize = 50_000;
+/// Pruning copies the state, which costs about as much as applying this many operations for each value.
+const OPS_PER_VALUE_MAX: usize = 10;
 
 /// A document's snapshot, if it has one, and the changes after it.
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     genesis: ChangeHash,
-    snapshot: Option<Box<(Cut, Bytes)>>,
-    /// The changes after the snapshot, in causal order.
+    /// The state at the snapshot.
+    image: Option<StateImage>,
+    /// The changes after the snapshot, in the order of their application.
     changes: Vec<HeldChange>,
-    /// The encoded size of the snapshot and the changes.
+    /// The encoded size of the changes.
     bytes: usize,
+    has_legacy_changes: bool,
+    /// How many changes the state held when it was last pruned, or zero.
+    pruned_at: u32,
+    /// After an attempt to prune, the next waits until the state has this many operations.
+    next_pruning_ops: usize,
 }
 
 /// A change that the document holds.
@@ -39,31 +53,17 @@ pub(super) struct HeldChange {
     pub(super) only_increments: bool,
 }
 
-/// A well-formed change.
-pub(super) struct Decoded {
-    pub(super) chunk: Bytes,
-    pub(super) header: ChangeHeader,
-    pub(super) ops: Vec<Op>,
-}
-
-impl Decoded {
-    /// Decodes untrusted bytes. On failure, returns the hash if there is one.
-    pub(super) fn from_chunk(chunk: &Bytes) -> Result<Self, Option<ChangeHash>> {
-        let (change, header) = chunk::parse(chunk).map_err(|_| None)?;
-        let Ok(Some(ops)) = catch_unwind(AssertUnwindSafe(|| Op::decode_all(&change.decode()))) else {
-            return Err(Some(header.hash));
-        };
-        Ok(Self { chunk: chunk.clone(), header, ops })
-    }
-}
-
 impl Source {
-    pub(super) const fn new(genesis: ChangeHash) -> Self {
-        Self { genesis, snapshot: None, changes: Vec::new(), bytes: 0 }
-    }
-
-    pub(super) fn from_snapshot(genesis: ChangeHash, cut: &Cut, encoded: &Bytes) -> Self {
-        Self { snapshot: Some(Box::new((cut.clone(), encoded.clone()))), bytes: encoded.len(), ..Self::new(genesis) }
+    pub(super) const fn new(genesis: ChangeHash, image: Option<StateImage>) -> Self {
+        Self {
+            genesis,
+            image,
+            changes: Vec::new(),
+            bytes: 0,
+            has_legacy_changes: false,
+            pruned_at: 0,
+            next_pruning_ops: 0,
+        }
     }
 
     pub(super) const fn genesis(&self) -> ChangeHash {
@@ -74,82 +74,161 @@ impl Source {
         &self.changes
     }
 
-    pub(super) fn snapshot(&self) -> Option<&(Cut, Bytes)> {
-        self.snapshot.as_deref()
+    pub(super) const fn image(&self) -> Option<&StateImage> {
+        self.image.as_ref()
     }
 
     pub(super) const fn has_snapshot(&self) -> bool {
-        self.snapshot.is_some()
+        self.image.is_some()
+    }
+
+    pub(super) const fn has_legacy_changes(&self) -> bool {
+        self.has_legacy_changes
+    }
+
+    pub(super) const fn is_pruned(&self) -> bool {
+        self.pruned_at > 0
     }
 
     /// Estimates the bytes that the source takes in memory.
     pub(super) fn weight(&self) -> usize {
         const OVERHEAD_BYTES: usize = 96;
         const CHANGE_BYTES: usize = size_of::<HeldChange>() + OVERHEAD_BYTES;
-        self.bytes + self.changes.len() * CHANGE_BYTES
+        self.image().map_or(0, |image| image.bytes().len()) + self.bytes + self.changes.len() * CHANGE_BYTES
     }
 
-    /// Records a change of a document in the flat form. Only a full state can take one with [`Rules::Legacy`].
-    pub(super) fn push_flat(&mut self, chunk: Bytes, header: ChangeHeader, rules: Rules) {
-        assert_ne!(rules, Rules::Legacy, "the flat form declines the edits of earlier releases");
-        self.push(HeldChange { chunk, header, rules, only_increments: false });
+    /// Records a creation or an empty change of a document that has no state yet.
+    pub(super) fn push_unapplied(&mut self, Authored { chunk, header }: Authored) {
+        self.push(HeldChange { chunk, header, rules: Rules::Either, only_increments: false });
     }
 
     /// Applies a change to the state that was built from this source. It is recorded unless its header is invalid.
     ///
     /// If only some operations are invalid, the state takes the others, so the source must record the change too. The
-    /// caller either tolerates that error, as an earlier release did, or calls [`Source::pop`] and rebuilds the state.
+    /// caller either tolerates that error, as an earlier release did, or rebuilds the state without the change.
     pub(super) fn apply(
         &mut self,
-        state: &mut FullState,
-        Decoded { chunk, header, ops }: Decoded,
+        state: &mut DocumentState,
+        Authored { chunk, header }: Authored,
+        steps: Steps,
     ) -> Result<(), Invalid> {
-        let only_increments = ops.iter().all(|op| matches!(op.action, OpAction::Increment(_)));
-        let outcome = state.apply(&header, ops);
+        let only_increments = steps.steps.iter().all(Step::is_increment);
+        let outcome = state.apply(&header, steps);
         if let Ok(rules) | Err(Invalid::Operations(rules)) = outcome {
             self.push(HeldChange { chunk, header, rules, only_increments });
         }
         outcome.map(drop)
     }
 
-    /// Forgets the last change. The state must be rebuilt.
-    pub(super) fn pop(&mut self) {
-        if let Some(change) = self.changes.pop() {
-            self.bytes -= change.chunk.len();
+    /// Applies changes, and prunes the state on the way. That leaves it fit for the `later` changes too.
+    ///
+    /// Returns `None` if a change is invalid or needs what was pruned. The state must then be rebuilt.
+    pub(super) fn extend(
+        &mut self,
+        state: &mut DocumentState,
+        mut changes: Vec<Authored>,
+        later: &[&HeldChange],
+    ) -> Option<()> {
+        // Nothing that a waiting change has not seen can be pruned. So a late change goes back to where it was made.
+        if changes.iter().map(|change| change.header.ops).sum::<u64>() > UNPRUNED_OPS_MAX as u64 {
+            changes.sort_by_key(|change| change.header.start_op);
+        }
+
+        let pruned_before = self.pruned_at;
+        let mut changes = changes.into_iter();
+        while let Some(change) = changes.next() {
+            if state.history.contains(&change.header.hash) {
+                continue;
+            }
+            if pruned_before > 0 && !state.history.follows_first(pruned_before, &change.header.deps) {
+                return None;
+            }
+
+            if self.is_pruning_due(state) {
+                let waiting = changes.as_slice().iter().chain([&change]).map(|change| &change.header);
+                self.prune(state, &waiting.chain(later.iter().map(|change| &change.header)).collect::<Vec<_>>());
+            }
+            let steps = Steps::decode(&change.chunk, &mut state.trees.pool).ok()?;
+            self.apply(state, change, steps).ok()?;
+        }
+        Some(())
+    }
+
+    /// The state at the snapshot, with a source that has no changes.
+    pub(super) fn restarted(&self) -> Result<(Self, DocumentState), Quarantine> {
+        let state = match &self.image {
+            Some(image) => image.decode().ok_or(Quarantine::Apply)?,
+            None => DocumentState::new(History::new(self.genesis)),
+        };
+        Ok((Self::new(self.genesis, self.image.clone()), state))
+    }
+
+    /// Builds the state of the selected changes, which must include their ancestors, and returns it with its source.
+    pub(super) fn rebuilt(
+        &self,
+        is_selected: impl Fn(&ChangeHeader) -> bool,
+    ) -> Result<(Self, DocumentState), Quarantine> {
+        let (selected, later): (Vec<_>, Vec<_>) = self.changes.iter().partition(|change| is_selected(&change.header));
+        let (mut source, mut state) = self.restarted()?;
+        match source.extend(&mut state, selected.iter().map(|change| change.authored()).collect(), &later) {
+            Some(()) => Ok((source, state)),
+            None => self.rebuilt_unpruned(selected),
         }
     }
 
-    /// Builds the state of the selected changes, which must include their ancestors.
-    pub(super) fn build_state(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<FullState, Quarantine> {
-        self.rebuilt(is_selected).map(|(_, state)| state)
-    }
-
-    /// Like [`Source::build_state`], with the source of that state.
-    pub(super) fn rebuilt(&self, is_selected: impl Fn(&ChangeHeader) -> bool) -> Result<(Self, FullState), Quarantine> {
-        let (mut source, mut state) = match self.snapshot.as_deref() {
-            Some((cut, encoded)) => {
-                let state = snapshot::decode(self.genesis, cut, encoded).ok_or(Quarantine::Apply)?;
-                (Self::from_snapshot(self.genesis, cut, encoded), state)
-            }
-            None => (Self::new(self.genesis), FullState::new(History::new(self.genesis))),
-        };
-
-        for change in self.changes.iter().filter(|change| is_selected(&change.header)) {
-            let decoded = Decoded::from_chunk(&change.chunk).map_err(|_| Quarantine::Apply)?;
+    /// Like [`Source::rebuilt`] for these of its changes, but the state keeps every value.
+    pub(super) fn rebuilt_unpruned<'a>(
+        &self,
+        changes: impl IntoIterator<Item = &'a HeldChange>,
+    ) -> Result<(Self, DocumentState), Quarantine> {
+        let (mut source, mut state) = self.restarted()?;
+        for change in changes {
+            let steps = Steps::decode(&change.chunk, &mut state.trees.pool).map_err(|_| Quarantine::Apply)?;
             // A change with invalid operations is still here only because the document has tolerated them.
-            if source.apply(&mut state, decoded) == Err(Invalid::Header) {
+            if source.apply(&mut state, change.authored(), steps) == Err(Invalid::Header) {
                 return Err(Quarantine::Apply);
             }
         }
         Ok((source, state))
     }
 
-    pub(super) fn push(&mut self, change: HeldChange) {
+    pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {
+        let ops_max = UNPRUNED_OPS_MAX + OPS_PER_VALUE_MAX * state.size_max().nodes;
+
+        // A replay, and the search for what a retry has revived, look at overwritten values.
+        let needs_history = state.unkeyed.is_some() || state.repeats.has_unchecked();
+        state.trees.pool.next().index() > ops_max.max(self.next_pruning_ops) && !needs_history
+    }
+
+    /// Drops the values that none of the `waiting` changes can name, unless too few would go.
+    fn prune(&mut self, state: &mut DocumentState, waiting: &[&ChangeHeader]) {
+        /// At most this share of the operations may be unknown to a waiting change.
+        const UNSETTLED_SHARE: u64 = 4;
+
+        let ops = u64::from(state.trees.pool.next().0);
+        let unsettled_ops = snapshot::unsettled_ops(&state.history, &self.changes, waiting);
+        if unsettled_ops.is_some_and(|unsettled| unsettled <= ops / UNSETTLED_SHARE)
+            && let Some(trees) = snapshot::pruned_trees(state, waiting)
+        {
+            state.set_trees(trees);
+            self.pruned_at = state.history.applied();
+        }
+        self.next_pruning_ops = 2 * state.trees.pool.next().index();
+    }
+
+    fn push(&mut self, change: HeldChange) {
         self.bytes += change.chunk.len();
+        self.has_legacy_changes |= change.rules == Rules::Legacy;
         if self.changes.is_empty() {
             // Many documents keep one change, and a `Vec` would reserve four.
             self.changes.reserve_exact(1);
         }
         self.changes.push(change);
+    }
+}
+
+impl HeldChange {
+    pub(super) fn authored(&self) -> Authored {
+        Authored { chunk: self.chunk.clone(), header: self.header.clone() }
     }
 }

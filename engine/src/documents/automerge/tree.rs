@@ -1,6 +1,6 @@
 //! The values of a document, overwritten ones included, as a tree of operations.
 //!
-//! A field or element holds every value that was written to it. A value is *live* until an operation overwrites it.
+//! A *slot*, which is a field or element, holds every value written to it. A value is *live* until it is overwritten.
 //! Overwriting a container also *covers* what its author had seen inside, so whatever is still uncovered in there was
 //! written concurrently.
 //!
@@ -8,7 +8,7 @@
 //! follow the same one, the greater id comes first. An insertion creates a position that holds the element's values. A
 //! move creates a *marker*: a position that only names the element (Kleppmann, "Moving Elements in List CRDTs", 2020).
 //!
-//! All mutations commute, and each costs a few lookups, apart from covering. Order is computed when reading.
+//! All mutations commute, and each costs a few lookups, apart from covering.
 //!
 //! For example, A removes the object `{"x": 1}` while B adds `"y": 2` to it. The removal covers `x`, but not `y`. That
 //! write is *stranded*, and reads list the object as a conflict.
@@ -25,482 +25,708 @@
 //! | insert an element for one retried request | one identity too, and the values inside as *twins* |
 //! | increment different counters for one retried request | one increment as a *repeat* of the other |
 //!
-//! Each change that carries out a retried request is an *attempt*. A *legacy* write comes from an earlier release. An
-//! *atom* is a scalar, or an empty map or list. A parameter `seen` tells whether the author of the change that is being
-//! applied had seen an operation.
+//! Each change that carries out a retried request is an *attempt*. A *legacy* write comes from an earlier release.
+//!
+//! # Storage
+//!
+//! One array holds an [entry] for each [serial](super::pool). That suffices for the ordinary value, which is live and
+//! alone in its slot. Side tables hold the exceptions, so a conflict costs nothing outside its own slot.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | this one | adds values and positions, and finds them |
+//! | [`sequence`] | keeps the slots of a container in order |
+//! | [`overwrites`] | overwrites, covers and increments values, and finds stranded writes |
+//! | [`digests`] | computes shapes and identities when they are needed, and pairs twins |
+//! | [`layout`] | turns the positions of lists into the elements of an array |
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod digests;
+mod entry;
+mod layout;
+mod overwrites;
+mod sequence;
+
+use std::cmp::Ordering;
+use std::ops::Deref;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::id_map::IdMap;
-use super::identity::Digest;
-use super::op::{Atom, Author, Id, OpKey, Target};
-use super::retries::Increment;
+use self::digests::Digests;
+pub(super) use self::digests::Tag;
+pub(super) use self::entry::{Datum, Flag, FlagSet, SharedEntries};
+use self::entry::{Label, Links, TreeEntry};
+pub(super) use self::layout::Layout;
+use self::layout::Moves;
+use self::overwrites::Overwrites;
+pub(super) use self::overwrites::{IncrementTally, Overwrite, Seen, Writer};
+pub(super) use self::sequence::{LivePositions, SlotIter};
+use self::sequence::{Members, Point, Sequence};
+use super::op::{Id, OpKey, Target};
+use super::pool::{Pool, Serial, Serials, Span, grow, narrow};
+use super::rows::Literal;
 use crate::documents::JSON_DEPTH_MAX;
+use crate::documents::json::{SCALAR_BYTES, Size};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tree {
-    /// The top-level maps. Each creation of the document can have its own.
-    roots: BTreeMap<Id, Fields>,
-    nodes: IdMap<Node>,
-    positions: IdMap<Position>,
-    /// The positions with [`Tag::Current`], by list and identity.
-    tagged: BTreeMap<(Id, Digest), Vec<Id>>,
-}
-
-/// The ids of all values that were written to each field of a map.
-pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
-
-/// One written value.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Node {
-    /// The field or element that holds the value. [`Tree::add`] turns an [`OpKey::After`] into the new element.
-    pub(super) target: Target,
-    pub(super) atom: Atom,
-    pub(super) overwritten_by: Vec<Writer>,
-    pub(super) is_covered: bool,
-    /// Written without a [note](super::note).
-    pub(super) is_legacy: bool,
-    /// A hash of what a container held when it was created, if that decides what it unites with.
-    pub(super) shape: Option<Digest>,
-    pub(super) tally: Option<Box<IncrementTally>>,
-    /// The same value as other attempts of one request wrote it. They are overwritten and covered together.
-    twins: Box<[Id]>,
+    /// By serial. An image stores them as [`SharedEntries`].
     #[serde(skip)]
-    children: Children,
-    #[serde(skip)]
-    depth: u8,
+    entries: Vec<TreeEntry>,
+    links: Vec<Links>,
+    sequences: Vec<Sequence>,
+    overwrites: Overwrites,
+    digests: Digests,
+    moves: Moves,
+    /// For each top-level map in ascending order, the size of its values that are not [hidden](Flag::Hidden).
+    sizes: Vec<(Serial, Size)>,
+    /// The slots that have changed since [`Tree::forget_touched`], but not those inside new containers.
+    touched: Vec<Serial>,
 }
 
-/// An operation that overwrote or incremented a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Writer {
-    pub(super) id: Id,
-    pub(super) is_legacy: bool,
+/// A tree with the pool that its serials and texts refer to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TreeRef<'a> {
+    pub(super) tree: &'a Tree,
+    pub(super) pool: &'a Pool,
 }
 
-/// The increments of a number.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct IncrementTally {
-    pub(super) sum: i64,
-    /// Each author's latest increment, unless it is covered.
-    pub(super) uncovered: BTreeMap<Author, Writer>,
-    /// The repeats by their ids, each with its amount and the counters that the other attempts have incremented. If
-    /// this counter unites with one of those, a read leaves the amount out, so that the request counts once.
-    pub(super) repeats: BTreeMap<Id, (i64, Vec<Id>)>,
+/// A [`Target`] in terms of the pool.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Address {
+    pub(super) container: Serial,
+    pub(super) key: SlotKey,
 }
 
-#[derive(Clone, Debug, Default)]
-enum Children {
-    #[default]
-    None,
-    Fields(Fields),
-    Positions(Vec<Id>),
+/// An [`OpKey`] in terms of the pool.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SlotKey {
+    Field(Span),
+    Element(Serial),
+    After(Option<Serial>),
 }
 
-/// A place in a list, created by an insertion or a move. It stays when its element is removed.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Position {
-    pub(super) list: Id,
-    pub(super) after: Option<Id>,
-    /// Insertions with one identity are one element.
-    pub(super) identity: Digest,
-    pub(super) tag: Tag,
-    /// How many of the list's initial elements precede this position, itself included. If `[a, b]` has become
-    /// `[a, x, b]`, the segments are 1, 1 and 2. A read interleaves lists that unite by sorting on this number.
-    pub(super) segment: u32,
-    /// For a marker, the insertions of the element that it moves.
-    pub(super) moves: Vec<Id>,
-    /// The later moves of a marker's element.
-    pub(super) superseded_by: Vec<Id>,
-    #[serde(skip)]
-    pub(super) values: Vec<Id>,
-}
+/// Results that reads compute once and keep. The lock is never contended; it only keeps a document `Sync`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Memo<T>(Mutex<T>);
 
-/// Whether another insertion can have a position's identity. A position that can share it is *tagged*.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Tag {
-    /// The identity is unique in this list. Only another list's insertion can share it, if the two lists unite.
-    #[default]
-    None,
-    /// A concurrent insertion with this identity is the same element.
-    Current,
-    /// A writer saw this element removed and gave its identity to a new one. If a concurrent replacement brings this
-    /// element back, it is a separate one.
-    Retired,
-}
-
-impl Position {
-    /// Insertions with equal keys are one element.
-    pub(super) fn key(&self) -> (Digest, bool) {
-        (self.identity, self.tag == Tag::Retired)
+impl Address {
+    /// Converts a target. `serial` returns [`Serial::INVALID`] for an id that it does not accept.
+    pub(super) fn from_target(target: &Target, pool: &mut Pool, serial: impl Fn(&Pool, Id) -> Serial) -> Self {
+        let key = match &target.key {
+            OpKey::Field(name) => SlotKey::Field(pool.add_text(name)),
+            OpKey::Element(position) => SlotKey::Element(serial(pool, *position)),
+            OpKey::After(position) => SlotKey::After(position.map(|position| serial(pool, position))),
+        };
+        let container = if target.container == Id::ROOT { Serial::ROOT } else { serial(pool, target.container) };
+        Self { container, key }
     }
 }
 
-impl Node {
-    pub(super) fn new(target: Target, atom: Atom, is_legacy: bool) -> Self {
-        Self {
-            target,
-            atom,
-            overwritten_by: Vec::new(),
-            is_covered: false,
-            is_legacy,
-            shape: None,
-            tally: None,
-            twins: Box::default(),
-            children: Children::None,
-            depth: 0,
-        }
-    }
-
-    /// The same value without its children.
-    pub(super) fn alone(&self) -> Self {
-        Self {
-            overwritten_by: self.overwritten_by.clone(),
-            is_covered: self.is_covered,
-            shape: self.shape,
-            tally: self.tally.clone(),
-            twins: self.twins.clone(),
-            ..Self::new(self.target.clone(), self.atom.clone(), self.is_legacy)
-        }
-    }
-
-    pub(super) fn is_live(&self) -> bool {
-        self.overwritten_by.is_empty()
-    }
-
-    pub(super) fn has_twins(&self) -> bool {
-        !self.twins.is_empty()
-    }
-
-    /// The shape of the value when it was written. `None` for a container that has none.
-    pub(super) fn first_shape(&self) -> Option<Digest> {
-        self.shape.or_else(|| (!self.atom.is_container()).then(|| Digest::scalar_shape(&self.atom)))
-    }
-
-    /// The value of an integer or counter, with its increments.
-    pub(super) fn total(&self) -> Option<i64> {
-        let (Atom::Integer(start) | Atom::Counter(start)) = self.atom else { return None };
-        Some(start.wrapping_add(self.tally.as_ref().map_or(0, |tally| tally.sum)))
-    }
-}
-
+/// Adding.
 impl Tree {
-    pub(super) fn add_root(&mut self, root: Id) {
-        self.roots.entry(root).or_default();
+    /// Makes room for all serials of the pool.
+    pub(super) fn grow(&mut self, pool: &Pool) {
+        grow(&mut self.entries, pool.next().index(), TreeEntry::default());
     }
 
-    /// Adds a value. [`OpKey::After`] also creates its position. `None` if the target does not exist.
-    pub(super) fn add(&mut self, id: Id, mut node: Node) -> Option<()> {
-        let container = node.target.container;
-        node.depth = if self.roots.contains_key(&container) { 1 } else { self.nodes.get(&container)?.depth + 1 };
-        let is_too_deep = node.atom.is_container() && usize::from(node.depth) >= JSON_DEPTH_MAX;
-        if is_too_deep || self.nodes.contains_key(&id) || self.roots.contains_key(&id) {
+    /// Adds a top-level map, unless it exists. Each creation of the document can have its own.
+    pub(super) fn add_root(&mut self, root: Serial) {
+        let entry = &mut self.entries[root.index()];
+        if *entry == TreeEntry::default() {
+            entry.datum = Datum::Map(Span::default());
+            self.sizes.insert(self.sizes.partition_point(|(other, _)| *other < root), (root, Size::default()));
+        }
+    }
+
+    /// The plain tree that goes with this merged one, if only one change has written, and has only added to `root`.
+    pub(super) fn to_plain(&self, root: Serial) -> Self {
+        let mut entries = Vec::with_capacity(self.entries.capacity());
+        entries.extend(self.entries.iter().map(TreeEntry::as_plain));
+        entries.swap(Serial::ROOT.index(), root.index());
+        for value in self.children(root) {
+            entries[value.index()].container = Serial::ROOT;
+        }
+
+        let sizes = vec![(Serial::ROOT, self.size_max(&[root]))];
+        Self { entries, links: self.links.clone(), sequences: self.sequences.clone(), sizes, ..Self::default() }
+    }
+
+    /// Adds a value. [`SlotKey::After`] also creates its position. If the address does not exist or the value is too
+    /// deep, it returns `None` and adds nothing.
+    #[inline(always)]
+    pub(super) fn add(&mut self, pool: &Pool, value: Serial, at: Address, datum: Datum, flags: FlagSet) -> Option<()> {
+        let container = at.container;
+        let parent = self.entries.get(container.index())?;
+        let depth = parent.depth + 1;
+        let is_hidden = parent.flags.has(Flag::Hidden);
+        let is_too_deep = datum.is_container() && usize::from(depth) >= JSON_DEPTH_MAX;
+        if is_too_deep || !self.is_unused(value) {
             return None;
         }
 
-        if let OpKey::After(after) = node.target.key {
-            self.add_position(id, Position { list: container, after, ..Position::default() })?;
-            node.target.key = OpKey::Element(id);
-        }
-        match &node.target.key {
-            OpKey::Field(key) => push(self.fields_mut(container)?.entry(Arc::clone(key)).or_default(), id),
-            OpKey::Element(element) => {
-                let position = self.positions.get_mut(element)?;
-                let is_marker = !position.moves.is_empty();
-                if position.list != container || is_marker {
-                    return None;
-                }
-                push(&mut position.values, id);
+        let label = match at.key {
+            SlotKey::Field(name) => self.place_field(pool, container, name, value)?,
+            SlotKey::Element(slot) if self.is_position_in(container, slot) => self.place_rewrite(pool, slot, value),
+            SlotKey::After(after) if self.marker_of(value).is_none() => {
+                self.place_position(pool, container, after, value)?
             }
-            OpKey::After(_) => return None,
-        }
-
-        node.children = match node.atom {
-            Atom::Map => Children::Fields(Fields::new()),
-            Atom::List => Children::Positions(Vec::new()),
-            Atom::Null
-            | Atom::Bool(_)
-            | Atom::Integer(_)
-            | Atom::Unsigned(_)
-            | Atom::Float(_)
-            | Atom::Text(_)
-            | Atom::Counter(_) => Children::None,
+            SlotKey::Element(_) | SlotKey::After(_) => return None,
         };
-        self.nodes.insert(id, node);
+        let entry = &mut self.entries[value.index()];
+        *entry = TreeEntry { container, label, datum, flags: flags.with(Flag::Hidden, is_hidden), depth, ..*entry };
+
+        if is_hidden {
+            self.strand_within(container);
+        } else {
+            *self.size_around(value) += own_size(at.key, datum);
+        }
+        if !flags.has(Flag::Original) {
+            self.touch(self.slot_of(value));
+        }
         Some(())
     }
 
-    /// `None` if the list or the preceding position does not exist.
-    pub(super) fn add_position(&mut self, id: Id, mut position: Position) -> Option<()> {
-        if let Some(after) = position.after {
-            let before = self.positions.get(&after).filter(|before| before.list == position.list && after < id)?;
-            position.segment = position.segment.max(before.segment);
-        }
-        let Children::Positions(positions) = &mut self.nodes.get_mut(&position.list)?.children else { return None };
-        if self.positions.contains_key(&id) {
+    /// Adds a position without a value. `None` if the list or the preceding position does not exist.
+    pub(super) fn add_position(
+        &mut self,
+        pool: &Pool,
+        position: Serial,
+        list: Serial,
+        after: Option<Serial>,
+    ) -> Option<()> {
+        if !self.is_unused(position) {
             return None;
         }
+        let label = self.place_position(pool, list, after, position)?;
+        let depth = self.entry(list).depth + 1;
+        let entry = &mut self.entries[position.index()];
+        *entry = TreeEntry { container: list, label, depth, ..*entry };
 
-        positions.push(id);
-        if position.tag == Tag::Current {
-            self.tagged.entry((position.list, position.identity)).or_default().push(id);
-        }
-        self.positions.insert(id, position);
+        self.links_mut(position).live = 0;
+        self.toggle_live(pool, position);
+        self.touch(position);
         Some(())
     }
 
-    /// Gives a new position an identity that concurrent insertions can share, and retires the `seen` ones that had it.
-    pub(super) fn tag(&mut self, id: Id, identity: Digest, seen: &impl Fn(Id) -> bool) -> Option<()> {
-        let position = self.positions.get_mut(&id)?;
-        (position.identity, position.tag) = (identity, Tag::Current);
-        let tagged = self.tagged.entry((position.list, identity)).or_default();
-        for earlier in tagged.extract_if(.., |earlier| seen(*earlier)) {
-            self.positions.get_mut(&earlier)?.tag = Tag::Retired;
+    /// Finds or creates the field for a new value.
+    #[inline(always)]
+    fn place_field(&mut self, pool: &Pool, map: Serial, name: Span, value: Serial) -> Option<Label> {
+        let Datum::Map(_) = self.entry(map).datum else { return None };
+        if self.extend_range(map, value, |tree, last| {
+            last.is_none_or(|last| pool.compare(tree.name_span(last), pool.bytes(name)).is_lt())
+        }) {
+            return Some(Label::Field(name));
         }
-        tagged.push(id);
-        Some(())
+        self.place_field_by_search(pool, map, name, value)
     }
 
-    /// Marks a value and its twins as overwritten. Returns `None` if the value does not exist.
-    pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
-        for id in self.nodes.get(&id)?.twins.clone().into_iter().chain([id]) {
-            if let Some(node) = self.nodes.get_mut(&id) {
-                push(&mut node.overwritten_by, by);
-            }
-        }
-        Some(())
-    }
-
-    /// Pairs a new element with the concurrent insertions of its identity. Each value inside it becomes the *twin* of
-    /// the corresponding value there, so that a writer that removes one removes both.
-    pub(super) fn pair_with_attempts(&mut self, id: Id) -> Option<()> {
-        // List the element and all values inside it.
-        let mut values = vec![id];
-        let mut done = 0;
-        while let Some(value) = values.get(done).copied() {
-            values.extend(self.children(value));
-            done += 1;
+    fn place_field_by_search(&mut self, pool: &Pool, map: Serial, name: Span, value: Serial) -> Option<Label> {
+        let text = pool.text(name);
+        if let Some(slot) = self.with(pool).field(map, text) {
+            return Some(self.place_rewrite(pool, slot, value));
         }
 
-        let position = self.positions.get(&id)?;
-        let attempts = self.tagged.get(&(position.list, position.identity))?.clone();
-        for attempt in attempts.into_iter().filter(|attempt| *attempt != id) {
-            // Both attempts write the same run of operations, so twins are equally far from their insertions.
-            let twin = |value: &Id| {
-                let twin = attempt.plus(value.counter.checked_sub(id.counter)?)?;
-                let (node, other) = (self.nodes.get(value)?, self.nodes.get(&twin)?);
-                (node.atom == other.atom && node.shape == other.shape).then_some((*value, twin))
-            };
-
-            // Either every value has a twin in this attempt, or none is paired.
-            let Some(pairs) = values.iter().map(twin).collect::<Option<Vec<_>>>() else { continue };
-            for (value, twin) in pairs {
-                let other = self.nodes.get_mut(&twin)?;
-                other.twins = [&other.twins[..], &[value]].concat().into();
-
-                // What has overwritten or covered the twin applies to the new value too.
-                let overwritten_by = other.overwritten_by.clone();
-                let is_covered = other.is_covered;
-                let node = self.nodes.get_mut(&value)?;
-                node.twins = [&node.twins[..], &[twin]].concat().into();
-                node.overwritten_by.extend(overwritten_by);
-                node.is_covered |= is_covered;
-            }
-        }
-        Some(())
+        let sequence = self.open(pool, map);
+        let point = self.sequences[sequence].search(|slot| self.with(pool).name(slot).cmp(text)).err()?;
+        self.sequences[sequence].insert(point, value, pool, |_, _| ());
+        Some(Label::Field(name))
     }
 
-    /// Covers the values and increments inside `id` that the author of an overwrite had `seen`, but not `id` itself.
-    pub(super) fn cover(&mut self, id: Id, seen: &impl Fn(Id) -> bool) {
-        let mut next = vec![id];
-        while let Some(inner) = next.pop() {
-            next.extend(self.children(inner).filter(|child| seen(*child)));
-            let Some(node) = self.nodes.get_mut(&inner) else { continue };
-            if let Some(tally) = &mut node.tally {
-                tally.uncovered.retain(|_, increment| !seen(increment.id));
-            }
-            if inner == id {
-                continue;
-            }
-
-            node.is_covered = true;
-            for twin in node.twins.clone() {
-                if let Some(twin) = self.nodes.get_mut(&twin) {
-                    twin.is_covered = true;
-                }
-            }
-        }
-    }
-
-    /// Adds `amount` to a number, and records `by` as an uncovered write. Returns `None` unless `id` is an integer or
-    /// counter.
-    pub(super) fn increment(&mut self, id: Id, amount: i64, by: Option<Writer>) -> Option<()> {
-        let node = self.nodes.get_mut(&id).filter(|node| node.total().is_some())?;
-        let tally = node.tally.get_or_insert_default();
-        tally.sum = tally.sum.wrapping_add(amount);
-        tally.uncovered.extend(by.map(|by| (by.id.author, by)));
-        Some(())
-    }
-
-    /// Records an increment as a repeat: another attempt of its request has incremented the counter `original`.
-    pub(super) fn repeat(&mut self, Increment { id, counter, by }: Increment, original: Id) {
-        if let Some(node) = self.nodes.get_mut(&counter) {
-            let tally = node.tally.get_or_insert_default();
-            let (_, originals) = tally.repeats.entry(id).or_insert((by, Vec::new()));
-            originals.push(original);
-        }
-    }
-
-    pub(super) fn node(&self, id: Id) -> Option<&Node> {
-        self.nodes.get(&id)
-    }
-
-    pub(super) fn position(&self, id: Id) -> Option<&Position> {
-        self.positions.get(&id)
-    }
-
-    pub(super) fn position_mut(&mut self, id: Id) -> Option<&mut Position> {
-        self.positions.get_mut(&id)
-    }
-
-    pub(super) fn set_shape(&mut self, id: Id, shape: Digest) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.shape = Some(shape);
-        }
-    }
-
-    /// The values of each field of a map.
-    pub(super) fn fields(&self, map: Id) -> impl Iterator<Item = (&Arc<str>, &Vec<Id>)> {
-        self.fields_of(map).into_iter().flatten()
-    }
-
-    /// All values of a field or element.
-    pub(super) fn values(&self, Target { container, key }: &Target) -> &[Id] {
-        let values = match key {
-            OpKey::Field(key) => self.fields_of(*container).and_then(|fields| fields.get(key)),
-            OpKey::Element(element) => self.positions.get(element).map(|position| &position.values),
-            OpKey::After(_) => None,
+    /// Inserts a live position into its list.
+    #[inline(always)]
+    fn place_position(&mut self, pool: &Pool, list: Serial, after: Option<Serial>, position: Serial) -> Option<Label> {
+        let Datum::List(_) = self.datum(list) else { return None };
+        let after = match after {
+            Some(after) => Some(self.position_of(after).filter(|after| self.container(*after) == list)?),
+            None => None,
         };
-        values.map_or(&[], Vec::as_slice)
+        let segment = after.map_or(0, |after| self.segment(after));
+        let label = Label::Position { after: after.unwrap_or(Serial::ROOT), segment };
+        if self.extend_range(list, position, |_, last| last == after) {
+            return Some(label);
+        }
+        self.insert_position(pool, list, after, position).map(|()| label)
     }
 
-    /// The positions of a list in the order of their application.
-    pub(super) fn positions(&self, list: Id) -> &[Id] {
-        match self.nodes.get(&list).map(|node| &node.children) {
-            Some(Children::Positions(positions)) => positions,
-            Some(Children::Fields(_) | Children::None) | None => &[],
+    fn insert_position(&mut self, pool: &Pool, list: Serial, after: Option<Serial>, position: Serial) -> Option<()> {
+        let id = pool.id(position);
+        if after.is_some_and(|after| pool.id(after) >= id) {
+            return None;
+        }
+        let sequence = self.open(pool, list);
+        let after = after.map(|after| self.locate(sequence, after));
+        let point = self.sequences[sequence].insertion_point(after, id, pool);
+
+        let Self { entries, links, sequences, .. } = self;
+        sequences[sequence].insert(point, position, pool, |slot, block| set_block(entries, links, slot, block));
+        Some(())
+    }
+
+    /// Makes a new value the latest of an existing slot.
+    fn place_rewrite(&mut self, pool: &Pool, slot: Serial, value: Serial) -> Label {
+        let links = self.links_mut(slot);
+        let previous = std::mem::replace(&mut links.latest, value);
+        links.live += 1;
+
+        if links.live == 1 {
+            self.toggle_live(pool, slot);
+        } else {
+            self.contest(self.container(slot));
+        }
+        Label::Rewrite { slot, previous }
+    }
+
+    /// Appends a slot to a container that is still a range, if it has the next serial and `follows` the last slot.
+    /// A creation adds all its values this way.
+    #[inline(always)]
+    fn extend_range(
+        &mut self,
+        container: Serial,
+        slot: Serial,
+        follows: impl Fn(&Self, Option<Serial>) -> bool,
+    ) -> bool {
+        let Members::Range(Span { start, len }) = self.members(container) else { return false };
+        let last = len.checked_sub(1).map(|offset| Serial(start + offset));
+        let fits = last.is_none_or(|last| last.0 + 1 == slot.0) && follows(self, last);
+        if fits {
+            self.set_members(container, Span { start: slot.0 - len, len: len + 1 });
+        }
+        fits
+    }
+
+    /// Gives a container a sequence, unless it has one. Returns its index.
+    fn open(&mut self, pool: &Pool, container: Serial) -> usize {
+        let datum = self.entry(container).datum;
+        let (Datum::Map(slots) | Datum::List(slots)) = datum else { unreachable!("only a container has slots") };
+        if self.has(container, Flag::Opened) {
+            return slots.start as usize;
+        }
+
+        let sequence = Sequence::from_range(slots, pool);
+        if let Datum::List(_) = datum {
+            for block in sequence.blocks() {
+                block.slots.iter().for_each(|slot| set_block(&mut self.entries, &mut self.links, *slot, block.number));
+            }
+        }
+
+        let index = self.sequences.len();
+        self.sequences.push(sequence);
+        self.set_members(container, Span { start: narrow(index), len: 0 });
+        self.set(container, Flag::Opened);
+        index
+    }
+
+    #[inline(always)]
+    fn set_members(&mut self, container: Serial, members: Span) {
+        if let Datum::Map(slots) | Datum::List(slots) = &mut self.entries[container.index()].datum {
+            *slots = members;
         }
     }
 
-    /// The positions of a list in list order, those of removed elements included.
-    pub(super) fn sequence(&self, list: Id) -> Vec<(Id, &Position)> {
-        let mut positions: Vec<(Id, &Position)> =
-            self.positions(list).iter().filter_map(|id| Some((*id, self.positions.get(id)?))).collect();
-        // A list that was only appended to is in order already.
-        if positions.is_sorted_by(|(id, _), (_, next)| next.after == Some(*id)) {
-            return positions;
+    /// Call it when a slot gains its first live value, or loses its last.
+    fn toggle_live(&mut self, pool: &Pool, slot: Serial) {
+        if self.is_position(slot) {
+            let sequence = self.open(pool, self.container(slot));
+            let point = self.locate(sequence, slot);
+            self.sequences[sequence].toggle_live(point);
         }
+    }
 
-        // Walk the tree depth first. The stack yields the follower with the greatest id first.
-        positions.sort_by_key(|(id, position)| (position.after, *id));
-        let followers = |after: Option<Id>| {
-            let first = positions.partition_point(|(_, position)| position.after < after);
-            positions.get(first..).unwrap_or_default().iter().take_while(move |(_, position)| position.after == after)
+    fn locate(&self, sequence: usize, position: Serial) -> Point {
+        self.sequences[sequence].locate(self.links(position).block, position)
+    }
+
+    /// Sets [`Flag::Contested`] on a container and those around it.
+    fn contest(&mut self, mut container: Serial) {
+        while !self.has(container, Flag::Contested) {
+            self.set(container, Flag::Contested);
+            let Some(outer) = self.parent(container) else { return };
+            container = outer;
+        }
+    }
+
+    fn touch(&mut self, slot: Serial) {
+        if self.touched.last() != Some(&slot) {
+            self.touched.push(slot);
+        }
+        if self.is_position(slot) {
+            self.moves.forget_layouts_of(self.container(slot));
+        }
+    }
+
+    pub(super) fn forget_touched(&mut self) {
+        self.touched.clear();
+    }
+
+    pub(super) fn set_segment(&mut self, position: Serial, number: u32) {
+        if let Label::Position { segment, .. } = &mut self.entries[position.index()].label {
+            *segment = number;
+        }
+    }
+
+    #[inline]
+    pub(super) fn set(&mut self, serial: Serial, flag: Flag) {
+        let flags = &mut self.entries[serial.index()].flags;
+        *flags = flags.with(flag, true);
+    }
+
+    /// The size of the top-level map that holds a value.
+    #[inline(always)]
+    fn size_around(&mut self, value: Serial) -> &mut Size {
+        let root = if self.sizes.len() > 1 { self.ancestors(value).last() } else { None };
+        let index = root.map_or(0, |root| self.sizes.partition_point(|(other, _)| *other < root));
+        &mut self.sizes[index].1
+    }
+
+    fn links_mut(&mut self, serial: Serial) -> &mut Links {
+        links_mut(&mut self.entries, &mut self.links, serial)
+    }
+}
+
+/// Finding. Only [`Tree::datum`], [`Tree::is_value`] and [`Tree::position_of`] accept a serial that the tree may lack.
+impl Tree {
+    pub(super) const fn with<'a>(&'a self, pool: &'a Pool) -> TreeRef<'a> {
+        TreeRef { tree: self, pool }
+    }
+
+    #[inline]
+    pub(super) fn datum(&self, value: Serial) -> Datum {
+        self.entries.get(value.index()).map_or(Datum::Absent, |entry| entry.datum)
+    }
+
+    /// Whether the operation has written a value into this tree. A top-level map is none.
+    #[inline]
+    pub(super) fn is_value(&self, serial: Serial) -> bool {
+        self.entries.get(serial.index()).is_some_and(|entry| !matches!(entry.datum, Datum::Absent) && entry.depth > 0)
+    }
+
+    /// The position that an operation has created, by an insertion or a move.
+    #[inline]
+    pub(super) fn position_of(&self, operation: Serial) -> Option<Serial> {
+        let is_position = matches!(self.entries.get(operation.index())?.label, Label::Position { .. });
+        if is_position { Some(operation) } else { self.marker_of(operation) }
+    }
+
+    #[inline]
+    pub(super) fn is_position(&self, slot: Serial) -> bool {
+        matches!(self.entry(slot).label, Label::Position { .. })
+    }
+
+    #[inline]
+    pub(super) fn has(&self, serial: Serial, flag: Flag) -> bool {
+        self.entry(serial).flags.has(flag)
+    }
+
+    /// The container of a value or slot.
+    #[inline]
+    pub(super) fn container(&self, serial: Serial) -> Serial {
+        self.entry(serial).container
+    }
+
+    /// Like [`Tree::container`], but `None` for a top-level map.
+    pub(super) fn parent(&self, value: Serial) -> Option<Serial> {
+        (self.entry(value).depth > 0).then(|| self.container(value))
+    }
+
+    /// The containers around a value or slot, the innermost first.
+    pub(super) fn ancestors(&self, serial: Serial) -> impl Iterator<Item = Serial> {
+        std::iter::successors(self.parent(serial), |container| self.parent(*container))
+    }
+
+    #[inline]
+    pub(super) fn slot_of(&self, value: Serial) -> Serial {
+        if let Label::Rewrite { slot, .. } = self.entry(value).label { slot } else { value }
+    }
+
+    /// The field or element that holds a value.
+    pub(super) fn address(&self, value: Serial) -> Address {
+        let slot = self.slot_of(value);
+        let key =
+            if let Label::Field(name) = self.entry(slot).label { SlotKey::Field(name) } else { SlotKey::Element(slot) };
+        Address { container: self.container(slot), key }
+    }
+
+    /// The position that the author of this one saw before it.
+    pub(super) fn follows(&self, position: Serial) -> Option<Serial> {
+        let Label::Position { after, .. } = self.entry(position).label else { return None };
+        (after != Serial::ROOT).then_some(after)
+    }
+
+    #[inline]
+    pub(super) fn segment(&self, position: Serial) -> u32 {
+        if let Label::Position { segment, .. } = self.entry(position).label { segment } else { 0 }
+    }
+
+    /// The slots of a container in key order or list order, those without a live value included. A scalar has none.
+    #[inline]
+    pub(super) fn slots(&self, container: Serial) -> SlotIter<'_> {
+        self.members(container).iter()
+    }
+
+    #[inline]
+    pub(super) fn slot_count(&self, container: Serial) -> u32 {
+        self.members(container).len()
+    }
+
+    /// Like [`Tree::slots`], but only those with a live value.
+    #[inline]
+    pub(super) fn live_slots(&self, container: Serial) -> impl Iterator<Item = Serial> {
+        self.slots(container).filter(|slot| self.has_live_value(*slot))
+    }
+
+    pub(super) fn live_positions(&self, list: Serial) -> LivePositions<'_> {
+        LivePositions::new(self.members(list))
+    }
+
+    /// The index of a position among the live ones of its list, if it is live.
+    pub(super) fn live_index(&self, position: Serial) -> Option<usize> {
+        let index = || self.live_positions(self.container(position)).index_of(self.links(position).block, position);
+        self.has_live_value(position).then(index)
+    }
+
+    /// Whether a list is known to have the same live positions in another tree. It compares 64 at a time.
+    pub(super) fn has_same_positions(&self, list: Serial, other: &Self) -> bool {
+        self.members(list) == other.members(list)
+    }
+
+    /// All values of a slot, the last to arrive first.
+    #[inline]
+    pub(super) fn values(&self, slot: Serial) -> impl Iterator<Item = Serial> {
+        let previous = |value: &Serial| {
+            if let Label::Rewrite { previous, .. } = self.entry(*value).label { Some(previous) } else { None }
         };
-        let mut order = Vec::with_capacity(positions.len());
-        let mut next: Vec<_> = followers(None).collect();
-        while let Some((id, position)) = next.pop() {
-            order.push((*id, *position));
-            next.extend(followers(Some(*id)));
+        std::iter::successors(Some(self.links(slot).latest), previous).filter(|value| self.is_value(*value))
+    }
+
+    /// The live values of a slot. The search ends at the last one, so it rarely passes an overwritten value.
+    #[inline]
+    pub(super) fn live_values(&self, slot: Serial) -> impl Iterator<Item = Serial> {
+        self.values(slot).filter(|value| self.is_live(*value)).take(self.links(slot).live as usize)
+    }
+
+    #[inline(always)]
+    pub(super) fn has_live_value(&self, slot: Serial) -> bool {
+        self.links(slot).live > 0
+    }
+
+    /// The live value of a slot that has exactly one.
+    #[inline(always)]
+    pub(super) fn sole_value(&self, slot: Serial) -> Option<Serial> {
+        if self.entry(slot).links == 0 {
+            return Some(slot);
         }
-        order
+        self.sole_rewritten_value(slot)
+    }
+
+    fn sole_rewritten_value(&self, slot: Serial) -> Option<Serial> {
+        if self.links(slot).live == 1 { self.live_values(slot).next() } else { None }
+    }
+
+    #[inline]
+    pub(super) fn is_live(&self, value: Serial) -> bool {
+        self.links(value).overwrite == 0
     }
 
     /// All values directly inside a container.
-    pub(super) fn children(&self, container: Id) -> impl Iterator<Item = Id> {
-        let elements = self.positions(container).iter().filter_map(|id| self.positions.get(id));
-        let fields = self.fields(container).flat_map(|(_, values)| values);
-        fields.chain(elements.flat_map(|position| &position.values)).copied()
+    pub(super) fn children(&self, container: Serial) -> impl Iterator<Item = Serial> {
+        self.slots(container).flat_map(|slot| self.values(slot))
     }
 
-    /// The greatest id of an uncovered write inside `id`. Legacy writes count only if `counts_legacy`.
-    ///
-    /// A write is `hidden`, and never counts, if a later creation of the document has seen it.
-    pub(super) fn uncovered_in(&self, id: Id, counts_legacy: bool, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
-        let counts = |by: &Writer| (counts_legacy || !by.is_legacy) && !hidden(by.id);
-        let tally = self.nodes.get(&id)?.tally.iter().flat_map(|tally| tally.uncovered.values());
-        let increments = tally.filter(|by| counts(by)).map(|by| by.id);
-        let inner = self.children(id).filter_map(|child| self.uncovered_at(child, counts_legacy, hidden));
-        increments.chain(inner).max()
+    pub(super) fn touched(&self) -> &[Serial] {
+        &self.touched
     }
 
-    /// Like [`Tree::uncovered_in`], but counts the value itself too.
-    pub(super) fn uncovered_at(&self, id: Id, counts_legacy: bool, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
-        let node = self.nodes.get(&id)?;
-        if !node.is_live() {
-            return self.stranded_in(id, hidden);
+    /// No read of these top-level maps shows more than this. It includes the losers of conflicts.
+    pub(super) fn size_max(&self, roots: &[Serial]) -> Size {
+        let mut total = Size::default();
+        for index in roots.iter().filter_map(|root| self.sizes.binary_search_by_key(root, |(root, _)| *root).ok()) {
+            total += self.sizes[index].1;
         }
-        let counts = !node.is_covered && (counts_legacy || !node.is_legacy) && !hidden(id);
-        self.uncovered_in(id, counts_legacy, hidden).or(counts.then_some(id))
+        total
     }
 
-    /// The greatest id of a stranded write inside the overwritten value `id`: one that no overwrite has seen.
-    pub(super) fn stranded_in(&self, id: Id, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
-        let node = self.nodes.get(&id)?;
-
-        // A value that is written only to be listed as a conflict (`OpRole::Loses`) overwrites itself.
-        let was_written_as_loser = matches!(node.overwritten_by[..], [by] if by.id == id);
-        if was_written_as_loser && !node.is_covered && !hidden(id) {
-            return Some(id);
-        }
-
-        let can_hold_writes = node.atom.is_container() || node.tally.is_some();
-        if !can_hold_writes {
-            return None;
-        }
-
-        // An earlier release trims a legacy write away if all overwrites are legacy too. Such a write must not count
-        // here either, or the result would depend on which release has trimmed.
-        let counts_legacy = node.overwritten_by.iter().any(|by| !by.is_legacy);
-        self.uncovered_in(id, counts_legacy, hidden)
-    }
-
-    /// The number of values, overwritten ones included.
-    pub(super) const fn len(&self) -> usize {
-        self.nodes.len()
-    }
-
-    /// Approximate heap bytes, without text.
+    /// Approximate heap bytes.
     pub(super) fn weight(&self) -> usize {
-        const NODE_BYTES: usize = 360;
-        const POSITION_BYTES: usize = 280;
-        self.nodes.len() * NODE_BYTES + self.positions.len() * POSITION_BYTES
+        const SEQUENCE_BYTES: usize = 160;
+        let arrays = self.entries.capacity() * size_of::<TreeEntry>()
+            + self.links.capacity() * (size_of::<Links>() + size_of::<Serial>())
+            + self.touched.capacity() * size_of::<Serial>();
+        let side_tables = self.overwrites.weight() + self.digests.weight() + self.moves.weight();
+        arrays + self.sequences.len() * SEQUENCE_BYTES + side_tables
     }
 
-    fn fields_of(&self, map: Id) -> Option<&Fields> {
-        match self.nodes.get(&map).map(|node| &node.children) {
-            Some(Children::Fields(fields)) => Some(fields),
-            Some(Children::Positions(_) | Children::None) => None,
-            None => self.roots.get(&map),
+    #[inline(always)]
+    fn entry(&self, serial: Serial) -> &TreeEntry {
+        &self.entries[serial.index()]
+    }
+
+    #[inline(always)]
+    fn is_unused(&self, serial: Serial) -> bool {
+        matches!(self.entries.get(serial.index()), Some(TreeEntry { label: Label::None, datum: Datum::Absent, .. }))
+    }
+
+    /// Whether an insertion has created this position in the list. A marker has a serial of its own, so no operation
+    /// can name it as an element.
+    fn is_position_in(&self, list: Serial, position: Serial) -> bool {
+        self.position_of(position) == Some(position) && self.container(position) == list
+    }
+
+    #[inline(always)]
+    fn links(&self, serial: Serial) -> Links {
+        self.entry(serial).links.checked_sub(1).map_or(untouched(serial), |index| self.links[index as usize])
+    }
+
+    #[inline(always)]
+    fn members(&self, container: Serial) -> Members<'_> {
+        let entry = self.entry(container);
+        let (Datum::Map(slots) | Datum::List(slots)) = entry.datum else { return Members::Range(Span::default()) };
+        if entry.flags.has(Flag::Opened) {
+            Members::Opened(&self.sequences[slots.start as usize])
+        } else {
+            Members::Range(slots)
         }
     }
 
-    fn fields_mut(&mut self, map: Id) -> Option<&mut Fields> {
-        match self.nodes.get_mut(&map).map(|node| &mut node.children) {
-            Some(Children::Fields(fields)) => Some(fields),
-            Some(Children::Positions(_) | Children::None) => None,
-            None => self.roots.get_mut(&map),
+    #[inline(always)]
+    fn name_span(&self, slot: Serial) -> Span {
+        if let Label::Field(name) = self.entry(slot).label { name } else { Span::default() }
+    }
+}
+
+impl<'a> TreeRef<'a> {
+    pub(super) fn id(self, serial: Serial) -> Id {
+        self.pool.id(serial)
+    }
+
+    /// The value that the operation has written into this tree.
+    pub(super) fn find(self, id: Id) -> Option<Serial> {
+        self.pool.serial(id).filter(|serial| self.is_value(*serial))
+    }
+
+    /// The value as it was written, without its increments.
+    #[inline(always)]
+    pub(super) fn literal(self, value: Serial) -> Literal<'a> {
+        self.datum(value).literal(self.pool)
+    }
+
+    /// The name of a field. It is empty for a position.
+    #[inline(always)]
+    pub(super) fn name(self, slot: Serial) -> &'a str {
+        self.pool.text(self.name_span(slot))
+    }
+
+    /// The slot of a field. `None` also if `map` is no map.
+    pub(super) fn field(self, map: Serial, name: &str) -> Option<Serial> {
+        let Datum::Map(_) = self.datum(map) else { return None };
+        let compare = |slot: Serial| self.pool.compare(self.name_span(slot), name.as_bytes());
+        let mut range = match self.members(map) {
+            Members::Range(slots) => slots.start..slots.start + slots.len,
+            Members::Opened(sequence) => return sequence.search(compare).ok(),
+        };
+
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            match compare(Serial(middle)) {
+                Ordering::Less => range.start = middle + 1,
+                Ordering::Greater => range.end = middle,
+                Ordering::Equal => return Some(Serial(middle)),
+            }
+        }
+        None
+    }
+
+    /// The slots that a field has in these maps.
+    pub(super) fn fields(self, maps: &[Serial], name: &str) -> Serials {
+        maps.iter().filter_map(|map| self.field(*map, name)).collect()
+    }
+
+    /// The live values of these slots, the greatest id first.
+    pub(super) fn live_descending(self, slots: &[Serial]) -> Serials {
+        let mut live = Serials::new();
+        for slot in slots {
+            self.live_values(*slot).for_each(|value| live.push(value));
+        }
+        self.sort_descending(&mut live);
+        live
+    }
+
+    pub(super) fn sort_descending(self, values: &mut [Serial]) {
+        values.sort_unstable_by_key(|value| std::cmp::Reverse(self.id(*value)));
+    }
+
+    /// Like [`Tree::address`], as an operation names it.
+    pub(super) fn target(self, value: Serial) -> Target {
+        let slot = self.slot_of(value);
+        let key =
+            if self.is_position(slot) { OpKey::Element(self.id(slot)) } else { OpKey::Field(self.name(slot).into()) };
+        Target { container: self.id(self.container(slot)), key }
+    }
+
+    /// Whether the tree has this value at the address.
+    pub(super) fn is_at(self, value: Serial, at: Address) -> bool {
+        if !self.is_value(value) || self.container(value) != at.container {
+            return false;
+        }
+        match (self.address(value).key, at.key) {
+            (SlotKey::Field(name), SlotKey::Field(other)) => self.pool.text(name) == self.pool.text(other),
+            (SlotKey::Element(position), SlotKey::Element(other)) => position == other,
+            (_, _) => false,
         }
     }
 }
 
-/// Most of these lists hold one item, and a `Vec` would reserve four.
-fn push<T>(list: &mut Vec<T>, item: T) {
-    if list.is_empty() {
-        list.reserve_exact(1);
+impl Deref for TreeRef<'_> {
+    type Target = Tree;
+
+    fn deref(&self) -> &Tree {
+        self.tree
     }
-    list.push(item);
+}
+
+impl<T> Memo<T> {
+    /// A panic leaves no half-written result, so poisoning means nothing.
+    fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get_mut(&mut self) -> &mut T {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Clone> Clone for Memo<T> {
+    fn clone(&self) -> Self {
+        Self(Mutex::new(self.lock().clone()))
+    }
+}
+
+/// What a value adds to the document, without its contents.
+#[inline(always)]
+const fn own_size(key: SlotKey, datum: Datum) -> Size {
+    let name_bytes = if let SlotKey::Field(name) = key { name.len } else { 0 };
+    let scalar_bytes = if datum.is_container() { 0 } else { SCALAR_BYTES };
+    let value_bytes = if let Datum::Text(text) = datum { text.len as usize } else { scalar_bytes };
+    Size { nodes: 1, bytes: name_bytes as usize + value_bytes }
+}
+
+/// The links of an entry that stores none.
+const fn untouched(serial: Serial) -> Links {
+    Links { latest: serial, live: 1, block: 0, overwrite: 0 }
+}
+
+fn links_mut<'a>(entries: &mut [TreeEntry], links: &'a mut Vec<Links>, serial: Serial) -> &'a mut Links {
+    let entry = &mut entries[serial.index()];
+    if entry.links == 0 {
+        links.push(untouched(serial));
+        entry.links = narrow(links.len());
+    }
+    &mut links[entry.links as usize - 1]
+}
+
+/// No position ever moves into block 0, so those of a short list need no links.
+fn set_block(entries: &mut [TreeEntry], links: &mut Vec<Links>, position: Serial, block: u32) {
+    if block > 0 {
+        links_mut(entries, links, position).block = block;
+    }
 }

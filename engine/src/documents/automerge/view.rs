@@ -1,333 +1,350 @@
-//! A document as JSON that remembers where each part is stored.
+//! A document as JSON that remembers where each part is stored, and holds only the parts that were asked for.
 //!
-//! [`read`](super::read) builds a view, [`edit`](super::edit) changes it, and [`write`](super::write) turns the changed
-//! view into operations.
+//! [`edit`](super::edit) changes a view, and [`write`](super::write) turns the changed view into operations. A new view
+//! is *closed*: it only refers to the tree. Asking for a field or element *opens* that one. An edit of
+//! `/items/7/price` thus opens three values, however large the document is, and whatever conflicts it has elsewhere.
 //!
-//! Each value is an [`Item`] with the ids of the operations that wrote it. Its *rivals* are the concurrent values that
-//! reads list as conflicts. If A sets a field to 1 and B concurrently to 2, one value is the item and the other its
-//! rival.
+//! Each open value is an [`Item`] with the serials of the operations that wrote it. It can have several: if A and B
+//! both create an object in one field, the two read as their union. Its *rivals* are what reads list as conflicts:
 //!
-//! One item can have several ids: if A and B both create an object in one field, the two read as their union.
-//!
-//! An array is stored as a list of *positions*. Each insertion adds one, and so does each move, whose position is a
-//! *marker*. Insertions with the same *identity* hash are one element. So if A and B both PUT `[x]` over `[]`, and A
-//! then moves `x`, that element has two insertions and a marker. It is shown at only one of these positions.
+//! - Concurrent values that have lost. If A sets a field to 1 and B to 2, one is the item and the other its rival.
+//! - *Stranded* values. If A deletes an object while B sets a field in it, the object stays deleted, and is a rival.
+//! - Writes to a deleted document that its new creation had not seen. Each creation is a *life* of the document.
 //!
 //! "The edit" below is the client's edit that is being applied to the view. For a mere read, there is none.
 
+mod array;
+mod conflicts;
+
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+pub(super) use self::array::{Array, Element, ElementOrigin, Piece, StoredElement};
 use super::identity::Digest;
-use super::op::{Atom, Id};
-use crate::documents::json::pointer_push;
-use crate::documents::{Conflict, ConflictValue};
+use super::op::Id;
+use super::pool::{Serial, Serials};
+use super::read::{self, Equality, Shown};
+use super::rows::Literal;
+use super::state::{DocumentState, ReplacedLife};
+use super::tree::{Flag, TreeRef};
+use crate::documents::json::Size;
 
 /// The value of a field or element.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
-    pub(super) content: Content,
-    /// The ids of the operations whose values read as this one, the greatest first. Empty if the edit wrote it.
-    pub(super) stored: Vec<Id>,
-    pub(super) rivals: Vec<Rival>,
+pub(super) struct Item<'a> {
+    reader: ViewReader<'a>,
+    pub(super) content: Content<'a>,
+    /// The values that read as this one, the greatest id first. Empty if the edit wrote it.
+    pub(super) stored: Serials,
+    pub(super) rivals: Vec<Rival<'a>>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Content {
-    /// [`Atom::Counter`] holds the total.
-    Scalar(Atom),
-    /// A stored number that the edit adds to.
+pub(super) enum Content<'a> {
+    /// A scalar or closed container, as the tree has it.
+    Stored,
+    /// A scalar or closed container that the edit writes.
+    New(Cow<'a, Value>),
+    /// A counter that the edit creates.
+    NewCounter(i64),
+    /// A number that the edit adds to.
     Incremented {
         from: i64,
         by: i64,
     },
-    Object(Object),
-    Array(Array),
+    Object(Box<Object<'a>>),
+    Array(Box<Array<'a>>),
 }
 
+#[derive(Clone, Debug)]
+pub(super) struct Object<'a> {
+    reader: ViewReader<'a>,
+    /// The stored maps that hold its closed fields.
+    pub(super) maps: Serials,
+    /// For the top-level object, the lives whose writes can be its rivals.
+    replaced_lives: &'a [ReplacedLife],
+    pub(super) open_fields: BTreeMap<Arc<str>, Field<'a>>,
+}
+
+/// An open field, which need not exist.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Object {
-    pub(super) fields: BTreeMap<Arc<str>, Item>,
-    /// The rivals of fields that no longer exist.
-    pub(super) removed: BTreeMap<Arc<str>, Vec<Rival>>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Array {
-    pub(super) elements: Vec<Element>,
-    /// The rivals of elements that no longer exist.
-    pub(super) removed: Vec<Rival>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Element {
-    pub(super) item: Item,
-    pub(super) origin: ElementOrigin,
-}
-
-/// How an element got into its array. For a new one, this decides whether a concurrent insertion merges with it.
-#[derive(Clone, Debug)]
-pub(super) enum ElementOrigin {
-    Stored(Box<StoredElement>),
-    /// Inserted by the edit, as an element that equals no other.
-    Added,
-    /// Inserted by a PUT or merge patch. An equal insertion after the same element is the same element.
-    Differed,
-    /// Inserted by an edit with an idempotency key, or moved here. The digest names that request or the moved value,
-    /// and insertions with equal digests are the same element.
-    Given(Digest),
-}
-
-/// Where a stored element is.
-#[derive(Clone, Debug)]
-pub(super) struct StoredElement {
-    pub(super) identity: Digest,
-    /// The id of the position that shows the element, and the id of its list.
-    pub(super) position: (Id, Id),
-    /// The insertions with live values. The first one belongs to `position`.
-    pub(super) insertions: Vec<Id>,
-    /// The markers that no later move has superseded.
-    pub(super) markers: Vec<Id>,
-    /// The `stored` ids of its item before the edit.
-    pub(super) values: Vec<Id>,
-    /// Whether the edit has moved the element within its array.
-    pub(super) is_moved: bool,
+pub(super) struct Field<'a> {
+    pub(super) item: Option<Box<Item<'a>>>,
+    /// The rivals of a field that no longer exists.
+    pub(super) removed: Vec<Rival<'a>>,
 }
 
 /// A write that is neither shown nor overwritten.
 #[derive(Clone, Debug)]
-pub(super) struct Rival {
-    pub(super) item: Item,
+pub(super) struct Rival<'a> {
+    pub(super) item: Item<'a>,
     pub(super) written_by: Id,
     /// The operation that concurrently removed the value into which this write went. `None` if the write has lost
     /// against another value instead.
     pub(super) removed_by: Option<Id>,
-    /// Whether it holds a write that was unknown to every author who overwrote it or its containers. Writes of earlier
-    /// releases do not count. Inside another rival, only such a rival is listed.
-    pub(super) is_current: bool,
     /// Whether it had the same JSON as the shown value before the edit.
     pub(super) was_equal: bool,
 }
 
-impl Item {
-    /// A value that the edit writes.
-    pub(super) fn new(value: &Value) -> Self {
-        Self::of(match value {
-            Value::Object(fields) => Content::Object(Object {
-                fields: fields.iter().map(|(key, value)| (key.as_str().into(), Self::new(value))).collect(),
-                removed: BTreeMap::new(),
-            }),
-            Value::Array(elements) => Content::Array(Array {
-                elements: elements
-                    .iter()
-                    .map(|value| Element { item: Self::new(value), origin: ElementOrigin::Added })
-                    .collect(),
-                removed: Vec::new(),
-            }),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                Content::Scalar(Atom::from_json(value))
-            }
-        })
+/// The present JSON of a field or element, for a comparison that does not open it.
+pub(super) enum Peek<'a> {
+    Stored(Shown<'a>),
+    Edited(Value),
+}
+
+/// Reads the slots of a state as items.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ViewReader<'a> {
+    pub(super) state: &'a DocumentState,
+    /// The life that the values belong to, if a later creation has replaced it.
+    life: Option<&'a ReplacedLife>,
+}
+
+impl<'a> ViewReader<'a> {
+    pub(super) const fn new(state: &'a DocumentState) -> Self {
+        Self { state, life: None }
     }
 
-    pub(super) const fn of(content: Content) -> Self {
-        Self { content, stored: Vec::new(), rivals: Vec::new() }
+    /// The closed view of the document.
+    pub(super) fn document(self) -> Object<'a> {
+        Object { replaced_lives: &self.state.roots.replaced, ..self.object(&self.state.roots.shown) }
+    }
+
+    /// The union of these stored maps. Without any, it is a new, empty object.
+    pub(super) fn object(self, maps: &[Serial]) -> Object<'a> {
+        Object { reader: self, maps: Serials::from_slice(maps), replaced_lives: &[], open_fields: BTreeMap::new() }
+    }
+
+    /// A value that the edit writes.
+    pub(super) fn new_item(self, content: Content<'a>) -> Item<'a> {
+        Item { reader: self, content, stored: Serials::new(), rivals: Vec::new() }
+    }
+
+    const fn tree(self) -> TreeRef<'a> {
+        self.state.trees.merged()
+    }
+
+    fn stored_item(self, stored: Serials) -> Item<'a> {
+        Item { stored, ..self.new_item(Content::Stored) }
+    }
+
+    /// Reads the slots of one field or element as the winner with its rivals. `None` if no value is live.
+    fn winner(self, slots: &[Serial]) -> Option<Item<'a>> {
+        let tree = self.tree();
+        let mut groups = read::groups(tree, &tree.live_descending(slots)).into_iter();
+        let mut item = self.stored_item(groups.next()?);
+
+        let losers = groups.map(|group| self.rival(&group, tree.id(group[0]), None));
+        for rival in losers.chain(self.stranded(slots)) {
+            let was_equal = rival.item.as_stored().reads_like(&item.as_stored());
+            item.rivals.push(Rival { was_equal, ..rival });
+        }
+        Some(item)
+    }
+
+    /// The stranded values of one field or element, the greatest id first.
+    fn stranded(self, slots: &[Serial]) -> Vec<Rival<'a>> {
+        let tree = self.tree();
+        let mut rivals = Vec::new();
+        for value in
+            slots.iter().filter(|slot| tree.has(**slot, Flag::HoldsStranded)).flat_map(|slot| tree.values(*slot))
+        {
+            if let Some(written_by) = tree.stranded_in(value, &|id| self.is_seen_by_recreation(id)) {
+                rivals.push(self.rival(&[value], written_by, tree.removers(value).max()));
+            }
+        }
+        rivals.sort_by_key(|rival| std::cmp::Reverse(rival.item.id()));
+        rivals
+    }
+
+    /// The values of a replaced life's field that hold a write which the new creation had not seen.
+    fn unseen_in(self, life: &'a ReplacedLife, name: &str) -> Vec<Rival<'a>> {
+        let reader = Self { life: Some(life), ..self };
+        let tree = self.tree();
+        let mut values: Vec<Serial> =
+            tree.field(life.root, name).into_iter().flat_map(|slot| tree.values(slot)).collect();
+        tree.sort_descending(&mut values);
+
+        let counts_legacy = true;
+        let rivals = values.into_iter().filter_map(|value| {
+            let written_by = tree.uncovered_at(value, counts_legacy, &|id| reader.is_seen_by_recreation(id))?;
+            Some(reader.rival(&[value], written_by, life.recreations.last().map(|latest| latest.root)))
+        });
+        rivals.collect()
+    }
+
+    fn rival(self, group: &[Serial], written_by: Id, removed_by: Option<Id>) -> Rival<'a> {
+        Rival { item: self.stored_item(Serials::from_slice(group)), written_by, removed_by, was_equal: false }
+    }
+
+    /// Such a write counts as covered.
+    fn is_seen_by_recreation(self, id: Id) -> bool {
+        let mut recreations = self.life.into_iter().flat_map(|life| &life.recreations);
+        recreations.any(|recreation| self.state.history.sees(&recreation.clock, id))
+    }
+}
+
+impl<'a> Item<'a> {
+    /// The greatest id among its stored values.
+    pub(super) fn id(&self) -> Option<Id> {
+        self.stored.first().map(|value| self.reader.tree().id(*value))
+    }
+
+    /// The scalar, or the kind of the container. A counter has its total.
+    pub(super) fn literal(&self) -> Literal<'_> {
+        match &self.content {
+            Content::Stored => self.as_stored().literal(),
+            Content::New(value) => Literal::from_json(value),
+            Content::NewCounter(total) => Literal::Counter(*total),
+            Content::Incremented { from, by } => Literal::Counter(from + by),
+            Content::Object(_) => Literal::Map,
+            Content::Array(_) => Literal::List,
+        }
     }
 
     pub(super) fn value(&self) -> Value {
         match &self.content {
+            Content::Stored => self.as_stored().value(),
+            Content::New(value) => Value::clone(value),
+            Content::NewCounter(_) | Content::Incremented { .. } => self.literal().value(),
             Content::Object(object) => Value::Object(object.value()),
-            Content::Array(array) => array.elements.iter().map(|element| element.item.value()).collect(),
-            Content::Scalar(_) | Content::Incremented { .. } => self.atom().value(),
-        }
-    }
-
-    /// The scalar, or an empty container of the same kind.
-    pub(super) fn atom(&self) -> Atom {
-        match &self.content {
-            Content::Scalar(atom) => atom.clone(),
-            Content::Incremented { from, by } => Atom::Counter(from + by),
-            Content::Object(_) => Atom::Map,
-            Content::Array(_) => Atom::List,
+            Content::Array(array) => array.peeks().map(|element| element.value()).collect(),
         }
     }
 
     pub(super) fn equals(&self, value: &Value) -> bool {
-        match (&self.content, value) {
-            (Content::Object(Object { fields, .. }), Value::Object(others)) => {
-                let is_equal =
-                    |(key, item): (&Arc<str>, &Self)| others.get(&**key).is_some_and(|other| item.equals(other));
-                fields.len() == others.len() && fields.iter().all(is_equal)
+        self.peek().equals(value, Equality::Value)
+    }
+
+    /// The hash of a value that the edit writes. A tree derives the same hash from the operations that store it.
+    pub(super) fn new_shape(&self) -> Digest {
+        if let Content::New(value) = &self.content {
+            Digest::value_shape(value)
+        } else {
+            Digest::value_shape(&self.value())
+        }
+    }
+
+    /// The value before the edit. The item must have stored values.
+    pub(super) fn as_stored(&self) -> Shown<'a> {
+        Shown::new(self.reader.tree(), &self.stored)
+    }
+
+    /// Turns a closed container into an [`Object`] or [`Array`], whose own values are closed.
+    pub(super) fn open(&mut self) -> &mut Content<'a> {
+        let reader = self.reader;
+        let is_map = self.literal() == Literal::Map;
+        let is_list = self.literal() == Literal::List;
+        let new_item = |value: &Value| reader.new_item(Content::New(Cow::Owned(value.clone())));
+
+        let new_value = match &self.content {
+            Content::Stored => &Value::Null,
+            Content::New(value) => value.as_ref(),
+            Content::NewCounter(_) | Content::Incremented { .. } | Content::Object(_) | Content::Array(_) => {
+                return &mut self.content;
             }
-            (Content::Array(Array { elements, .. }), Value::Array(others)) => {
-                elements.len() == others.len() && elements.iter().zip(others).all(|(one, other)| one.item.equals(other))
+        };
+        if is_map {
+            let mut object = reader.object(&self.stored);
+            for (name, value) in new_value.as_object().into_iter().flatten() {
+                object.field(name).item = Some(Box::new(new_item(value)));
             }
-            (Content::Scalar(Atom::Text(text)), Value::String(other)) => **text == **other,
-            (Content::Object(_) | Content::Array(_), _) => false,
-            (Content::Scalar(_) | Content::Incremented { .. }, _) => self.atom().value() == *value,
-        }
-    }
-
-    fn nodes(&self) -> usize {
-        match &self.content {
-            Content::Scalar(_) | Content::Incremented { .. } => 0,
-            Content::Object(object) => object.nodes(),
-            Content::Array(array) => array.elements.iter().map(|element| 1 + element.item.nodes()).sum(),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        const VALUE_BYTES: usize = 8;
-        match &self.content {
-            Content::Scalar(Atom::Text(text)) => text.len(),
-            Content::Scalar(_) | Content::Incremented { .. } => VALUE_BYTES,
-            Content::Object(object) => object.bytes(),
-            Content::Array(array) => array.elements.iter().map(|element| element.item.bytes()).sum(),
-        }
-    }
-
-    /// A hash of the value with all its contents. A reader computes the same hash from the operations that store it.
-    pub(super) fn shape(&self) -> Digest {
-        match &self.content {
-            Content::Object(object) => {
-                Digest::map_shape(object.fields.iter().map(|(key, item)| (&**key, item.shape())))
+            self.content = Content::Object(Box::new(object));
+        } else if is_list {
+            let mut array = Array::new(reader, &self.stored);
+            for value in new_value.as_array().into_iter().flatten() {
+                array.push(Piece::Open(Box::new(Element { item: new_item(value), origin: ElementOrigin::Added })));
             }
-            Content::Array(array) => Digest::list_shape(array.elements.iter().map(|element| element.item.shape())),
-            Content::Scalar(_) | Content::Incremented { .. } => Digest::scalar_shape(&self.atom()),
+            self.content = Content::Array(Box::new(array));
         }
+        &mut self.content
     }
 
-    /// Whether this field or element has a conflict of its own.
-    pub(super) fn is_contested(&self) -> bool {
-        !self.rivals.is_empty() && conflict(Some(self), &self.rivals).is_some()
-    }
-
-    /// Whether it has a conflict at any level.
-    pub(super) fn has_conflicts(&self) -> bool {
-        let mut found = false;
-        self.visit(&mut Vec::new(), &mut |_, shown, rivals| found |= conflict(shown, rivals).is_some());
-        found
-    }
-
-    /// Calls `found` for this value and each one within it, if it has rivals. `path` leads to this value.
-    fn visit<'a>(&'a self, path: &mut Vec<PathStep<'a>>, found: &mut RivalVisitor<'a, '_>) {
-        if !self.rivals.is_empty() {
-            found(path, Some(self), &self.rivals);
-        }
-        match &self.content {
-            Content::Object(object) => object.visit(path, found),
-            Content::Array(Array { elements, removed }) => {
-                for (index, element) in elements.iter().enumerate() {
-                    within(path, PathStep::Index(index), |path| element.item.visit(path, found));
-                }
-                // Each removed element is a conflict of its own.
-                for rival in removed {
-                    within(path, PathStep::End, |path| found(path, None, std::slice::from_ref(rival)));
-                }
-            }
-            Content::Scalar(_) | Content::Incremented { .. } => {}
-        }
+    fn peek(&self) -> Peek<'a> {
+        if let Content::Stored = self.content { Peek::Stored(self.as_stored()) } else { Peek::Edited(self.value()) }
     }
 }
 
-impl Object {
+impl<'a> Object<'a> {
+    /// Opens a field.
+    pub(super) fn field(&mut self, name: &str) -> &mut Field<'a> {
+        let Self { reader, maps, replaced_lives, open_fields } = self;
+        open_fields.entry(name.into()).or_insert_with(|| {
+            let slots = reader.tree().fields(maps, name);
+            let unseen = replaced_lives.iter().flat_map(|life| reader.unseen_in(life, name));
+            let Some(mut item) = reader.winner(&slots) else {
+                return Field { item: None, removed: reader.stranded(&slots).into_iter().chain(unseen).collect() };
+            };
+            item.rivals.extend(unseen);
+            Field { item: Some(Box::new(item)), removed: Vec::new() }
+        })
+    }
+
+    /// Opens the fields whose slots are selected, and those that a replaced life has.
+    pub(super) fn open_where(&mut self, is_selected: impl Fn(&[Serial]) -> bool) {
+        let tree = self.reader.tree();
+        let selected = read::field_slots(tree, &self.maps).into_iter().filter(|slots| is_selected(slots));
+        let replaced = self.replaced_lives.iter().flat_map(|life| tree.slots(life.root));
+        for slot in selected.map(|slots| slots[0]).chain(replaced) {
+            self.field(tree.name(slot));
+        }
+    }
+
+    /// All fields that exist: the closed ones in the order of their names, and then the open ones.
+    pub(super) fn peeks(&self) -> impl Iterator<Item = (&str, Peek<'a>)> {
+        let stored = Shown::new(self.reader.tree(), &self.maps).children();
+        let closed = stored.filter(|(name, _)| !self.open_fields.contains_key(*name));
+        let open = self.open_items().map(|(name, item)| (name, item.peek()));
+        closed.map(|(name, shown)| (name, Peek::Stored(shown))).chain(open)
+    }
+
     pub(super) fn value(&self) -> Map<String, Value> {
-        self.fields.iter().map(|(key, item)| (key.to_string(), item.value())).collect()
+        let mut fields: Map<String, Value> =
+            self.peeks().map(|(name, field)| (name.to_owned(), field.value())).collect();
+        fields.sort_keys();
+        fields
     }
 
-    /// The count that [`JSON_NODES_MAX`](crate::documents::JSON_NODES_MAX) limits.
-    pub(super) fn nodes(&self) -> usize {
-        self.fields.values().map(|item| 1 + item.nodes()).sum()
+    pub(super) fn size(&self) -> Size {
+        Size::from_children(self.peeks().map(|(name, field)| (name, field.size())))
     }
 
-    /// The size that [`DOCUMENT_BYTES_MAX`](crate::documents::DOCUMENT_BYTES_MAX) limits.
-    pub(super) fn bytes(&self) -> usize {
-        self.fields.iter().map(|(key, item)| key.len() + item.bytes()).sum()
+    fn open_items(&self) -> impl Iterator<Item = (&str, &Item<'a>)> {
+        self.open_fields.iter().filter_map(|(name, field)| Some((&**name, field.item.as_deref()?)))
     }
+}
 
-    pub(super) fn conflicts(&self) -> Vec<Conflict> {
-        let mut conflicts = Vec::new();
-        self.visit(&mut Vec::new(), &mut |path, shown, rivals| {
-            conflicts.extend(conflict(shown, rivals).map(|values| Conflict { pointer: pointer(path), values }));
-        });
-        conflicts
-    }
-
-    fn visit<'a>(&'a self, path: &mut Vec<PathStep<'a>>, found: &mut RivalVisitor<'a, '_>) {
-        for (key, item) in &self.fields {
-            within(path, PathStep::Field(key), |path| item.visit(path, found));
-        }
-        for (key, rivals) in &self.removed {
-            within(path, PathStep::Field(key), |path| found(path, None, rivals));
+impl Peek<'_> {
+    pub(super) fn value(&self) -> Value {
+        match self {
+            Self::Stored(shown) => shown.value(),
+            Self::Edited(value) => value.clone(),
         }
     }
-}
 
-/// Receives each field or element with rivals: its path, the value that it shows, and the rivals.
-type RivalVisitor<'a, 'f> = dyn FnMut(&[PathStep<'a>], Option<&'a Item>, &'a [Rival]) + 'f;
-
-#[derive(Clone, Copy)]
-enum PathStep<'a> {
-    Field(&'a str),
-    Index(usize),
-    /// Stands for a removed element, which has no index. A pointer spells it `-`.
-    End,
-}
-
-/// Runs `visit` with `step` appended to `path`.
-fn within<'a>(path: &mut Vec<PathStep<'a>>, step: PathStep<'a>, visit: impl FnOnce(&mut Vec<PathStep<'a>>)) {
-    path.push(step);
-    visit(path);
-    path.pop();
-}
-
-fn pointer(path: &[PathStep<'_>]) -> String {
-    let mut pointer = String::new();
-    for step in path {
-        match step {
-            PathStep::Field(key) => pointer_push(&mut pointer, key),
-            PathStep::Index(index) => pointer_push(&mut pointer, &index.to_string()),
-            PathStep::End => pointer_push(&mut pointer, "-"),
+    pub(super) fn equals(&self, other: &Value, equality: Equality) -> bool {
+        match (self, equality) {
+            (Self::Stored(shown), _) => shown.equals(other, equality),
+            (Self::Edited(value), Equality::Value) => value == other,
+            (Self::Edited(value), Equality::Text) => value == other && format!("{value}") == format!("{other}"),
         }
     }
-    pointer
-}
 
-/// The values of a conflict, the shown one first, unless they are all equal. If the field or element was removed,
-/// the first is null, in the name of the remover.
-fn conflict(shown: Option<&Item>, rivals: &[Rival]) -> Option<Vec<ConflictValue>> {
-    let (value, by) = match shown {
-        Some(item) => (item.value(), item.stored.first().copied()),
-        None => (Value::Null, rivals.iter().filter_map(|rival| rival.removed_by).max()),
-    };
-    let mut values = vec![ConflictValue { value, node: by.unwrap_or_default().node() }];
-    for rival in rivals {
-        list_rival(rival, &[], &mut values);
+    /// A field of this object, without its contents.
+    pub(super) fn field(&self, name: &str) -> Option<Literal<'_>> {
+        match self {
+            Self::Stored(shown) => shown.field(name).map(|field| field.literal()),
+            Self::Edited(value) => value.get(name).map(Literal::from_json),
+        }
     }
 
-    let has_difference = values.iter().zip(values.iter().skip(1)).any(|(one, next)| one.value != next.value);
-    has_difference.then_some(values)
-}
-
-/// Lists a rival. Conflicts inside it have no pointer of their own, so their losers follow, each inside the objects and
-/// arrays that lead to it.
-///
-/// For example, if the rival is `{"a": 1, "b": 5}` and 2 has lost at its `a`, then `{"a": 2}` follows it.
-fn list_rival<'a>(rival: &'a Rival, path: &[PathStep<'a>], values: &mut Vec<ConflictValue>) {
-    let value = path.iter().rev().fold(rival.item.value(), |inner, step| match step {
-        PathStep::Field(key) => Value::Object(Map::from_iter([((*key).to_owned(), inner)])),
-        PathStep::Index(_) | PathStep::End => Value::Array(vec![inner]),
-    });
-    values.push(ConflictValue { value, node: rival.written_by.node() });
-
-    rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {
-        for inner in rivals {
-            // A loser that equals its winner shows nothing new, unless it has conflicts of its own.
-            if inner.is_current && (!inner.was_equal || inner.item.has_conflicts()) {
-                list_rival(inner, path, values);
-            }
+    fn size(&self) -> Size {
+        match self {
+            Self::Stored(shown) => shown.size(),
+            Self::Edited(value) => Size::from_value(value),
         }
-    });
+    }
 }

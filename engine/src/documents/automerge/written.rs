@@ -60,11 +60,6 @@ impl Written {
         self.note.overwrites.len()
     }
 
-    /// Whether `id` belongs to this change, whose ids are above all that the document has.
-    pub(super) fn is_own(&self, id: Id) -> bool {
-        id >= self.first
-    }
-
     pub(super) fn push(&mut self, target: Target, action: OpAction, preds: Vec<Id>) {
         self.ops.push(Op { id: self.next(), target, action, preds });
     }
@@ -87,13 +82,12 @@ impl Written {
         id: Id,
         origin: &ElementOrigin,
         neighbour: Digest,
-        shape: impl FnOnce() -> Digest,
+        shape: Digest,
         mut take: impl FnMut(Digest) -> bool,
     ) -> Digest {
         let (identity, role) = match origin {
             // For a PUT or merge patch, equal insertions after the same neighbour are one element.
             ElementOrigin::Differed => {
-                let shape = shape();
                 let mut candidates = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
                 let (identity, attempt) = candidates.find(|(identity, _)| take(*identity)).unwrap_or_default();
                 (identity, OpRole::Follows(attempt))

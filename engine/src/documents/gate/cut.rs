@@ -143,6 +143,7 @@ impl Kept {
             kind: if self.deletes { ChangeKind::Delete } else { ChangeKind::Edit },
             effect: DeadlineEffect::default(),
             decision: GENESIS_POSITION,
+            work: 0,
             // The change claims its actor and sequence number, as every valid change does.
             contends: true,
             quarantined: None,

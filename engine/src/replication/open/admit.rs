@@ -189,10 +189,11 @@ impl<D: Document> Documents<D> {
         }
 
         let start = open.log.as_ref().map(Log::start);
+        let kept = open.log.as_ref().map_or(0, |log| log.changes_after_cut().min(self.compaction.kept));
         open.reset();
         open.start_before = start;
         // The snapshot was too recent for this change, so the next one leaves twice as many changes in the log.
-        open.changes_kept = (open.changes_kept.max(self.compaction.kept) * 2).min(CHANGES_KEPT_MAX);
+        open.changes_kept = (open.changes_kept.max(kept) * 2).min(CHANGES_KEPT_MAX);
         Admission::Handled
     }
 

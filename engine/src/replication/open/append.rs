@@ -75,6 +75,7 @@ impl<D: Document> Documents<D> {
         let displaced = log.push(change.header, change.quarantine);
         let effect = D::deadline_effect(&change.chunk);
         log.record_effect(effect);
+        log.record_work(change.header.ops, change.chunk.len());
 
         // If two changes have the same actor and sequence number, the log quarantines one of them by itself.
         let quarantine = log.quarantined(log_index);
@@ -93,8 +94,9 @@ impl<D: Document> Documents<D> {
         // snapshots after the start of this log, so they are removed. For a whole log, that is all of them.
         store.extend(open.outdated_snapshots.drain(..));
         let is_log_whole = log.start() == record.base.changes as usize;
-        if D::COMPACTS && !is_local && is_log_whole {
-            store.extend(self.compaction.removals(key, log_index));
+        if D::COMPACTS && !is_local && is_log_whole && !open.has_no_snapshots {
+            store.extend(self.compaction.removals_for_whole(key, log));
+            open.has_no_snapshots = true;
         }
 
         Self::drop_displaced(store, open, &displaced);

@@ -13,13 +13,17 @@
 //! A compaction has three steps. `compact` chooses the cut, a job builds the snapshot, and `on_compacted` shortens the
 //! log in memory and stores the snapshot.
 //!
-//! Each open document adapts two limits: `changes_max` is the length of its log at which the next compaction is due,
-//! and `changes_kept` is how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
+//! A compaction is due once the log in memory is *long*, or else *heavy*: its changes have so many operations and bytes
+//! that their *work* is many times that of the document. A heavy log keeps fewer changes, and its pairs have shorter
+//! distances. A report that is rewritten whole thus gets a snapshot for about every ten writes.
+//!
+//! Each open document adapts its limits: `changes_max` and `work_max` say when the next compaction is due, and
+//! `changes_kept` how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
 
 use super::Documents;
-use super::document::ContentState;
+use super::document::{ContentState, OpenDocument};
 use super::update::ContentUpdate;
-use crate::documents::Document;
+use crate::documents::{Document, Log};
 use crate::replication::store::Store;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot};
 use crate::storage::Write;
@@ -29,6 +33,18 @@ const BYTES_PER_CHANGE: usize = 128;
 /// Replaces [`BYTES_PER_CHANGE`] after a load, so that compaction comes sooner. The document may be loaded for each
 /// edit, which then pays for its whole log.
 const BYTES_PER_LOADED_CHANGE: usize = 16 * BYTES_PER_CHANGE;
+/// Snapshot bytes that cost about as much as applying one operation.
+const BYTES_PER_WORK: usize = 4;
+/// A heavy log has this work for each change that a long one has.
+const WORK_PER_CHANGE: usize = 512;
+/// A heavy log has this many times the work of its largest change, so that a creation alone is never heavy.
+const LARGEST_CHANGES_MIN: usize = 8;
+/// The compaction of a heavy log leaves this share of its work for concurrent edits.
+const WORK_KEPT_SHARE: usize = 4;
+/// A document with fewer changes than this share of [`Compaction::after`] has no snapshot, so no load looks for one.
+const FIRST_SNAPSHOT_SHARE: usize = 4;
+/// The distances of a heavy log's pairs are this share of the usual ones.
+const HEAVY_DISTANCE_SHARE: usize = 16;
 /// Slot pairs: first slot, and distance in multiples of [`Compaction::after`]. The slots alternate, so one is always
 /// that far back.
 const EARLIER_SLOTS: [(u8, usize); 3] = [(1, 4), (3, 64), (5, 1_024)];
@@ -49,6 +65,38 @@ impl Default for Compaction {
 }
 
 impl Compaction {
+    /// The distances of a heavy log.
+    const fn for_heavy(self) -> Self {
+        Self { after: self.after.div_ceil(HEAVY_DISTANCE_SHARE), ..self }
+    }
+
+    const fn first_snapshot(self) -> usize {
+        self.after.div_ceil(FIRST_SNAPSHOT_SHARE)
+    }
+
+    const fn heavy_work_min(self) -> usize {
+        self.after.saturating_mul(WORK_PER_CHANGE)
+    }
+
+    /// How many recent changes to keep, if the log of this document is due.
+    fn kept_if_due<D>(self, log: &Log, open: &OpenDocument<D>) -> Option<usize> {
+        let work = log.work();
+        let heavy_work = self.heavy_work_min().max(open.work_max).max(work.largest * LARGEST_CHANGES_MIN);
+        let may_be_cut = log.len() >= self.first_snapshot() && log.changes_after_cut() >= open.changes_kept * 2;
+        if work.total >= heavy_work && may_be_cut {
+            return Some(log.latest_within(heavy_work / WORK_KEPT_SHARE).min(self.kept).max(open.changes_kept));
+        }
+
+        let kept = self.kept.max(open.changes_kept);
+        let is_long = log.changes_after_cut() >= open.changes_max.max(self.after).max(kept * 2);
+        is_long.then_some(kept)
+    }
+
+    /// The work at which the log after a snapshot is worth the next one.
+    pub(super) const fn work_max_after(snapshot: &Snapshot) -> usize {
+        snapshot.kept.len() / BYTES_PER_WORK
+    }
+
     /// The first slot of each pair, and its distance in changes.
     fn pairs(self) -> impl Iterator<Item = (u8, usize)> {
         EARLIER_SLOTS.into_iter().map(move |(slot, factor)| (slot, self.after.max(1).saturating_mul(factor)))
@@ -71,8 +119,14 @@ impl Compaction {
 
     /// Removes all snapshots that a log of this length can have.
     pub(crate) fn removals(self, key: DocKey, changes: usize) -> impl Iterator<Item = Write> {
-        let latest = (changes >= self.after).then(|| Snapshot::removal(&key, 0));
+        let latest = (changes >= self.first_snapshot()).then(|| Snapshot::removal(&key, 0));
         latest.into_iter().chain(self.removals_beyond(key, 0, changes))
+    }
+
+    /// Like [`Compaction::removals`] for a whole log, which may show that it was never due.
+    pub(super) fn removals_for_whole(self, key: DocKey, log: &Log) -> impl Iterator<Item = Write> + use<> {
+        let was_never_due = log.start() == 0 && log.len() <= self.after && log.work().total < self.heavy_work_min();
+        self.removals(key, if was_never_due { 0 } else { log.len() })
     }
 
     /// Removes all snapshots and the image, whatever the length of the log.
@@ -80,10 +134,11 @@ impl Compaction {
         self.removals(key, usize::MAX).chain([Image::removal(&key)])
     }
 
-    /// Removes the snapshots that are obsolete once trimming has left only `stored` of a log's `changes`: those of each
-    /// pair whose distance exceeds what is left.
+    /// Removes the earlier snapshots that a trim has made useless. The log has had `changes`, and `stored` are left. A
+    /// pair with a greater distance than that would begin before the base.
     pub(super) fn removals_beyond(self, key: DocKey, stored: usize, changes: usize) -> impl Iterator<Item = Write> {
-        let pairs = self.pairs().filter(move |(_, distance)| stored < *distance && *distance <= changes);
+        let used_pairs = self.for_heavy().pairs().filter(|(_, distance)| *distance <= changes).count();
+        let pairs = self.pairs().take(used_pairs).filter(move |(_, distance)| stored < *distance);
         pairs.flat_map(|(slot, _)| [slot, slot + 1]).map(move |slot| Snapshot::removal(&key, slot))
     }
 }
@@ -91,7 +146,7 @@ impl Compaction {
 impl<D: Document> Documents<D> {
     /// Whether a snapshot of the document may be stored. Quarantined changes need the full log.
     pub(crate) fn may_be_cut(&self, record: &DocumentRecord) -> bool {
-        D::COMPACTS && record.quarantined == 0 && record.changes as usize >= self.compaction.after
+        D::COMPACTS && record.quarantined == 0 && record.changes as usize >= self.compaction.first_snapshot()
     }
 
     /// Returns the job, if a compaction is due. That includes documents that are never read, to bound their logs.
@@ -113,10 +168,8 @@ impl<D: Document> Documents<D> {
         let open = self.cache.get_mut(&key)?;
         let log = open.log.as_ref()?;
         let record = open.record.as_ref()?;
-        let kept = self.compaction.kept.max(open.changes_kept);
-        let due_length = open.changes_max.max(self.compaction.after).max(kept * 2);
-        let is_due = log.changes_after_cut() >= due_length;
-        if !is_due || record.quarantined > 0 {
+        let kept = self.compaction.kept_if_due(log, open)?;
+        if record.quarantined > 0 {
             return None;
         }
 
@@ -145,24 +198,29 @@ impl<D: Document> Documents<D> {
         }
 
         let old_start = log.start();
+        let has_large_changes = log.work().total >= log.changes_after_cut() * WORK_PER_CHANGE;
+        let distances = if has_large_changes { self.compaction.for_heavy() } else { self.compaction };
         *log = log.since(&snapshot.cut);
 
         // The log now begins at the snapshot instead of the base, and the next load may begin there too.
         open.needs_whole_log = false;
         open.base = None;
         open.start_before = None;
+        open.has_no_snapshots = false;
 
         // Late changes double this number, and each compaction lets it decay.
         open.changes_kept -= open.changes_kept / 4;
         // Amortise large snapshots over more edits.
         open.changes_max = log_len.saturating_sub(log.start()) + snapshot.kept.len() / BYTES_PER_CHANGE;
+        let work_left = log.work().total - log.work_from(log_len);
+        open.work_max = Compaction::work_max_after(snapshot).max(work_left * 2);
 
         if !store.is_failed() {
             // The record says that the snapshot's changes are verified.
             store.write(record.write(&key));
             store.extend(open.outdated_snapshots.drain(..));
             let stored = (record.changes - record.base.changes) as usize;
-            for slot in self.compaction.due_slots(old_start, log.start(), stored) {
+            for slot in distances.due_slots(old_start, log.start(), stored) {
                 store.write(snapshot.write(&key, slot));
             }
             store.write(snapshot.write(&key, 0));
@@ -174,6 +232,7 @@ impl<D: Document> Documents<D> {
         if let Some(open) = self.cache.get_mut(&key) {
             let held = open.log.as_ref().map_or(0, |log| log.changes_after_cut());
             open.changes_max = held + self.compaction.after.max(held / 4);
+            open.work_max = open.log.as_ref().map_or(0, |log| log.work().total * 2);
         }
     }
 }

@@ -16,8 +16,8 @@
 //! Each later job borrows the content with `begin_job`, and returns it with `set_content`. `drop_content` goes back to
 //! `Absent`, and `reset` forgets the log too.
 //!
-//! A load reads as little as it can: the latest snapshot and the changes after it. If that proves too little, one of
-//! `wants_image`, `start_before` and `needs_whole_log` is set, and the document loads again.
+//! A load reads as little as it can: the latest snapshot and the changes after it. If that proves too little,
+//! `start_before` or `needs_whole_log` is set, and the document loads again.
 
 use std::collections::VecDeque;
 
@@ -26,13 +26,12 @@ use bytes::Bytes;
 use super::prepare::{Preparation, Prepared};
 use super::queue::{Incoming, Task, Waiter};
 use super::replays::Replays;
-use super::update::ImageLookup;
 use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
-use crate::replication::store::records::DocumentRecord;
+use crate::replication::store::records::{DocumentRecord, Image};
 use crate::replication::store::value::Rendered;
 use crate::storage::Write;
 
@@ -95,18 +94,19 @@ pub(crate) struct OpenDocument<D> {
 
     /// Whether loads must ignore snapshots and read the whole log, as when a change does not descend from the snapshot.
     pub(super) needs_whole_log: bool,
-    /// Whether loads also read the *image*, the stored flat form. It is set when a build has failed for lack of it.
-    pub(super) wants_image: bool,
-    /// The result of that lookup, until the content is built.
-    pub(super) image: ImageLookup,
+    /// The *image* of the snapshot or base, from its lookup until the content is built.
+    pub(super) image: Image,
     /// The next load must begin at a snapshot before this log index, because a peer's change needs older history.
     pub(super) start_before: Option<usize>,
     /// After such a load, the later snapshots may not fit the next change. These writes remove or replace them, in the
     /// batch of the next change or snapshot.
     pub(super) outdated_snapshots: Vec<Write>,
+    /// Whether all snapshots were removed since the last one was written.
+    pub(super) has_no_snapshots: bool,
 
-    /// No compaction is due until the log in memory has this many changes.
+    /// No compaction is due until the log in memory has this many changes, or the next field's work.
     pub(super) changes_max: usize,
+    pub(super) work_max: usize,
     /// A compaction keeps at least this many changes. Late concurrent changes raise the number.
     pub(super) changes_kept: usize,
 
@@ -136,11 +136,12 @@ impl<D: Document> OpenDocument<D> {
             rendered: None,
             batch: None,
             needs_whole_log: false,
-            wants_image: false,
-            image: ImageLookup::Skipped,
+            image: Image::default(),
             start_before: None,
             outdated_snapshots: Vec::new(),
+            has_no_snapshots: false,
             changes_max: 0,
+            work_max: 0,
             changes_kept: 0,
             replays: None,
             value_row: ValueRow::Unknown,
@@ -193,6 +194,15 @@ impl<D: Document> OpenDocument<D> {
         matches!(self.state, ContentState::InJob(_))
     }
 
+    /// Whether the changes that the content lacks are so large that further ones should wait.
+    pub(super) fn has_large_backlog(&self) -> bool {
+        /// Only these latest changes are counted, so that many small ones cost no search.
+        const COUNTED_CHANGES: usize = 64;
+        const BYTES_MAX: usize = 1 << 20;
+
+        self.unapplied.iter().rev().take(COUNTED_CHANGES).map(|(_, chunk)| chunk.len()).sum::<usize>() > BYTES_MAX
+    }
+
     pub(super) const fn is_ready(&self) -> bool {
         matches!(self.state, ContentState::Ready(_))
     }
@@ -214,7 +224,7 @@ impl<D: Document> OpenDocument<D> {
 
     /// Whether the next load reads the image. Only a load of the content has use for it.
     pub(super) fn looks_up_image(&self) -> bool {
-        self.wants_image && !self.needs_whole_log && (self.wants_content || !self.waiters.is_empty())
+        !self.needs_whole_log && (self.wants_content || !self.waiters.is_empty())
     }
 
     /// Whether nothing waits for the document, and no load or job is in flight. A write may be.
@@ -286,9 +296,10 @@ impl<D: Document> OpenDocument<D> {
         self.log = None;
         self.base = None;
         self.replays = None;
-        self.image = ImageLookup::Skipped;
+        self.image = Image::default();
         self.start_before = None;
         self.outdated_snapshots.clear();
+        self.has_no_snapshots = false;
         self.wants_content = false;
         self.record = None;
         self.unapplied.clear();

@@ -16,21 +16,20 @@
 //! snapshot reaches, and to *compact* is to take a new snapshot. A *waiter* is a queued request, whose costly part a
 //! job can *prepare*.
 //!
-//! An *image* is the document's flat form on disk. Three fields of the open document say how the next load begins:
+//! An *image* is a form of the snapshot that is quick to decode. Two fields say how the next load begins:
 //!
 //! | Field | Set when | The load then |
 //! |---|---|---|
-//! | `wants_image` | there may be a snapshot or base, or the flat form declined a change | also reads the image |
 //! | `start_before` | a change needs history from before the current cut | takes an earlier snapshot |
 //! | `needs_whole_log` | a snapshot has not sufficed | ignores snapshots and the image |
 
 use bytes::Bytes;
 
-use super::Documents;
 use super::document::{ContentState, OpenDocument};
 use super::prepare::Preparation;
-use super::update::{ContentUpdate, DecodeLog, DecodedLog, ImageLookup, NotBuilt, RefusedChange, Start, Updated};
+use super::update::{ContentUpdate, DecodeLog, DecodedLog, NotBuilt, RefusedChange, Start, Updated};
 use super::value::ValueRow;
+use super::{Compaction, Documents};
 use crate::api::{Event, LoadId};
 use crate::documents::{ChangeHeader, Cut, Document, Log};
 use crate::faults::planted;
@@ -77,11 +76,7 @@ impl<D: Document> Documents<D> {
     pub(super) fn start_content(&mut self, store: &mut Store, key: DocKey) -> bool {
         let Some(open) = self.cache.get_mut(&key) else { return false };
         if open.log.as_ref().is_some_and(Log::is_empty) {
-            let mut document = D::new(&store.genesis(&open.id));
-            if store.forbids_flat_form() {
-                document.forbid_flat_form();
-            }
-            open.set_content(document);
+            open.set_content(D::new(&store.genesis(&open.id)));
             return true;
         }
 
@@ -100,11 +95,8 @@ impl<D: Document> Documents<D> {
         let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
 
-        // The flat form needs an image to get past a snapshot or a base.
         let has_base = record.is_some_and(|record| record.base.changes > 0);
-        open.wants_image |= may_have_snapshot || has_base;
-
-        let looks_up_image = open.looks_up_image();
+        let looks_up_image = (may_have_snapshot || has_base) && open.looks_up_image();
         let looks_up_snapshot = may_have_snapshot && !open.needs_whole_log;
         let load = if !looks_up_snapshot && !looks_up_image {
             store.outbox.load(changes_of(&key), LoadPurpose::Open(key, None))
@@ -116,8 +108,6 @@ impl<D: Document> Documents<D> {
             store.outbox.load(Snapshot::query_latest(&key), LoadPurpose::Snapshot(key))
         };
 
-        // An image that is looked up counts as absent until `on_snapshot_loaded` finds it.
-        open.image = if looks_up_image { ImageLookup::Absent } else { ImageLookup::Skipped };
         open.begin_load(load);
     }
 
@@ -132,9 +122,7 @@ impl<D: Document> Documents<D> {
     pub(crate) fn on_snapshot_loaded(&mut self, store: &mut Store, key: DocKey, mut entries: Vec<(Bytes, Bytes)>) {
         let record = store.index().record(&key).filter(|record| self.may_be_cut(record));
         let Some(open) = self.cache.get_mut(&key) else { return };
-        if let Some(image) = Image::take(&key, &mut entries) {
-            open.image = ImageLookup::Found(image);
-        }
+        open.image = Image::take(&key, &mut entries).unwrap_or_default();
 
         // If the log is in memory, the snapshot must end no later than that log starts. The log may have admitted
         // changes that are concurrent with a later snapshot, and those cannot be applied to it.
@@ -204,8 +192,9 @@ impl<D: Document> Documents<D> {
         let mut rows_end = changes.len();
         if let Some(snapshot) = start.snapshot() {
             rows_end += snapshot.cut.changes() as usize;
-            // No compaction is due before the log in memory has this many changes.
+            // No compaction is due before the log in memory has this many changes, or this much work.
             open.changes_max = open.changes_max.max(self.compaction.changes_max_after(snapshot));
+            open.work_max = open.work_max.max(Compaction::work_max_after(snapshot));
         }
 
         // If the log is in memory already, the rows were loaded only for the content.
@@ -217,7 +206,12 @@ impl<D: Document> Documents<D> {
         // An unloaded log cannot grow, so the count must match the record.
         let record = store.index().record(&key);
         let has_all_rows = record.as_ref().is_none_or(|record| record.changes as usize == rows_end);
-        if log.is_none() || !has_all_rows {
+
+        // An earlier release does not remove the snapshot of a short log, so after a rollback it can be another's.
+        let has_other_heads =
+            log.as_ref().zip(record.as_ref()).is_some_and(|(log, record)| !log.knows_all(&record.heads));
+        let is_foreign_snapshot = matches!(start, Start::Snapshot(_)) && has_other_heads;
+        if log.is_none() || !has_all_rows || is_foreign_snapshot {
             if matches!(start, Start::Log(_)) {
                 return Err(CorruptLog);
             }
@@ -247,7 +241,7 @@ impl<D: Document> Documents<D> {
         rows_end: usize,
     ) -> Option<Box<ContentUpdate<D>>> {
         let open = self.cache.get_mut(key)?;
-        let found_image = std::mem::take(&mut open.image);
+        let image = std::mem::take(&mut open.image);
         let is_wanted = std::mem::take(&mut open.wants_content) || !open.waiters.is_empty();
         if !is_wanted {
             return None;
@@ -255,9 +249,6 @@ impl<D: Document> Documents<D> {
 
         let log_len = open.log.as_ref()?.len();
         let chunks = Self::take_chunks(store, open, changes, headers, rows_end)?;
-        // A document with several heads is not flat, and one with quarantined changes skips some of its log.
-        let may_be_flat = open.record.as_ref().is_some_and(|record| record.heads.len() == 1 && record.quarantined == 0);
-        let image = if D::COMPACTS && may_be_flat && !open.needs_whole_log { found_image } else { ImageLookup::Absent };
 
         let job_number = store.outbox.next_number();
         open.begin_job(job_number);
@@ -268,6 +259,7 @@ impl<D: Document> Documents<D> {
             image,
             chunks,
             log_len,
+            loaded_ops: headers.iter().map(|header| header.ops).sum(),
             cut: None,
             preparation: None,
             faults: store.faults(),
@@ -296,7 +288,7 @@ impl<D: Document> Documents<D> {
         let verified = open.record.as_ref().map_or(0, |record| record.verified);
         let mut chunks = Chunks::new(applied.clone().map(|(change, _)| change), verified);
         chunks.hashes = applied.map(|(_, header)| header.hash).collect();
-        chunks.forbids_flat = store.forbids_flat_form();
+        chunks.avoids_shortcuts = store.avoids_shortcuts();
 
         planted!(store.faults(), ArrivedDuringLoad, open.unapplied.clear());
         let appended = open.unapplied.drain(..).filter(|(order, _)| *order >= rows_end);
@@ -323,9 +315,10 @@ impl<D: Document> Documents<D> {
             number: job_number,
             genesis,
             start,
-            image: ImageLookup::Skipped,
-            chunks: Chunks { candidates, ..Chunks::default() },
+            image: Image::default(),
+            chunks: Chunks { candidates, avoids_shortcuts: store.avoids_shortcuts(), ..Chunks::default() },
             log_len,
+            loaded_ops: 0,
             cut,
             preparation,
             faults: store.faults(),
@@ -392,9 +385,7 @@ impl<D: Document> Documents<D> {
     /// Notes what the next load must read in addition, unless no load can succeed.
     fn on_not_built(open: &mut OpenDocument<D>, why: NotBuilt) -> Result<(), Unreadable> {
         open.drop_content();
-        if why == NotBuilt::NeedsImage {
-            open.wants_image = true;
-        } else if open.log.as_ref().is_some_and(Log::is_cut) {
+        if open.log.as_ref().is_some_and(Log::is_cut) {
             open.needs_whole_log = true;
         }
 

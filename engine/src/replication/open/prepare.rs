@@ -92,8 +92,10 @@ impl Preparation {
     /// Whether the request is too slow for the engine's task.
     pub(super) fn needs_job<D: Document>(&self, document: &mut D) -> bool {
         let is_slow = || match &self.request {
-            Requested::Edit { request, deleted, .. } => document.is_slow(Some((&request.edit, *deleted))),
-            Requested::Read(_, ReadOptions { value: ValueForm::Omitted, .. }) if document.is_flat() => false,
+            Requested::Edit { request, .. } => document.is_slow(Some(&request.edit)),
+            Requested::Read(_, ReadOptions { value: ValueForm::Omitted, .. }) if !document.may_have_conflicts() => {
+                false
+            }
             Requested::Read(..) | Requested::Scrub => document.is_slow(None),
         };
         self.is_forced || catch_unwind(AssertUnwindSafe(is_slow)).unwrap_or(false)

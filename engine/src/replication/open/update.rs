@@ -1,15 +1,14 @@
 //! The computations that build a document in memory. They are pure, so a driver may run them on another thread.
 //!
 //! [`DecodeLog`] turns stored rows into a *log*, the metadata of the changes. [`ContentUpdate`] applies the changes,
-//! which gives the *content*: in the flat form if possible, and otherwise as a *full state*. A peer's change is a
-//! *candidate* until its first application, the *trial*, has succeeded. From then on it is *trusted*.
+//! which gives the *content*. A peer's change is a *candidate* until its first application, the *trial*, has succeeded.
+//! From then on it is *trusted*.
 //!
 //! An update without content in memory is a *load*. It tries the cheapest way first:
 //!
-//! 1. Apply the changes in the flat form, which declines what it cannot represent, such as concurrent changes.
-//! 2. After [`NotBuilt::NeedsImage`], the caller retries with the *image*, a stored flat form that may be past them.
-//! 3. If that fails too, build the full state, which can merge any changes.
-//! 4. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
+//! 1. Begin at the *image*, a form of the snapshot that is quick to decode, and assume that all changes are valid.
+//! 2. Decode the snapshot itself, and judge each change.
+//! 3. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
 //!
 //! While it has the content, the job may also *compact* it into a new snapshot, take a new image, and prepare the first
 //! waiting request.
@@ -28,6 +27,7 @@ use crate::replication::store::stored::{Chunks, StoredLog, content_at};
 
 /// Smaller jobs run inline, since a handoff would cost more.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
+const INLINE_OPS_MAX: u64 = 8_000;
 /// The same limit for a [`DecodeLog`], which reads only the headers of changes.
 const DECODE_INLINE_BYTES_MAX: usize = 256 << 10;
 
@@ -39,11 +39,13 @@ pub(crate) struct ContentUpdate<D> {
     /// The name from which the document's empty first change derives.
     pub(super) genesis: DocumentId,
     pub(super) start: Start<D>,
-    pub(super) image: ImageLookup,
+    pub(super) image: Image,
     /// The encoded changes to apply.
     pub(super) chunks: Chunks,
     /// How many changes of the log the content reflects afterwards, counting the quarantined ones that it skips.
     pub(super) log_len: usize,
+    /// The operations in the rows of a load. A few bytes can hold many.
+    pub(super) loaded_ops: u64,
     /// Where to compact afterwards.
     pub(super) cut: Option<Cut>,
     pub(super) preparation: Option<Box<Preparation>>,
@@ -58,17 +60,6 @@ pub(super) enum Start<D> {
     Snapshot(Snapshot),
     /// The beginning of the log: its base, or the genesis.
     Log(Option<Snapshot>),
-}
-
-/// What a load knows about the document's image.
-#[derive(Debug, Default)]
-pub(super) enum ImageLookup {
-    /// The load has not looked for one yet. It may fail with [`NotBuilt::NeedsImage`].
-    #[default]
-    Skipped,
-    /// There is no image, or it would be of no use.
-    Absent,
-    Found(Image),
 }
 
 /// The job that decodes loaded rows into a log.
@@ -106,8 +97,6 @@ pub(super) struct RefusedChange {
 /// Why a [`ContentUpdate`] has no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotBuilt {
-    /// The flat form has declined a change, and the load has not looked for an image.
-    NeedsImage,
     /// The changes do not apply to the snapshot, or to the content in memory.
     NeedsWholeLog,
     /// Even the whole log does not apply, so a retry cannot help.
@@ -132,13 +121,6 @@ impl DecodeLog {
 
     pub(crate) fn is_small(&self) -> bool {
         self.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= DECODE_INLINE_BYTES_MAX
-    }
-}
-
-impl ImageLookup {
-    /// The image that was found, or else an empty one.
-    fn image(&self) -> Image {
-        if let Self::Found(image) = self { image.clone() } else { Image::default() }
     }
 }
 
@@ -185,10 +167,9 @@ impl<D> Updated<D> {
 
 impl<D: Document> ContentUpdate<D> {
     pub(crate) fn run(self) -> Updated<D> {
-        let flat = self.load_flat();
+        let loaded = self.load_quickly();
         let Self { number, genesis, start, chunks, log_len, cut, preparation, faults, .. } = self;
-        let is_load = start.is_load();
-        let outcome = flat.unwrap_or_else(|| start.apply(&genesis, &chunks));
+        let outcome = loaded.map_or_else(|| start.apply(&genesis, &chunks), Ok);
 
         // The remaining steps are only for content that has accepted every change.
         let mut updated = Updated::new(number, log_len, outcome);
@@ -202,43 +183,52 @@ impl<D: Document> ContentUpdate<D> {
             updated.compacts = true;
             updated.snapshot = document.compact(&cut).map(|kept| Snapshot { cut, kept });
         }
-        // A document that stays in memory needs no image after each merge.
-        if is_load || updated.snapshot.is_some() {
-            updated.image = catch_unwind(AssertUnwindSafe(|| Image::from_document(document, faults))).ok().flatten();
-        }
+        updated.image = Image::from_document(document, faults);
         if let Some(preparation) = preparation {
             updated.prepared = preparation.run(document).map(Box::new);
         }
         updated
     }
 
-    /// Loads a small document in the flat form, which is quick enough for the engine's task even with candidates.
-    /// It neither compacts nor prepares. `None` leaves the work to [`Self::run`].
-    pub(crate) fn run_if_flat(&self) -> Option<Updated<D>> {
+    /// Applies the changes if that is quick enough for the engine's task, even with candidates. It neither compacts nor
+    /// prepares. `None` leaves the work to [`Self::run`].
+    pub(crate) fn run_if_quick(&mut self) -> Option<Updated<D>> {
         if !self.start.is_load() {
-            return None;
+            return Some(Updated::new(self.number, self.log_len, self.trial_quickly()?));
         }
         let snapshot_bytes = self.start.snapshot().map_or(0, |snapshot| snapshot.kept.len());
-        if snapshot_bytes + self.image.image().0.len() + self.chunks.bytes() > INLINE_BYTES_MAX {
+        let bytes = snapshot_bytes + self.image.0.len() + self.chunks.bytes();
+        if bytes > INLINE_BYTES_MAX || self.loaded_ops > INLINE_OPS_MAX {
             return None;
         }
 
-        let outcome = self.load_flat()?;
-        Some(Updated::new(self.number, self.log_len, outcome))
+        Some(Updated::new(self.number, self.log_len, Ok(self.load_quickly()?)))
     }
 
-    /// Tries to load the document in the flat form. `None` leaves the work to a full state.
-    fn load_flat(&self) -> Option<Result<Trial<D>, NotBuilt>> {
+    /// Applies a few small candidates to the content in memory, and takes that out of the job.
+    fn trial_quickly(&mut self) -> Option<Result<Trial<D>, NotBuilt>> {
+        let Start::Content(document) = &mut self.start else { return None };
+        if self.cut.is_some() || self.chunks.candidates.is_empty() || self.chunks.avoids_shortcuts {
+            return None;
+        }
+
+        match catch_unwind(AssertUnwindSafe(|| document.trial_quickly(&self.chunks.candidates))) {
+            Ok(Ok(false)) => None,
+            Ok(Ok(true)) => {
+                let Start::Content(document) = std::mem::replace(&mut self.start, Start::Log(None)) else {
+                    return None;
+                };
+                Some(Ok(Trial { document, refused: Vec::new() }))
+            }
+            Ok(Err(_)) | Err(_) => Some(Err(NotBuilt::NeedsWholeLog)),
+        }
+    }
+
+    fn load_quickly(&self) -> Option<Trial<D>> {
         if !self.start.is_load() {
             return None;
         }
-
-        let trial = self.chunks.load_flat(&self.genesis, self.start.snapshot(), &self.image.image());
-        match (trial, &self.image) {
-            (Some(trial), _) => Some(Ok(trial)),
-            (None, ImageLookup::Skipped) => Some(Err(NotBuilt::NeedsImage)),
-            (None, ImageLookup::Absent | ImageLookup::Found(_)) => None,
-        }
+        self.chunks.load_quickly(&self.genesis, self.start.snapshot(), &self.image)
     }
 
     /// Whether [`Self::run`] is quick enough for the engine's task. With candidates, it never is.
@@ -250,7 +240,7 @@ impl<D: Document> ContentUpdate<D> {
             Start::Content(_) | Start::Log(None) => 0,
         };
         let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + start_bytes;
-        self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX
+        self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX && self.loaded_ops <= INLINE_OPS_MAX
     }
 }
 

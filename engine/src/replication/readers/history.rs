@@ -10,7 +10,7 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 
 use crate::api::{Event, HistoryEntry, ReadError, ReadId};
-use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, Quarantine};
+use crate::documents::{CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, Document, DocumentId, Quarantine};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::replication::open::update::INLINE_BYTES_MAX;
@@ -21,6 +21,9 @@ use crate::replication::store::records::{DocKey, DocumentRecord, StoredChange, c
 use crate::replication::store::stored::{extend_log, log_at, read_from};
 use crate::storage::Query;
 
+/// A listing loads this much at a time. It holds at least one change besides the two at its ends.
+const PAGE_BYTES: usize = 4 * CHANGE_BYTES_MAX;
+
 /// Reads one extra change at each end, to join deletes with their editors. Quarantine reasons need the full log.
 fn query(key: &DocKey, record: &DocumentRecord, changes: &Range<u32>) -> Query {
     if record.quarantined > 0 {
@@ -28,7 +31,7 @@ fn query(key: &DocKey, record: &DocumentRecord, changes: &Range<u32>) -> Query {
     }
     let end = changes.end.saturating_add(1).min(record.changes);
     let start = changes.start.saturating_sub(1).max(record.base.changes).min(end);
-    changes_between(key, start, end, usize::MAX)
+    changes_between(key, start, end, PAGE_BYTES)
 }
 
 /// The listings in progress.
@@ -38,6 +41,16 @@ pub(crate) struct Histories {
     early: Vec<(ReadId, DocumentId, Range<u32>)>,
     /// The number of listings that are loading or in a job.
     running: usize,
+    /// The running listings that exceed a page.
+    paged: BTreeMap<ReadId, PagedListing>,
+}
+
+#[derive(Debug, Default)]
+struct PagedListing {
+    /// The entries of the earlier pages.
+    entries: Vec<HistoryEntry>,
+    /// The load that follows the current page.
+    next: Option<(Query, LoadPurpose)>,
 }
 
 impl Histories {
@@ -75,7 +88,7 @@ impl Histories {
         store: &mut Store,
         id: ReadId,
         key: DocKey,
-        changes: Range<u32>,
+        mut changes: Range<u32>,
         rows: Vec<(Bytes, Bytes)>,
         trimming: Option<DocKey>,
     ) -> Option<HistoryPage> {
@@ -85,6 +98,20 @@ impl Histories {
         };
         let genesis = D::genesis_hash(&store.genesis(&record.id));
 
+        // The last row of a full page is only the extra change at its end. The next page lists it.
+        let is_full = record.quarantined == 0
+            && rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= PAGE_BYTES;
+        if is_full
+            && let Some(last) = rows.last().and_then(|(key, value)| StoredChange::read(key, value))
+            && changes.start < last.order
+            && last.order < changes.end
+        {
+            let rest = last.order..changes.end;
+            changes.end = last.order;
+            self.paged.entry(id).or_default().next =
+                Some((query(&key, &record, &rest), LoadPurpose::History(id, key, rest)));
+        }
+
         // A trim or a rebuild may have removed rows that the record still counts. That is not damage.
         let is_in_flux = trimming == Some(key) || store.is_replacing(&key);
         let required =
@@ -92,7 +119,18 @@ impl Histories {
         Some(HistoryPage { id, changes, required, durable: record.changes, genesis, rows, faults: store.faults() })
     }
 
+    /// Takes the entries of a page, and answers unless another page follows.
     pub(crate) fn finish(&mut self, store: &mut Store, id: ReadId, answer: Result<Vec<HistoryEntry>, ReadError>) {
+        let PagedListing { entries: earlier, next } = self.paged.remove(&id).unwrap_or_default();
+        let answer = answer.map(|page| earlier.into_iter().chain(page).collect());
+        if let Some((query, purpose)) = next
+            && let Ok(entries) = answer
+        {
+            self.paged.insert(id, PagedListing { entries, next: None });
+            store.outbox.load(query, purpose);
+            return;
+        }
+
         self.running -= 1;
         store.outbox.event(Event::History(id, answer));
     }

@@ -1,5 +1,5 @@
-//! Reads a document as of given heads. Tries the latest snapshot first, then the full log. All servers that hold these
-//! changes return the same value.
+//! Reads a document as of given heads. Tries the latest snapshot first, then the earlier ones, and then the full log.
+//! All servers that hold these changes return the same value.
 //!
 //! A read loads rows from the store, and then builds the value in a *job*, which may run on another thread. The
 //! *genesis* is the implicit change from which all others descend.
@@ -8,13 +8,18 @@
 //! |---|---|
 //! | load the snapshot and the image, if the document may have any | [`Versions::on_snapshot_loaded`] |
 //! | load the changes after the snapshot | [`Versions::on_loaded`] |
-//! | run the job | [`Versions::on_built`], which answers or repeats the second step without the snapshot |
+//! | run the job | [`Versions::on_built`], which answers or loads again |
+//!
+//! If the changes exceed one page, the read first [surveys](survey) them, and then loads only as many as it needs.
+
+mod survey;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
+use self::survey::VersionSurvey;
 use crate::api::{Event, LoadId, ReadError, ReadId, VERSION_BYTES_MAX, VersionView};
 use crate::documents::{Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
@@ -28,6 +33,8 @@ use crate::replication::store::stored::{Chunks, StoredLog, extend_log, log_at};
 
 /// The most that a read loads. It exceeds the limit of a version, to allow for keys and concurrent changes.
 const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
+/// The size of a page in repair windows, so that a simulation with small windows has small pages too.
+const WINDOWS_PER_PAGE: usize = 8;
 
 /// A read in progress. It collects its rows, and is then the job that builds the value.
 #[derive(Debug)]
@@ -39,11 +46,24 @@ pub(crate) struct VersionRead {
     document: DocumentId,
     record: DocumentRecord,
     snapshot: Option<Snapshot>,
+    /// The snapshots to try next, the latest last. `None` until they are loaded.
+    earlier: Option<Vec<Snapshot>>,
     image: Image,
+    phase: VersionPhase,
     rows: Vec<(Bytes, Bytes)>,
-    /// Whether `rows` reach the end of the log.
+    /// Whether `rows`, or the survey before them, have reached the end of the log.
     is_complete: bool,
     faults: Faults,
+}
+
+/// Which rows a read loads next.
+#[derive(Debug)]
+enum VersionPhase {
+    /// All, if they fit into one page.
+    First,
+    Surveying(VersionSurvey),
+    /// Those before this log index.
+    Needed(u32),
 }
 
 impl VersionRead {
@@ -58,9 +78,38 @@ impl VersionRead {
         self.record.verified == self.record.changes && bytes <= INLINE_BYTES_MAX
     }
 
-    pub(crate) fn run<D: Document>(&mut self) -> Result<VersionView, ReadError> {
+    /// Returns `None` if the read needs further rows.
+    pub(crate) fn run<D: Document>(&mut self) -> Option<Result<VersionView, ReadError>> {
         let rows = std::mem::take(&mut self.rows);
-        catch_unwind(AssertUnwindSafe(|| self.build::<D>(&rows))).unwrap_or(Err(ReadError::Unreadable))
+        let work = || match self.phase {
+            VersionPhase::Surveying(_) => self.survey::<D>(&rows).err().map(Err),
+            VersionPhase::First if !self.is_complete => {
+                self.phase = VersionPhase::Surveying(VersionSurvey::new(self.start().max(self.record.base.changes)));
+                None
+            }
+            VersionPhase::First | VersionPhase::Needed(_) => Some(self.build::<D>(&rows)),
+        };
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or(Some(Err(ReadError::Unreadable)))
+    }
+
+    /// The log index of the first row that a build needs.
+    fn start(&self) -> u32 {
+        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes())
+    }
+
+    /// Adds a page to the survey, and ends that once it has found the heads or cannot go on.
+    fn survey<D: Document>(&mut self, rows: &[(Bytes, Bytes)]) -> Result<(), ReadError> {
+        let VersionPhase::Surveying(survey) = &mut self.phase else { return Ok(()) };
+        survey.add_page::<D>(rows).ok_or(ReadError::Unreadable)?;
+
+        let extent = survey.extent(&self.heads);
+        if extent.bytes > VERSION_BYTES_MAX {
+            return Err(ReadError::VersionTooLong);
+        }
+        if extent.has_all_heads || self.is_complete || rows.is_empty() || survey.bytes() >= ROW_BYTES_MAX {
+            self.phase = VersionPhase::Needed(extent.end);
+        }
+        Ok(())
     }
 
     fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
@@ -146,7 +195,9 @@ impl Versions {
             document: store.genesis(document),
             record,
             snapshot: None,
+            earlier: None,
             image: Image::default(),
+            phase: VersionPhase::First,
             rows: Vec::new(),
             is_complete: true,
             faults: store.faults(),
@@ -183,14 +234,35 @@ impl Versions {
     ) {
         let mut version = self.end_load(load);
         version.image = Image::take(&version.key, &mut rows).unwrap_or_default();
-        let snapshot = Snapshot::read(&version.key, &rows).filter(|found| found.is_usable::<D>(&version.record));
+
+        // A read that has a snapshot has tried it already.
+        let tried = version.snapshot.as_ref().map(|tried| tried.cut.changes());
+        let snapshots = rows.chunks(1).filter_map(|row| Snapshot::read(&version.key, row));
+        let mut usable: Vec<Snapshot> = snapshots.filter(|found| found.is_usable::<D>(&version.record)).collect();
+        usable.retain(|found| tried.is_none_or(|tried| found.cut.changes() < tried));
+        usable.sort_by_key(|found| found.cut.changes());
+        usable.dedup_by_key(|found| found.cut.changes());
+
+        let snapshot = usable.pop();
+        version.earlier = tried.is_some().then_some(usable);
         self.load_changes(store, version, snapshot);
     }
 
+    /// Begins an attempt from this snapshot, or from the beginning of the log.
     fn load_changes(&mut self, store: &mut Store, mut version: Box<VersionRead>, snapshot: Option<Snapshot>) {
-        let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
         version.snapshot = snapshot;
-        let query = changes_between(&version.key, from, version.record.changes, ROW_BYTES_MAX);
+        version.phase = VersionPhase::First;
+        self.load_rows(store, version);
+    }
+
+    fn load_rows(&mut self, store: &mut Store, version: Box<VersionRead>) {
+        let VersionRead { key, record, phase, .. } = &*version;
+        let page_bytes = store.limits().window_bytes.saturating_mul(WINDOWS_PER_PAGE);
+        let query = match phase {
+            VersionPhase::First => changes_between(key, version.start(), record.changes, page_bytes),
+            VersionPhase::Surveying(survey) => changes_between(key, survey.next(), record.changes, page_bytes),
+            VersionPhase::Needed(end) => changes_between(key, version.start(), *end, usize::MAX),
+        };
         self.loading.insert(store.outbox.load(query, LoadPurpose::Version), version);
     }
 
@@ -198,13 +270,15 @@ impl Versions {
     pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<VersionRead> {
         let mut version = self.end_load(load);
         version.rows = rows;
-        version.is_complete = is_complete;
+        if !matches!(version.phase, VersionPhase::Needed(_)) {
+            version.is_complete = is_complete;
+        }
         version
     }
 
     pub(crate) fn on_load_failed(&mut self, store: &mut Store, load: LoadId) {
         let version = self.end_load(load);
-        self.on_built(store, version, Err(ReadError::Unreadable));
+        self.on_built(store, version, Some(Err(ReadError::Unreadable)));
     }
 
     fn end_load(&mut self, load: LoadId) -> Box<VersionRead> {
@@ -214,12 +288,29 @@ impl Versions {
     pub(crate) fn on_built(
         &mut self,
         store: &mut Store,
-        version: Box<VersionRead>,
-        answer: Result<VersionView, ReadError>,
+        mut version: Box<VersionRead>,
+        answer: Option<Result<VersionView, ReadError>>,
     ) {
-        // The version may be older than the snapshot, so try the whole log.
-        if answer.is_err() && version.snapshot.is_some() {
+        let Some(answer) = answer else { return self.load_rows(store, version) };
+
+        // A trim may have removed rows between two pages. Each such retry begins at a later base.
+        if matches!(answer, Err(ReadError::Unreadable))
+            && let Some(record) = store.index().record(&version.key)
+            && record.base.changes > version.record.base.changes
+        {
+            version.record = record;
             return self.load_changes(store, version, None);
+        }
+
+        // The version may be older than the snapshot.
+        if answer.is_err() && version.snapshot.is_some() {
+            let Some(earlier) = &mut version.earlier else {
+                let load = store.outbox.load(Snapshot::query_all(&version.key), LoadPurpose::VersionSnapshot);
+                self.loading.insert(load, version);
+                return;
+            };
+            let snapshot = earlier.pop();
+            return self.load_changes(store, version, snapshot);
         }
 
         self.pending -= 1;

@@ -17,7 +17,7 @@ use crate::faults::Faults;
 use crate::replication::open::prepare::Contents;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{DocKey, DocumentRecord, Image, changes_between};
+use crate::replication::store::records::{DocKey, DocumentRecord, changes_between};
 use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::retention::Notice;
 use crate::stats::Stats;
@@ -30,8 +30,8 @@ const REST_BETWEEN_PASSES: Duration = Duration::from_secs(600);
 const BYTES_PER_SECOND: usize = 64 << 10;
 /// A longer log is not checked, because the whole history would be in memory.
 const LOG_BYTES_MAX: usize = 16 << 20;
-/// A full state takes about 600 bytes for each operation. A log with more is checked only if the flat form takes it.
-const FULL_STATE_OPS_MAX: u64 = 250_000;
+/// Nor is a log with more operations. Concurrent branches stay in memory whole, at about 90 bytes for each operation.
+const LOG_OPS_MAX: u64 = 2_000_000;
 
 /// Checks one document at a time, in the order of their keys.
 #[derive(Debug, Default)]
@@ -69,12 +69,13 @@ impl Reading {
         let build = || {
             let stored = StoredLog::read::<D>(rows, None, &D::genesis_hash(&self.genesis), Faults::default())?;
             let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
+            if stored.headers.iter().map(|header| header.ops).sum::<u64>() > LOG_OPS_MAX {
+                return None;
+            }
+
             let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-            let (chunks, base) = (Chunks::new(applied, self.record.verified), stored.base_snapshot());
-            let mut trial = match stored.headers.iter().map(|header| header.ops).sum() {
-                ..=FULL_STATE_OPS_MAX => chunks.build::<D>(&self.genesis, base).ok()?,
-                _ => chunks.load_flat(&self.genesis, base, &Image::default())?,
-            };
+            let chunks = Chunks::new(applied, self.record.verified);
+            let mut trial = chunks.build::<D>(&self.genesis, stored.base_snapshot()).ok()?;
             Contents::for_scrub(&mut trial.document)
         };
         catch_unwind(AssertUnwindSafe(build)).ok().flatten().is_some_and(|contents| contents != self.contents)

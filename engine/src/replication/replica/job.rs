@@ -54,7 +54,7 @@ pub(super) enum JobOutput<D> {
     Updated(Updated<D>),
     Decoded(DecodedLog),
     History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
-    Version(Box<VersionRead>, Result<VersionView, ReadError>),
+    Version(Box<VersionRead>, Option<Result<VersionView, ReadError>>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
     Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
     Scrubbed { differs: bool },

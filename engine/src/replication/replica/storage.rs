@@ -387,9 +387,9 @@ impl<D: Document> Replica<D> {
     }
 
     /// Runs small work at once, and hands other work to the driver.
-    pub(super) fn run_job(&mut self, key: DocKey, work: Work<D>, stats: &mut Stats) {
-        if let Work::Update(update) = &work
-            && let Some(updated) = update.run_if_flat()
+    pub(super) fn run_job(&mut self, key: DocKey, mut work: Work<D>, stats: &mut Stats) {
+        if let Work::Update(update) = &mut work
+            && let Some(updated) = update.run_if_quick()
         {
             self.on_verdict(Verdict { key, output: JobOutput::Updated(updated) }, stats);
         } else if work.is_small() {
@@ -415,7 +415,7 @@ impl<D: Document> Replica<D> {
         self.advance(key, now, stats);
     }
 
-    fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
+    pub(super) fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
         match output {
             JobOutput::Decoded(decoded) => match self.open.on_log_decoded(&mut self.store, key, decoded) {
                 Ok(Some(update)) => self.run_job(key, Work::Update(update), stats),

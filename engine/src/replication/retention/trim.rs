@@ -39,6 +39,8 @@ use crate::replication::store::stored::{Chunks, content_at, extend_log, log_at, 
 use crate::stats::Stats;
 
 const PAGE_BYTES: usize = 128 << 10;
+/// A large base is followed by the next one only after this many times its bytes in pages.
+const PAGE_BYTES_PER_BASE_BYTE: usize = 8;
 
 /// The running trim.
 #[derive(Debug)]
@@ -74,6 +76,8 @@ pub(crate) struct Trimmer<D> {
     /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
     next_base: Option<NextBase>,
+    /// How many more pages are applied without making a base.
+    pages_to_skip: usize,
     faults: Faults,
 }
 
@@ -153,12 +157,15 @@ impl<D: Document> Trimmer<D> {
             return None;
         }
 
-        if let Some(cut) = cut
+        if self.pages_to_skip > 0 && !self.pages.is_empty() {
+            self.pages_to_skip -= 1;
+        } else if let Some(cut) = cut
             && let Some(kept) = document.compact(&cut)
         {
             // The changes are deleted next, so the base has to load.
             D::resume(&self.genesis, &cut, &kept)?;
             log = log.since(&cut);
+            self.pages_to_skip = kept.len() * PAGE_BYTES_PER_BASE_BYTE / PAGE_BYTES;
             self.next_base = Base::new(Snapshot { cut, kept }, &log).map(|base| {
                 let is_last_base = self.pages.is_empty();
                 let image = if is_last_base { Image::from_document(&mut document, self.faults) } else { None };
@@ -192,6 +199,7 @@ impl<D: Document> Retained<D> {
             pages: VecDeque::new(),
             applied: None,
             next_base: None,
+            pages_to_skip: 0,
             faults: store.faults(),
         };
         let number = store.outbox.next_number();

@@ -404,10 +404,7 @@ impl Snapshot {
     }
 }
 
-/// A document's flat form as bytes, from [`Document::take_image`]. It is empty if the document has no image.
-///
-/// Without an image, a load that meets a snapshot, a base or a merge must build the *full state*, which holds every
-/// value that was ever written. With one, the load applies only the newer changes.
+/// A snapshot or base in a form that is quick to decode, from [`Document::take_image`]. It is empty if there is none.
 ///
 /// A document has at most one image. Its checksum covers the snapshot or base that it was built on, so a load
 /// recognises an outdated image and ignores it.
@@ -415,17 +412,17 @@ impl Snapshot {
 pub(crate) struct Image(pub(crate) Bytes);
 
 impl Image {
-    /// With fewer values and changes, the full state is so quick to build that an image is not worth a row.
-    const VALUES_MIN: usize = 24;
+    /// A smaller snapshot is so quick to decode that its image is not worth a row.
+    const BYTES_MIN: usize = 1_024;
 
     /// Takes the document's image. Returns `None` unless a new image would speed up later loads.
     pub(crate) fn from_document(document: &mut impl Document, faults: Faults) -> Option<Self> {
         // A simulation can treat every document as a large one.
-        let values_min = if faults.prepares_all() { 0 } else { Self::VALUES_MIN };
-        document.take_image(values_min).map(Self)
+        let bytes_min = if faults.prepares_all() { 0 } else { Self::BYTES_MIN };
+        document.take_image(bytes_min).map(Self)
     }
 
-    /// Earlier releases take the row for a damaged snapshot, which they ignore or remove.
+    /// Releases before 0.1.2 take the row for a damaged snapshot, which they ignore or remove.
     fn key(key: &DocKey) -> Bytes {
         [SNAPSHOTS[0], &key.0, &[0]].concat().into()
     }

@@ -1,7 +1,7 @@
 //! Decodes stored rows into logs and content.
 //!
 //! A [`StoredLog`] needs only the headers of the changes. [`Chunks`] applies the changes themselves, which gives the
-//! content: in the quick *flat form* if that takes them all, and as a *full state* otherwise.
+//! content.
 //!
 //! A *chunk* is an encoded change. A peer's change is a *candidate* until its first application, the *trial*, has
 //! verified it. A snapshot's *cut* is the point of the log up to which it replaces the changes.
@@ -83,6 +83,7 @@ pub(crate) fn extend_log<D: Document>(
             return None;
         }
         log.push(header, change.quarantine);
+        log.record_work(header.ops, change.chunk.len());
         log.record_effect(D::deadline_effect(&change.chunk));
     }
     Some(log)
@@ -105,8 +106,8 @@ pub(crate) struct Chunks {
     pub(crate) candidates: Vec<Bytes>,
     /// The hashes of `trusted` and then `candidates`. The list may be shorter; the load computes the rest.
     pub(crate) hashes: Vec<ChangeHash>,
-    /// Forces a full state. Only a simulation sets it.
-    pub(crate) forbids_flat: bool,
+    /// Rules out quick loads and trials. Only a simulation sets it.
+    pub(crate) avoids_shortcuts: bool,
 }
 
 impl Chunks {
@@ -124,7 +125,7 @@ impl Chunks {
         self.trusted.iter().chain(&self.candidates).map(Bytes::len).sum()
     }
 
-    /// The content after `snapshot`, or after `base` without one. It is flat if possible, and a full state otherwise.
+    /// The content after `snapshot`, or after `base` without one.
     pub(crate) fn load<D: Document>(
         &self,
         id: &DocumentId,
@@ -132,36 +133,33 @@ impl Chunks {
         base: Option<&Snapshot>,
         image: &Image,
     ) -> Result<Trial<D>, Quarantine> {
-        match (self.load_flat(id, snapshot.or(base), image), snapshot) {
+        match (self.load_quickly(id, snapshot.or(base), image), snapshot) {
             (Some(trial), _) => Ok(trial),
             (None, Some(_)) => self.apply_to(content_at(id, snapshot)?),
             (None, None) => self.build(id, base),
         }
     }
 
-    /// The content without a full state, if that can be had. All candidates then pass their trial.
-    pub(crate) fn load_flat<D: Document>(
+    /// The content, if all candidates pass their trial and `start` has its image; see [`Document::load_quickly`].
+    pub(crate) fn load_quickly<D: Document>(
         &self,
         id: &DocumentId,
         start: Option<&Snapshot>,
         Image(image): &Image,
     ) -> Option<Trial<D>> {
-        if self.forbids_flat {
+        if self.avoids_shortcuts {
             return None;
         }
 
         let hashes = self.hashes.iter().copied().map(Some).chain(std::iter::repeat(None));
         let mut all = self.trusted.iter().chain(&self.candidates).zip(hashes);
         let start = start.map(|snapshot| (&snapshot.cut, &snapshot.kept));
-        let loaded = catch_unwind(AssertUnwindSafe(|| D::load_flat(id, start, image, &mut all))).ok()?;
+        let loaded = catch_unwind(AssertUnwindSafe(|| D::load_quickly(id, start, image, &mut all))).ok()?;
         loaded.map(|document| Trial { document, refused: Vec::new() })
     }
 
     /// Applies the trusted changes to `document`, and then tries the candidates.
     pub(crate) fn apply_to<D: Document>(&self, mut document: D) -> Result<Trial<D>, Quarantine> {
-        if self.forbids_flat {
-            document.forbid_flat_form();
-        }
         document.apply(&self.trusted)?;
         if self.candidates.is_empty() {
             return Ok(Trial { document, refused: Vec::new() });
@@ -182,7 +180,7 @@ impl Chunks {
 
     /// Applies the candidates one at a time, and refuses each change that fails or depends on a refused change.
     fn try_one_by_one<D: Document>(&self, id: &DocumentId, base: Option<&Snapshot>) -> Result<Trial<D>, Quarantine> {
-        let mut passed = Self { trusted: self.trusted.clone(), forbids_flat: self.forbids_flat, ..Self::default() };
+        let mut passed = Self { trusted: self.trusted.clone(), ..Self::default() };
         let Trial { mut document, mut refused } = passed.apply_to::<D>(content_at(id, base)?)?;
 
         for chunk in &self.candidates {

@@ -81,14 +81,17 @@ impl LoggedDocument {
         let context = || format!("{} on {before}", describe(edit));
         let is_new = !self.exists();
 
-        // The flat form must author the same change as the full form.
-        let mut full = self.document.is_flat().then(|| self.document.clone());
-        if let Some(full) = &mut full {
-            Document::forbid_flat_form(full);
-        }
+        // A search of the whole document must find no more to write than the usual, local one.
+        #[cfg(feature = "self-checks")]
+        let thorough_change = {
+            let mut thorough = self.document.clone();
+            thorough.suspect_everything();
+            thorough.edit(actor, edit, is_new, Wall(1_000))
+        };
         let change = self.document.edit(actor, edit, is_new, Wall(1_000));
-        if full.is_some_and(|mut full| full.edit(actor, edit, is_new, Wall(1_000)) != change) {
-            return wrong(format!("{} gives another change in the flat form", context()));
+        #[cfg(feature = "self-checks")]
+        if change != thorough_change {
+            return wrong(format!("{} gives another change after a thorough search", context()));
         }
 
         let change = change.or_else(|why| wrong(format!("{} is refused: {why}", context())))?;

@@ -1,6 +1,6 @@
 //! Applies the operations of an earlier release to the merged tree.
 //!
-//! A full state has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
+//! A document has two trees: the *merged* tree holds what the authors meant, and the *plain* tree what Automerge, and
 //! so an earlier release, reads.
 //!
 //! The plain tree can hold *copies*. For example, it shows a move as a delete and an inserted copy, while the merged
@@ -15,159 +15,167 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::op::{Atom, Id, Op, OpAction, OpKey, Target};
-use crate::documents::automerge::state::{Copies, is_counter};
-use crate::documents::automerge::tree::{Node, Tree, Writer};
+use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::steps::{Step, StepAction, Steps};
+use crate::documents::automerge::tree::{
+    Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tree, TreeRef, Writer,
+};
+use crate::documents::automerge::trees::Copies;
 
 /// Applies one change without a note to the merged tree.
 pub(in crate::documents::automerge) struct Translation<'a> {
     pub(in crate::documents::automerge) merged: &'a mut Tree,
     /// The plain tree, which already holds the change.
-    pub(in crate::documents::automerge) plain: &'a Tree,
+    pub(in crate::documents::automerge) plain: TreeRef<'a>,
     pub(in crate::documents::automerge) copies: &'a Copies,
+    pub(in crate::documents::automerge) change: &'a Steps,
     /// The map that the change's top-level fields go into.
-    pub(in crate::documents::automerge) root: Id,
-    /// Whether the change's author had seen an operation.
-    pub(in crate::documents::automerge) seen: &'a dyn Fn(Id) -> bool,
+    pub(in crate::documents::automerge) root: Serial,
+    pub(in crate::documents::automerge) seen: Seen<'a>,
 }
 
 impl Translation<'_> {
-    pub(in crate::documents::automerge) fn apply(&mut self, ops: &[Op]) {
+    pub(in crate::documents::automerge) fn apply(&mut self) {
         let mut shown_by_list = BTreeMap::new();
-        for op in ops {
-            let overwritten = match &op.action {
-                OpAction::Increment(by) => self.apply_increment(op, *by),
-                OpAction::Set(atom) => {
-                    let overwritten = self.overwritten(op);
-                    self.set(op, atom);
+        for step in &self.change.steps {
+            let mut overwritten = match step.action {
+                StepAction::Increment(by) => self.apply_increment(step, by),
+                StepAction::Set(datum) => {
+                    let overwritten = self.overwritten(step);
+                    self.set(step, datum);
                     overwritten
                 }
-                OpAction::Delete => self.apply_delete(op, &mut shown_by_list),
+                StepAction::Delete => self.apply_delete(step, &mut shown_by_list),
             };
 
-            for id in overwritten {
-                self.merged.overwrite(id, Writer { id: op.id, is_legacy: true });
-                self.merged.cover(id, &self.seen);
+            overwritten.sort_unstable();
+            overwritten.dedup();
+            for value in overwritten {
+                self.merged.remove(self.plain.pool, value, Overwrite { by: step.serial, is_legacy: true }, self.seen);
             }
         }
     }
 
     /// Returns the merged values to overwrite: in Automerge, an increment replaces all predecessors but counters.
-    fn apply_increment(&mut self, op: &Op, by: i64) -> BTreeSet<Id> {
-        let (counters, others): (Vec<Id>, Vec<Id>) = op.preds.iter().partition(|pred| is_counter(self.plain, **pred));
-        self.increment_origins(op.id, &counters, by);
-        others.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect()
+    fn apply_increment(&mut self, step: &Step, by: i64) -> Vec<Serial> {
+        let preds = self.change.preds_of(step).iter();
+        let (counters, others): (Vec<Serial>, Vec<Serial>) = preds.partition(|pred| self.plain.is_counter(**pred));
+        self.increment_origins(step.serial, &counters, by);
+        self.origins(&others)
     }
 
     /// Returns the merged values to overwrite. `shown_by_list` caches [`Self::shown_in`].
-    fn apply_delete(&mut self, op: &Op, shown_by_list: &mut BTreeMap<Id, BTreeSet<Id>>) -> BTreeSet<Id> {
-        let overwritten = self.overwritten(op);
-        let OpKey::Element(element) = op.target.key else { return overwritten };
-        let deletes_copy = op.preds.iter().any(|pred| self.copies.values.contains_key(pred));
+    fn apply_delete(&mut self, step: &Step, shown_by_list: &mut BTreeMap<Serial, BTreeSet<Serial>>) -> Vec<Serial> {
+        let overwritten = self.overwritten(step);
+        let SlotKey::Element(element) = step.at.key else { return overwritten };
+        let deletes_copy = self.change.preds_of(step).iter().any(|pred| self.copies.get(*pred).is_some());
         if !deletes_copy {
             return overwritten;
         }
 
-        let list = op.target.container;
+        let list = step.at.container;
         let still_shown = shown_by_list.entry(list).or_insert_with(|| self.shown_in(list));
-        if overwritten.is_disjoint(still_shown) {
+        if !overwritten.iter().any(|value| still_shown.contains(value)) {
             return overwritten;
         }
 
         // Concurrent moves leave several copies of an element, and the author has kept another one. So the element
         // stays, and only loses this position.
-        if let Some(position) = self.merged.position_mut(element) {
-            position.superseded_by.push(op.id);
+        if let Some(position) = self.merged.position_of(element) {
+            self.merged.supersede(position, self.plain.id(step.serial));
         }
-        BTreeSet::new()
+        Vec::new()
     }
 
     /// Adds the value to the merged tree. Returns `None`, and adds nothing, if that tree lacks its target.
-    fn set(&mut self, op: &Op, atom: &Atom) -> Option<()> {
-        let target = self.merged_target(op)?;
-        let is_legacy = true;
-        self.merged.add(op.id, Node::new(target, atom.clone(), is_legacy))?;
+    fn set(&mut self, step: &Step, datum: Datum) -> Option<()> {
+        let at = self.merged_address(step)?;
+        let flags =
+            FlagSet::NONE.with(Flag::Legacy, true).with(Flag::Original, self.change.serials.contains(at.container));
+        self.merged.add(self.plain.pool, step.serial, at, datum, flags)?;
 
         // Insertions with one identity read as one element. In Automerge, each is an element of its own.
-        if let Some(position) = self.merged.position_mut(op.id) {
-            position.identity = Digest::unique(op.id);
+        if let SlotKey::After(_) = at.key {
+            self.merged.leave_untagged(self.plain.pool, step.serial);
         }
         Some(())
     }
 
     /// Where a set writes in the merged tree.
-    fn merged_target(&self, op: &Op) -> Option<Target> {
-        let container = self.merged_container(op.target.container);
-        let target = match op.target.key {
-            OpKey::Field(_) => Target { container, key: op.target.key.clone() },
-            OpKey::Element(_) => {
-                let replaced = self.copies.origin(*op.preds.first()?);
-                self.merged.node(replaced)?.target.clone()
+    fn merged_address(&self, step: &Step) -> Option<Address> {
+        let container =
+            if step.at.container == Serial::ROOT { self.root } else { self.copies.origin(step.at.container) };
+        match step.at.key {
+            SlotKey::Field(_) => Some(Address { container, ..step.at }),
+            SlotKey::Element(_) => {
+                let replaced = self.copies.origin(*self.change.preds_of(step).first()?);
+                self.merged.is_value(replaced).then(|| self.merged.address(replaced))
             }
             // An insertion follows its left neighbour. If the merged tree has none, it goes to the front.
-            OpKey::After(after) => {
-                let after = after.map(|after| self.copies.position(after));
-                match after.and_then(|after| self.merged.position(after)) {
-                    Some(position) => Target { container: position.list, key: OpKey::After(after) },
-                    None => Target { container, key: OpKey::After(None) },
-                }
+            SlotKey::After(after) => {
+                let after =
+                    after.and_then(|after| self.merged.position_of(self.copies.position(after).unwrap_or(after)));
+                let container = after.map_or(container, |after| self.merged.container(after));
+                Some(Address { container, key: SlotKey::After(after) })
             }
-        };
-        Some(target)
+        }
     }
 
     /// Adds `by` to the origins of concurrent plain counters.
     ///
     /// Each legacy counter gets the amount, as in Automerge. Without any, only the origin with the greatest id does:
     /// other counters can read as one number with the increments of all, which would count the amount several times.
-    fn increment_origins(&mut self, id: Id, counters: &[Id], by: i64) {
-        let origins: BTreeSet<Id> = counters.iter().map(|counter| self.copies.origin(*counter)).collect();
-        let is_legacy_counter =
-            |id: &Id| self.merged.node(*id).is_some_and(|node| node.is_legacy) && is_counter(self.merged, *id);
-        let mut targets: Vec<Id> = origins.iter().copied().filter(is_legacy_counter).collect();
+    fn increment_origins(&mut self, operation: Serial, counters: &[Serial], by: i64) {
+        let origins: BTreeSet<Serial> = counters.iter().map(|counter| self.copies.origin(*counter)).collect();
+        let is_legacy_counter = |value: &Serial| {
+            matches!(self.merged.datum(*value), Datum::Counter(_)) && self.merged.has(*value, Flag::Legacy)
+        };
+        let mut targets: Vec<Serial> = origins.iter().copied().filter(is_legacy_counter).collect();
         if targets.is_empty() {
-            targets.extend(origins.last());
+            targets.extend(origins.into_iter().max_by_key(|origin| self.plain.id(*origin)));
         }
 
         for target in targets {
-            self.merged.increment(target, by, Some(Writer { id, is_legacy: true }));
+            self.merged.increment(target, by, Some(Writer { id: self.plain.id(operation), is_legacy: true }));
         }
     }
 
     /// The merged values that a set or delete overwrites.
-    fn overwritten(&self, op: &Op) -> BTreeSet<Id> {
-        let mut values: BTreeSet<Id> = op.preds.iter().flat_map(|pred| self.copies.origins(pred)).copied().collect();
+    fn overwritten(&self, step: &Step) -> Vec<Serial> {
+        let mut values = self.origins(self.change.preds_of(step));
 
         // A copied map lacks concurrent writes to its origins, so no predecessor names them. But an earlier release
         // reads them as part of the copy. If the operation replaces the whole field, it replaces them too.
-        if let OpKey::Field(key) = &op.target.key
-            && let Some(origin_maps) = self.copies.values.get(&op.target.container)
-            && !self.leaves_other_value(op)
+        if let SlotKey::Field(name) = step.at.key
+            && let Some(origin_maps) = self.copies.get(step.at.container)
         {
-            let in_origins = origin_maps.iter().flat_map(|map| self.merged.values(&Target::field(*map, key)));
-            values.extend(in_origins.filter(|id| self.is_shown(self.merged, **id)));
+            let name = self.plain.pool.text(name);
+            let in_copy = self.shown_in_field(self.plain, &[step.at.container], name);
+            if in_copy.iter().all(|value| *value == step.serial) {
+                values.extend(self.shown_in_field(self.merged.with(self.plain.pool), origin_maps, name));
+            }
         }
         values
     }
 
-    /// Whether the author still sees another plain value at the operation's target.
-    fn leaves_other_value(&self, op: &Op) -> bool {
-        self.plain.values(&op.target).iter().any(|id| *id != op.id && self.is_shown(self.plain, *id))
+    fn origins(&self, values: &[Serial]) -> Vec<Serial> {
+        values.iter().flat_map(|value| self.copies.origins(value)).copied().collect()
+    }
+
+    /// The values that the author still sees in a field of these maps.
+    fn shown_in_field(&self, tree: TreeRef<'_>, maps: &[Serial], name: &str) -> Vec<Serial> {
+        let values = tree.fields(maps, name).into_iter().flat_map(|slot| tree.values(slot));
+        values.filter(|value| self.is_shown(tree, *value)).collect()
     }
 
     /// The merged values that the author still sees in a plain list.
-    fn shown_in(&self, list: Id) -> BTreeSet<Id> {
-        let shown = self.plain.children(list).filter(|id| self.is_shown(self.plain, *id));
-        shown.map(|id| self.copies.origin(id)).collect()
+    fn shown_in(&self, list: Serial) -> BTreeSet<Serial> {
+        let shown = self.plain.children(list).filter(|value| self.is_shown(self.plain, *value));
+        shown.map(|value| self.copies.origin(value)).collect()
     }
 
     /// Whether the author has seen the value, and nothing that overwrites it.
-    fn is_shown(&self, tree: &Tree, id: Id) -> bool {
-        (self.seen)(id) && tree.node(id).is_some_and(|node| !node.overwritten_by.iter().any(|by| (self.seen)(by.id)))
-    }
-
-    fn merged_container(&self, plain: Id) -> Id {
-        if plain == Id::ROOT { self.root } else { self.copies.origin(plain) }
+    fn is_shown(&self, tree: TreeRef<'_>, value: Serial) -> bool {
+        self.seen.has(value, tree.pool) && !tree.removers(value).any(|by| self.seen.has_id(by))
     }
 }

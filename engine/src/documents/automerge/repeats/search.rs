@@ -26,16 +26,19 @@ use serde_json::json;
 use super::{CORRECTION, KeyedChange, Repeat};
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
-use crate::documents::automerge::read;
-use crate::documents::automerge::state::FullState;
-use crate::documents::automerge::view::{Array, Content, Element, Item, Object};
+use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::state::DocumentState;
+use crate::documents::automerge::tree::TreeRef;
+use crate::documents::automerge::view::{Array, Content, Item, Object};
 use crate::documents::{Edit, IdempotencyKey, pointer_push};
 
 impl Repeat {
     /// The edit that removes the surplus elements, and the key that lets it happen once.
-    pub(in crate::documents::automerge) fn removal(&self, state: &FullState) -> Option<(Edit, IdempotencyKey)> {
-        let mut search = SurplusSearch { repeat: self, state, pointer: String::new(), found: Vec::new() };
-        search.visit_object(&read::document(state));
+    pub(in crate::documents::automerge) fn removal(&self, state: &DocumentState) -> Option<(Edit, IdempotencyKey)> {
+        let tree = state.trees.merged();
+        let paths = self.paths_to_elements(tree);
+        let mut search = SurplusSearch { repeat: self, state, tree, paths, pointer: String::new(), found: Vec::new() };
+        search.visit_object(&mut state.view());
         if search.found.is_empty() {
             return None;
         }
@@ -55,41 +58,68 @@ impl Repeat {
         let operations = search.found.iter().rev().map(|(pointer, _)| json!({ "op": "remove", "path": pointer }));
         Some((Edit::JsonPatch(operations.collect()), key))
     }
+
+    /// The containers around each element that an attempt has written.
+    fn paths_to_elements(&self, tree: TreeRef<'_>) -> BTreeSet<Serial> {
+        let written = self.pair.iter().flat_map(|attempt| {
+            (attempt.first.counter..=attempt.stamp.progress.last_op)
+                .filter_map(|counter| tree.find(Id { counter, ..attempt.first }))
+        });
+        let elements = written.filter(|value| tree.is_position(tree.slot_of(*value)));
+        elements.flat_map(|element| tree.ancestors(element)).collect()
+    }
 }
 
 /// A walk over a document's view that collects the surplus elements of one pair of attempts.
 struct SurplusSearch<'a> {
     repeat: &'a Repeat,
-    state: &'a FullState,
+    state: &'a DocumentState,
+    tree: TreeRef<'a>,
+    /// The only containers that the walk enters.
+    paths: BTreeSet<Serial>,
     pointer: String,
     /// The pointers of the surplus elements in document order, each with its values.
     found: Vec<(String, Vec<Id>)>,
 }
 
 impl SurplusSearch<'_> {
-    fn visit_object(&mut self, object: &Object) {
-        for (key, item) in &object.fields {
-            self.below(key, |search| search.visit_item(item));
+    fn visit_object(&mut self, object: &mut Object<'_>) {
+        object.open_where(|slots| {
+            slots.iter().flat_map(|slot| self.tree.values(*slot)).any(|value| self.paths.contains(&value))
+        });
+        for (name, field) in &mut object.open_fields {
+            if let Some(item) = &mut field.item {
+                self.below(name, |search| search.visit_item(item));
+            }
         }
     }
 
-    fn visit_item(&mut self, item: &Item) {
-        match &item.content {
-            Content::Object(object) => self.visit_object(object),
-            Content::Array(array) => self.visit_array(item, array),
-            Content::Scalar(_) | Content::Incremented { .. } => {}
+    fn visit_item(&mut self, item: &mut Item<'_>) {
+        // If servers have created an array concurrently, the attempts may have written to different lists. `stored`
+        // has the lists that the array shows, and `rivals` those that it hides.
+        let containers: Vec<Serial> =
+            item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored)).copied().collect();
+        if !containers.iter().any(|container| self.paths.contains(container)) {
+            return;
+        }
+
+        if let Content::Object(object) = item.open() {
+            self.visit_object(object);
+        } else if let Content::Array(array) = item.open() {
+            self.visit_array(&containers, array);
         }
     }
 
-    fn visit_array(&mut self, item: &Item, array: &Array) {
-        let surplus = self.surplus_in_array(item, array);
-        for (index, element) in array.elements.iter().enumerate() {
-            let is_surplus = shown(element).all(|id| surplus.contains(&id)) && !element.item.is_contested();
+    fn visit_array(&mut self, lists: &[Serial], array: &mut Array<'_>) {
+        array.open_where(|_| true);
+        let surplus = self.surplus_in_array(lists, array);
+        for (index, item) in array.open_items_mut().enumerate() {
+            let is_surplus = shown(self.tree, item).all(|id| surplus.contains(&id)) && !item.has_own_conflict();
             self.below(&index.to_string(), |search| {
                 if is_surplus {
-                    search.found.push((search.pointer.clone(), shown(element).collect()));
+                    search.found.push((search.pointer.clone(), shown(search.tree, item).collect()));
                 } else {
-                    search.visit_item(&element.item);
+                    search.visit_item(item);
                 }
             });
         }
@@ -104,12 +134,10 @@ impl SurplusSearch<'_> {
     }
 
     /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
-    fn surplus_in_array(&self, item: &Item, array: &Array) -> BTreeSet<Id> {
-        let merged = &self.state.merged;
-        // If servers have created the array concurrently, the attempts may have written to different lists. `stored`
-        // has the lists that the array shows, and `rivals` those that it hides.
-        let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
-        let values: BTreeSet<Id> = lists.flat_map(|list| merged.children(*list)).collect();
+    fn surplus_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
+        let tree = self.tree;
+        let values: BTreeSet<Id> =
+            lists.iter().flat_map(|list| tree.children(*list)).map(|value| tree.id(value)).collect();
         let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| self.has_added(attempt, *id));
         if !values.iter().any(is_added) {
             return BTreeSet::new();
@@ -117,13 +145,13 @@ impl SurplusSearch<'_> {
 
         // A value that is shown compares by its present shape, and any other by the shape that it was written with.
         let mut shapes: BTreeMap<Id, Digest> = BTreeMap::new();
-        for element in &array.elements {
-            let shape = element.item.shape();
-            shapes.extend(shown(element).map(|id| (id, shape)));
+        for (_, element) in array.open_elements() {
+            let shape = element.item.as_stored().shape();
+            shapes.extend(shown(tree, &element.item).map(|id| (id, shape)));
         }
         let mut equals: BTreeMap<Digest, Vec<Id>> = BTreeMap::new();
         for id in values {
-            if let Some(shape) = shapes.get(&id).copied().or_else(|| merged.node(id)?.first_shape()) {
+            if let Some(shape) = shapes.get(&id).copied().or_else(|| tree.first_shape(tree.find(id)?)) {
                 equals.entry(shape).or_default().push(id);
             }
         }
@@ -139,9 +167,9 @@ impl SurplusSearch<'_> {
 
     /// The shown values of a class, except the first that is not revived.
     fn surplus_in_class(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
-        let FullState { merged, history, repeats, .. } = self.state;
-        let removals = class.iter().filter_map(|id| merged.node(*id)).flat_map(|node| &node.overwritten_by);
-        let removals: Vec<Id> = removals.map(|by| by.id).filter(|by| !repeats.is_correction(*by)).collect();
+        let DocumentState { history, repeats, .. } = self.state;
+        let removals = class.iter().filter_map(|id| self.tree.find(*id)).flat_map(|value| self.tree.removers(value));
+        let removals: Vec<Id> = removals.filter(|by| !repeats.is_correction(*by)).collect();
         let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
 
         let shown = class.iter().copied().filter(|id| is_shown(*id));
@@ -174,8 +202,10 @@ impl SurplusSearch<'_> {
         classes
     }
 
-    /// The links that two attempts create among `equal` values. The attempt that has added more of them is the copier.
-    /// Each of its values links to one that the holder has added or, once those run out, to one that the holder had.
+    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the copier.
+    ///
+    /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
+    /// the added `x2`, and `x4` to the held `x1`.
     fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &[Id]) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
@@ -189,7 +219,8 @@ impl SurplusSearch<'_> {
     /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
     fn has_added(&self, attempt: &KeyedChange, id: Id) -> bool {
         // Only an insertion creates a list position.
-        attempt.wrote(id) && (attempt.is_difference || self.state.merged.position(id).is_some())
+        let is_insertion = || self.tree.find(id).and_then(|value| self.tree.position_of(value)).is_some();
+        attempt.wrote(id) && (attempt.is_difference || is_insertion())
     }
 
     /// Whether the holder's server had this value, so that only the copier's difference had to add it.
@@ -211,14 +242,14 @@ impl SurplusSearch<'_> {
     }
 
     fn has_seen_removal(&self, attempt: &KeyedChange, value: Id) -> bool {
-        let Some(node) = self.state.merged.node(value) else { return true };
-        node.overwritten_by.iter().any(|by| self.has_seen(attempt, by.id))
+        let Some(value) = self.tree.find(value) else { return true };
+        self.tree.removers(value).any(|by| self.has_seen(attempt, by))
     }
 }
 
 /// The values that an element shows: the winners, and the concurrent losers that have the same JSON.
-fn shown(element: &Element) -> impl Iterator<Item = Id> {
-    let Item { stored, rivals, .. } = &element.item;
+fn shown(tree: TreeRef<'_>, item: &Item<'_>) -> impl Iterator<Item = Id> {
+    let Item { stored, rivals, .. } = item;
     let equal = rivals.iter().filter(|rival| rival.was_equal && rival.removed_by.is_none());
-    stored.iter().chain(equal.flat_map(|rival| &rival.item.stored)).copied()
+    stored.iter().chain(equal.flat_map(|rival| &rival.item.stored)).map(move |value| tree.id(*value))
 }

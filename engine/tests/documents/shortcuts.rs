@@ -1,7 +1,14 @@
-//! The flat form gives the same change bytes, values and verdicts as the full state.
+//! A document's shortcuts alter neither the bytes of its changes, nor its values, conflicts and verdicts.
+//!
+//! | Step | The *usual* document | The *thorough* document |
+//! |---|---|---|
+//! | edit | looks for drift only where changes have written, and may use a plan | looks everywhere |
+//! | receive | tries a quick trial first | always runs a whole trial |
+//! | load | loads quickly, from an image if it has a snapshot | decodes the snapshot, and applies the changes |
+//!
+//! *Drift* is whatever an earlier release would read differently. Each edit repairs it.
 
-use std::collections::BTreeMap;
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use automerge::Change;
 use bytes::Bytes;
@@ -20,39 +27,48 @@ use serde_json::{Value, json};
 use super::first::{encoded, expanded, forge, sealed};
 use super::hostile::{body, mutate};
 
-/// One replica in both forms.
+/// One replica, held both ways. Each method asserts that the two documents agree.
 #[derive(Clone)]
 struct Pair {
-    either: AutomergeDocument,
-    full: AutomergeDocument,
+    usual: AutomergeDocument,
+    thorough: AutomergeDocument,
+    /// The whole log, even after a snapshot.
     log: Log,
     changes: Vec<Bytes>,
+    /// Where the snapshot of both documents ends.
+    cut: Option<Cut>,
 }
 
 impl Pair {
     fn new() -> Self {
-        let (either, mut full) = (AutomergeDocument::new(&id()), AutomergeDocument::new(&id()));
-        full.forbid_flat_form();
-        Self { either, full, log: Log::new(&AutomergeDocument::genesis_hash(&id())), changes: Vec::new() }
+        Self {
+            usual: AutomergeDocument::new(&id()),
+            thorough: AutomergeDocument::new(&id()),
+            log: Log::new(&AutomergeDocument::genesis_hash(&id())),
+            changes: Vec::new(),
+            cut: None,
+        }
     }
 
+    fn is_absent(&self) -> bool {
+        self.log.is_empty() || self.log.is_deleted()
+    }
+
+    /// Returns the number of changes that the edit has written.
     fn edit(&mut self, by: Signature<'_>, edit: &Edit) -> Result<usize, EditRefused> {
         if let Some(key) = by.key {
-            let is_repeated = self.full.has_applied(edit, by.editor, key);
-            assert_eq!(self.either.has_applied(edit, by.editor, key), is_repeated);
+            let is_repeated = self.thorough.has_applied(edit, by.editor, key);
+            assert_eq!(self.usual.has_applied(edit, by.editor, key), is_repeated);
             if is_repeated? {
                 return Ok(0);
             }
         }
-        let (deleted, before) = (self.log.is_empty() || self.log.is_deleted(), self.full.value());
-        let authored = self.full.edit_signed(by, edit, deleted);
-        let plan = (self.changes.len() % 3 == 2).then(|| self.either.plan(by, edit, deleted)).flatten();
-        assert_eq!(
-            self.either.edit_signed(by.with_plan(plan.as_ref()), edit, deleted),
-            authored,
-            "{edit:?} on {before}"
-        );
-        let authored = authored?;
+
+        let before = self.thorough.value();
+        let [usual, thorough] = self.edit_each(by, edit);
+        assert_eq!(usual, thorough, "{edit:?} on {before}");
+
+        let authored = usual?;
         for change in &authored {
             assert_is_automerges(change);
             self.log.push(&change.header, None);
@@ -60,6 +76,22 @@ impl Pair {
         }
         self.compare();
         Ok(authored.len())
+    }
+
+    /// A forger may leave drift behind, which only the thorough document repairs. So the changes may differ.
+    fn edit_after_forgery(mut self, edit: &Edit) {
+        let [usual, thorough] = self.edit_each(Signature::new(&actor(3), Wall(7)), edit);
+        assert_eq!(usual.err(), thorough.err(), "{edit:?}");
+        assert_eq!(self.usual.value(), self.thorough.value(), "{edit:?}");
+    }
+
+    fn edit_each(&mut self, by: Signature<'_>, edit: &Edit) -> [Result<Vec<Authored>, EditRefused>; 2] {
+        let deleted = self.is_absent();
+        let plan = if self.changes.len() % 3 == 2 { self.usual.plan(by, edit, deleted) } else { None };
+        let usual = self.usual.edit_signed(by.with_plan(plan.as_ref()), edit, deleted);
+
+        self.thorough.suspect_everything();
+        [usual, self.thorough.edit_signed(by, edit, deleted)]
     }
 
     /// Returns whether the change was applied.
@@ -70,60 +102,94 @@ impl Pair {
         if judge(&self.log, &header) != Judgement::Admit || self.log.displaces(&header) {
             return false;
         }
-        let [either, full] = [&self.either, &self.full].map(|it| it.clone().trial(std::slice::from_ref(chunk)));
-        let verdicts = [&either, &full].map(|trial| trial.as_ref().map(|trial| &trial.refused));
-        assert_eq!(verdicts[0], verdicts[1], "{chunk:x}");
-        if !verdicts[0].is_ok_and(Vec::is_empty) {
-            return false;
+
+        // Like the engine, give up a snapshot that is too recent for the change.
+        if let Some(recent) = self.cut.as_ref().map(|cut| self.log.since(cut))
+            && (!recent.suffices_for(&header) || judge(&recent, &header) != Judgement::Admit)
+        {
+            self.reload();
         }
-        (self.either, self.full) = (either.unwrap().document, full.unwrap().document);
+
+        let usual = after_quick_trial(self.usual.clone(), chunk);
+        let thorough = after_trial(self.thorough.clone(), chunk);
+        assert_eq!(usual.is_some(), thorough.is_some(), "{chunk:x}");
+        let Some((usual, thorough)) = usual.zip(thorough) else { return false };
+
+        self.usual = usual;
+        self.thorough = thorough;
         self.log.push(&header, None);
         self.changes.push(chunk.clone());
         self.compare();
         true
     }
 
-    fn compare(&mut self) {
-        let value = self.full.value();
-        assert_eq!((&self.either.value(), self.either.conflicts()), (&value, self.full.conflicts()));
-        let json = value.to_string().into_bytes();
-        assert_eq!(self.either.json(json.len()), Some(json));
+    /// Receives those of a peer's changes that are new.
+    fn pull(&mut self, changes: &[Bytes]) {
+        for chunk in changes {
+            assert!(self.changes.contains(chunk) || self.receive(chunk), "{chunk:x}");
+        }
     }
 
-    /// Continues from an image, if the flat form has one to give. Returns that.
+    fn compare(&mut self) {
+        let value = self.thorough.value();
+        let conflicts = self.thorough.conflicts();
+        assert!(conflicts.is_empty() || self.usual.may_have_conflicts());
+        assert_eq!((&self.usual.value(), self.usual.conflicts()), (&value, conflicts));
+
+        let json = value.to_string().into_bytes();
+        assert_eq!(self.usual.json(json.len()), Some(json));
+    }
+
+    /// Takes a snapshot before the last `lag` changes, if possible. Returns the image that the usual document loads.
     fn compact(&mut self, lag: usize) -> Option<Bytes> {
         let cut = self.log.cut(lag)?;
-        let kept = self.either.compact(&cut);
-        assert_eq!(kept, self.full.compact(&cut));
-        self.compare();
-        self.load_image(Some((&cut, &kept?)))
-    }
+        let snapshot = self.usual.compact(&cut);
+        assert_eq!(snapshot, self.thorough.compact(&cut));
+        let snapshot = snapshot?;
 
-    fn load_image(&mut self, snapshot: Option<(&Cut, &Bytes)>) -> Option<Bytes> {
-        let image = self.either.take_image(0)?;
-        let changes = &self.changes[snapshot.map_or(0, |(cut, _)| cut.changes() as usize)..];
-        self.either =
-            AutomergeDocument::load_flat(&id(), snapshot, &image, &mut changes.iter().map(|it| (it, None))).unwrap();
-        assert!(self.either.is_flat() && self.either.take_image(0).is_none());
+        let image = self.usual.take_image(0).unwrap();
+        self.usual = load_quickly(Some((&cut, &snapshot)), &image, &self.changes[cut.changes() as usize..]).unwrap();
+        assert_eq!(self.usual.take_image(0), None, "the image is stored already");
+        self.cut = Some(cut);
         self.compare();
         Some(image)
     }
 
-    /// Builds both forms from all changes, as a restart does.
+    /// Builds both documents from all changes, as a restart without a snapshot does.
     fn reload(&mut self) {
-        let Self { either, full, .. } = Self::new();
-        (self.either, self.full) = (either, full);
-        assert_eq!((self.either.apply(&self.changes), self.full.apply(&self.changes)), (Ok(()), Ok(())));
+        self.usual = load_quickly(None, &Bytes::new(), &self.changes).unwrap();
+        self.thorough = AutomergeDocument::new(&id());
+        self.thorough.apply(&self.changes).unwrap();
+        self.cut = None;
         self.compare();
-        self.load_image(None);
     }
 
     fn base(&mut self) -> Base {
         match (self.log.is_empty(), self.log.is_deleted()) {
             (true, _) => Base::Nothing,
             (_, true) => Base::Deleted(Etag([0; 16])),
-            (_, _) => Base::Present(Etag([0; 16]), self.full.value()),
+            (_, _) => Base::Present(Etag([0; 16]), self.thorough.value()),
         }
+    }
+}
+
+fn load_quickly(snapshot: Option<(&Cut, &Bytes)>, image: &Bytes, changes: &[Bytes]) -> Option<AutomergeDocument> {
+    AutomergeDocument::load_quickly(&id(), snapshot, image, &mut changes.iter().map(|chunk| (chunk, None)))
+}
+
+/// The document with the change, unless a trial refuses that.
+fn after_trial(document: AutomergeDocument, chunk: &Bytes) -> Option<AutomergeDocument> {
+    let trial = document.trial(std::slice::from_ref(chunk)).ok()?;
+    trial.refused.is_empty().then_some(trial.document)
+}
+
+/// Like [`after_trial`], but a quick trial decides if it can. As in the engine, a panic counts as a failure.
+fn after_quick_trial(mut document: AutomergeDocument, chunk: &Bytes) -> Option<AutomergeDocument> {
+    let outcome = catch_unwind(AssertUnwindSafe(|| document.trial_quickly(std::slice::from_ref(chunk))));
+    match outcome {
+        Ok(Ok(true)) => Some(document),
+        Ok(Ok(false)) => after_trial(document, chunk),
+        Ok(Err(_)) | Err(_) => None,
     }
 }
 
@@ -181,8 +247,8 @@ fn list_edit(draw: &mut Draw, mut value: Value) -> Edit {
     if draw.chance(500) { Edit::Put(value) } else { Edit::MergePatch(value) }
 }
 
-/// Makes a random edit, which may be invalid. Returns whether the flat form has written a change.
-fn any_edit(draw: &mut Draw, pair: &mut Pair, author: usize, of_lists: bool) -> bool {
+/// A small random edit, which may be invalid.
+fn draw_edit(draw: &mut Draw, pair: &mut Pair, of_lists: bool) -> Option<Edit> {
     let edit = match pair.base() {
         Base::Present(_, value) if of_lists => list_edit(draw, value),
         base @ (Base::Nothing | Base::Deleted(_) | Base::Present(..)) => {
@@ -192,51 +258,61 @@ fn any_edit(draw: &mut Draw, pair: &mut Pair, author: usize, of_lists: bool) -> 
     // An edit near the limits would make each later comparison slow.
     if matches!(&edit, Edit::Put(body) | Edit::MergePatch(body) | Edit::JsonPatch(body) if body.to_string().len() > 4_000)
     {
-        return false;
+        return None;
     }
-    let (actor, editor) = (actor(author), Editor::new("ann").filter(|_| draw.chance(300)));
+    Some(edit)
+}
+
+/// Applies a random edit, and returns whether it has written a change.
+fn any_edit(draw: &mut Draw, pair: &mut Pair, author: usize, of_lists: bool) -> bool {
+    let Some(edit) = draw_edit(draw, pair, of_lists) else { return false };
+
+    let actor = actor(author);
+    let editor = if draw.chance(300) { Editor::new("ann") } else { None };
     let mut by = Signature::new(&actor, Wall(7));
     by.editor = editor.as_ref();
     by.key = draw.chance(300).then(|| IdempotencyKey::new(&draw.between(0, 200).to_le_bytes()));
-    pair.edit(by, &edit).is_ok_and(|changes| changes > 0) && pair.either.is_flat()
+    pair.edit(by, &edit).is_ok_and(|changes| changes > 0)
 }
 
 #[test]
 fn the_layout_of_an_image_changes_only_with_its_version() {
-    let (mut pair, actor) = (Pair::new(), actor(0));
+    let actor = actor(0);
+    let mut pair = Pair::new();
     let mut by = Signature::new(&actor, Wall(7));
     pair.edit(by, &Edit::Put(json!({"l": [null, true, -1, u64::MAX, 0.5, "é", {}], "n": 1}))).unwrap();
     by.key = Some(IdempotencyKey::new(b"once"));
     pair.edit(by, &Edit::Increment { pointer: "/n".to_owned(), by: 2 }).unwrap();
     let image = pair.compact(0).unwrap();
-    assert_eq!((image[0], &blake3::hash(&image).to_hex()[..16]), (2, "5c84c4603876a12f"), "raise VERSION in image.rs");
+    assert_eq!((image[0], &blake3::hash(&image).to_hex()[..16]), (3, "6934ce3c84ee1955"), "raise VERSION in image.rs");
 }
 
 #[test]
-fn an_image_fits_only_its_own_history() {
+fn an_image_fits_only_its_own_snapshot() {
     let history = |last: u8, lag: usize| {
-        let (mut pair, actor) = (Pair::new(), actor(0));
+        let actor = actor(0);
+        let mut pair = Pair::new();
         for n in [0, 1, last] {
             pair.edit(Signature::new(&actor, Wall(7)), &Edit::Put(json!({"n": n}))).unwrap();
         }
         let cut = pair.log.cut(lag).unwrap();
-        let kept = pair.either.compact(&cut).unwrap();
-        (pair.changes.split_off(cut.changes() as usize), cut, kept, pair.either.take_image(0).unwrap())
+        let kept = pair.usual.compact(&cut).unwrap();
+        (pair.changes.split_off(cut.changes() as usize), cut, kept, pair.usual.take_image(0).unwrap())
     };
+
     let histories = [history(2, 0), history(3, 0), history(2, 1), history(3, 1), history(2, 2)];
     for (one, (changes, cut, kept, own)) in histories.iter().enumerate() {
-        let loads = |image: &[u8], changes: &[Bytes]| {
-            AutomergeDocument::load_flat(&id(), Some((cut, kept)), image, &mut changes.iter().map(|it| (it, None)))
-                .is_some()
-        };
-        for (other, (.., image)) in histories.iter().enumerate() {
-            assert_eq!(loads(image, changes), one == other, "{one} with the image of {other}");
+        let loads = |image: &Bytes| load_quickly(Some((cut, kept)), image, changes).is_some();
+
+        // Histories that differ only after the cut can share an image.
+        for (other, (_, other_cut, other_kept, image)) in histories.iter().enumerate() {
+            assert_eq!(loads(image), cut == other_cut && kept == other_kept, "{one} with the image of {other}");
         }
-        assert!(changes.is_empty() || !loads(own, &changes[..changes.len() - 1]));
+
         for at in 0..own.len() {
             let mut damaged = own.to_vec();
             damaged[at] ^= 1;
-            assert!(!loads(&damaged, changes) && !loads(&own[..at], changes));
+            assert!(!loads(&Bytes::from(damaged)) && !loads(&own.slice(..at)));
         }
     }
 }
@@ -250,7 +326,7 @@ fn a_large_edit_has_the_same_bytes_whether_or_not_it_is_applied() {
         let actor = actor(turn / 2 % 2);
         let mut by = Signature::new(&actor, Wall(7));
         by.key = Some(IdempotencyKey::new(&turn.to_le_bytes()));
-        let (mut document, deleted) = (pair.either.clone(), turn == 0);
+        let (mut document, deleted) = (pair.usual.clone(), turn == 0);
         let (plan, before) = (document.plan(by, edit, deleted), document.value());
         let change = document.edit_unapplied(by.with_plan(plan.as_ref()), edit, deleted).unwrap();
         assert_eq!((pair.edit(by, edit), document.value()), (Ok(1), before));
@@ -259,7 +335,7 @@ fn a_large_edit_has_the_same_bytes_whether_or_not_it_is_applied() {
 }
 
 #[test]
-fn large_nested_values_have_the_same_bytes_in_both_forms_and_stay_flat() {
+fn large_nested_values_have_the_same_bytes_with_shortcuts() {
     let rows = |turn: usize| (0..60).map(|n| json!({"at": [turn, [n]], "by": {"n": n}})).collect::<Vec<_>>();
     let add = |path: &str, turn| json!({"op": "add", "path": path, "value": rows(turn)});
     let edits = [
@@ -276,52 +352,74 @@ fn large_nested_values_have_the_same_bytes_in_both_forms_and_stay_flat() {
         let mut by = Signature::new(&actor, Wall(7));
         by.key = Some(IdempotencyKey::new(&turn.to_le_bytes()));
         assert_eq!(pair.edit(by, edit), Ok(1));
-        assert!(pair.either.is_flat(), "{turn}");
     }
     pair.reload();
 }
 
 #[test]
-fn both_forms_write_and_read_the_same_in_random_histories() {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for seed in 0..sampled(160) {
-        let (mut draw, mut pair) = (Draw::new(seed, "flat"), Pair::new());
-        let (of_lists, mut was_full) = (seed % 2 == 0, false);
+fn shortcuts_do_not_alter_sequential_histories() {
+    for seed in 0..sampled(120) {
+        let mut draw = Draw::new(seed, "sequential");
+        let mut pair = Pair::new();
         for _ in 0..40 {
             match draw.index(24) {
                 0 => pair.reload(),
                 1..4 => drop(pair.compact(draw.index(3))),
-                4 => {
-                    pair.reload();
-                    let mut other = pair.clone();
-                    any_edit(&mut draw, &mut other, 2, of_lists);
-                    let known = pair.changes.len();
-                    any_edit(&mut draw, &mut pair, 0, of_lists);
-                    other.changes[known..].iter().for_each(|chunk| assert!(pair.receive(chunk)));
-                }
-                _ => {
-                    let author = draw.index(2);
-                    let is_flat = any_edit(&mut draw, &mut pair, author, of_lists);
-                    *counts.entry(if was_full { "flat again" } else { "flat" }).or_default() += usize::from(is_flat);
-                }
+                step => _ = any_edit(&mut draw, &mut pair, step % 2, seed % 2 == 0),
             }
-            was_full |= !pair.either.is_flat();
         }
     }
-    assert!(counts.values().all(|count| *count > sampled(200)), "{counts:?}");
 }
 
-/// Each replica before a change that the flat form applies, with that change. Some have been through a full state.
+#[test]
+fn shortcuts_do_not_alter_concurrent_histories() {
+    let mut merging_edits: usize = 0;
+    for seed in 0..sampled(400) {
+        let mut draw = Draw::new(seed, "concurrent");
+        let mut pairs = [Pair::new(), Pair::new(), Pair::new()];
+
+        // One, two or all three replicas create the same body.
+        let body = Edit::Put(json!({"n": 0, "l": (0..4).map(|_| element(&mut draw)).collect::<Vec<_>>()}));
+        let creators = 1 + draw.index(3);
+        for (author, pair) in pairs.iter_mut().enumerate() {
+            pair.edit(Signature::new(&actor(author % creators), Wall(7)), &body).unwrap();
+        }
+
+        for _ in 0..40 {
+            let remote = draw.pick(&pairs).changes.clone();
+            let author = draw.index(3);
+            let pair = &mut pairs[author];
+            match draw.index(4) {
+                0 => pair.pull(&remote[..draw.index(remote.len())]),
+                _ => pair.pull(&remote),
+            }
+            match draw.index(16) {
+                0 => pair.reload(),
+                1 | 2 => drop(pair.compact(draw.index(3))),
+                _ => {}
+            }
+
+            let is_merge = pair.log.heads().len() > 1;
+            let has_written = any_edit(&mut draw, pair, author, seed % 3 > 0);
+            merging_edits += usize::from(is_merge && has_written);
+        }
+    }
+    assert!(merging_edits > sampled(1_200), "{merging_edits}");
+}
+
+/// Small changes, each with the replica before it. Some of the replicas have a snapshot.
 fn samples() -> Vec<(Pair, Bytes)> {
     let mut samples = Vec::new();
     for seed in 0..24 {
-        let (mut draw, mut pair) = (Draw::new(seed, "samples"), Pair::new());
+        let mut draw = Draw::new(seed, "samples");
+        let mut pair = Pair::new();
         for turn in 0..16 {
-            let mut before = pair.clone();
-            if any_edit(&mut draw, &mut pair, turn % 2, seed % 4 > 0) && before.either.is_flat() {
+            let before = pair.clone();
+            if any_edit(&mut draw, &mut pair, turn % 2, seed % 4 > 0) {
                 let chunk = pair.changes[before.changes.len()].clone();
                 samples.extend((chunk.len() < 600).then_some((before, chunk)));
-            } else if !pair.either.is_flat() {
+            }
+            if draw.chance(60) {
                 pair.compact(0);
             }
         }
@@ -329,46 +427,58 @@ fn samples() -> Vec<(Pair, Bytes)> {
     samples
 }
 
-/// Forges changes, and then edits the documents that have accepted them. Returns how many of those were still flat.
+/// Forges changes, and then edits the documents that have accepted them. Returns how many were accepted.
 fn try_forgeries(count: usize, mut forged: impl FnMut(&mut Random, &Bytes) -> Option<Bytes>) -> usize {
-    let (samples, mut random, mut draw) = (samples(), Random::new(&[8; 32], "forgeries"), Draw::new(0, "after"));
-    let mut stays_flat = || {
+    let samples = samples();
+    let mut random = Random::new(&[8; 32], "forgeries");
+    let mut draw = Draw::new(0, "after");
+
+    let mut accepted = 0;
+    for _ in 0..count {
         let (before, chunk) = &samples[random.index(samples.len())];
-        let (chunk, mut pair) = (forged(&mut random, chunk).filter(|forged| forged != chunk)?, before.clone());
-        (pair.receive(&chunk) && pair.either.is_flat()).then(|| any_edit(&mut draw, &mut pair, 3, true))
-    };
-    (0..count).filter_map(|_| stays_flat()).count()
+        let Some(forgery) = forged(&mut random, chunk) else { continue };
+        let mut pair = before.clone();
+        if forgery == *chunk || !pair.receive(&forgery) {
+            continue;
+        }
+
+        accepted += 1;
+        if let Some(edit) = draw_edit(&mut draw, &mut pair, true) {
+            pair.edit_after_forgery(&edit);
+        }
+    }
+    accepted
 }
 
 #[test]
-fn both_forms_judge_mutated_bytes_alike() {
-    let flat = try_forgeries(sampled(20_000), |random, chunk| {
+fn both_documents_judge_mutated_bytes_alike() {
+    let accepted = try_forgeries(sampled(20_000), |random, chunk| {
         let mut body = body(chunk);
         mutate(random, &mut body);
         Some(sealed(&body))
     });
-    assert!(flat > sampled(200), "{flat}");
+    assert!(accepted > sampled(200), "{accepted}");
 }
 
 #[test]
-fn both_forms_judge_forged_operations_alike() {
-    let flat = try_forgeries(sampled(5_000), |random, chunk| {
+fn both_documents_judge_forged_operations_alike() {
+    let accepted = try_forgeries(sampled(5_000), |random, chunk| {
         let mut change = Some(expanded(chunk)).filter(|change| !change.operations.is_empty())?;
         (0..=random.index(2)).for_each(|_| forge(random, &mut change));
         catch_unwind(|| encoded(change)).ok()
     });
-    assert!(flat > sampled(40), "{flat}");
+    assert!(accepted > sampled(40), "{accepted}");
 }
 
 /// A note is postcard, packed with LZ4 and base64.
 #[test]
-fn both_forms_judge_forged_notes_alike() {
+fn both_documents_judge_forged_notes_alike() {
     use automerge::ScalarValue::Str;
     use automerge::legacy::OpType::Put;
     use data_encoding::BASE64_NOPAD;
 
     const PLAIN_NOTE: [u8; 6] = [0; 6];
-    let flat = try_forgeries(sampled(8_000), |random, chunk| {
+    let accepted = try_forgeries(sampled(8_000), |random, chunk| {
         let mut change = expanded(chunk);
         let [.., set, _] = &mut change.operations[..] else { return None };
         let Put(Str(text)) = &set.action else { return None };
@@ -384,12 +494,13 @@ fn both_forms_judge_forged_notes_alike() {
         set.action = Put(Str(format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note))).into()));
         Some(encoded(change))
     });
-    assert!(flat > sampled(40), "{flat}");
+    assert!(accepted > sampled(40), "{accepted}");
 }
 
 #[test]
-fn two_elements_with_one_identity_are_left_to_the_full_state() {
-    let (actor, mut pair) = (actor(0), Pair::new());
+fn both_documents_read_elements_with_one_identity_alike() {
+    let actor = actor(0);
+    let mut pair = Pair::new();
     let mut by = Signature::new(&actor, Wall(0));
     pair.edit(by, &Edit::Put(json!({"l": [0]}))).unwrap();
     by.key = Some(IdempotencyKey::new(b"once"));
@@ -397,32 +508,33 @@ fn two_elements_with_one_identity_are_left_to_the_full_state() {
         // A retry that has not asked `has_applied` would get a new identity, so forge its note.
         let mut retry = pair.clone();
         let append = Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": 1}]));
-        let mut change = expanded(&retry.full.edit_signed(by, &append, false).unwrap()[0].chunk);
+        let mut change = expanded(&retry.thorough.edit_signed(by, &append, false).unwrap()[0].chunk);
         if let Some(first) = pair.changes.get(1) {
             change.operations[1].action = expanded(first).operations[1].action.clone();
         }
         assert!(pair.receive(&encoded(change)));
     }
-    assert_eq!((pair.either.value(), pair.either.is_flat()), (json!({"l": [0, 1, 1]}), false));
+    assert_eq!(pair.usual.value(), json!({"l": [0, 1, 1]}));
 }
 
 #[test]
-fn both_forms_enforce_the_limits_alike() {
-    let (actor, mut pair) = (actor(0), Pair::new());
+fn both_documents_enforce_the_limits_alike() {
+    let actor = actor(0);
+    let mut pair = Pair::new();
     let by = Signature::new(&actor, Wall(0));
     let append = |value: Value| Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": value}]));
     let nested = |levels: usize| (0..levels).fold(json!(0), |inner, _| json!([inner]));
     pair.edit(by, &Edit::Put(json!({"l": []}))).unwrap();
-    assert_eq!((pair.edit(by, &append(nested(JSON_DEPTH_MAX - 2))), pair.either.is_flat()), (Ok(1), true));
+    assert_eq!(pair.edit(by, &append(nested(JSON_DEPTH_MAX - 2))), Ok(1));
     assert_eq!(pair.edit(by, &append(nested(JSON_DEPTH_MAX - 1))), Err(EditRefused::TooDeep));
     let mut pair = Pair::new();
     pair.edit(by, &Edit::Put(json!({"l": vec![0; JSON_NODES_MAX - 2]}))).unwrap();
-    assert_eq!((pair.edit(by, &append(json!(1))), pair.either.is_flat()), (Ok(1), true));
+    assert_eq!(pair.edit(by, &append(json!(1))), Ok(1));
     assert_eq!(pair.edit(by, &append(json!(2))), Err(EditRefused::TooManyNodes));
 }
 
 #[test]
-fn everyday_edits_stay_flat_on_the_author_and_after_a_load() {
+fn everyday_edits_have_the_same_bytes_after_a_load() {
     let items = |last: i64| json!([{"id": 1, "n": 0}, {"id": 2, "n": 0}, {"id": 3, "n": last}]);
     let patch = |operations: Value| Edit::JsonPatch(operations);
     let increment = |pointer: &str| Edit::Increment { pointer: pointer.to_owned(), by: 1 };
@@ -444,29 +556,10 @@ fn everyday_edits_stay_flat_on_the_author_and_after_a_load() {
         let actor = actor(turn % 3);
         let mut by = Signature::new(&actor, Wall(0));
         by.key = Some(IdempotencyKey::new(&turn.to_le_bytes()));
-        assert_eq!((pair.edit(by, edit), pair.either.is_flat()), (Ok(1), true), "{edit:?}");
+        assert_eq!(pair.edit(by, edit), Ok(1), "{edit:?}");
         pair.reload();
-        assert!(pair.either.is_flat(), "{edit:?}");
     }
     let failed =
         pair.edit(Signature::new(&actor(0), Wall(0)), &patch(json!([{"op": "test", "path": "/n", "value": 0}])));
-    assert_eq!((failed, pair.either.is_flat()), (Err(EditRefused::PatchTest(0)), true));
-}
-
-#[test]
-fn a_document_is_flat_again_some_changes_after_a_merge_and_after_a_snapshot() {
-    let put = |pair: &mut Pair, author: usize, patch: Value| {
-        assert_eq!(pair.edit(Signature::new(&actor(author), Wall(0)), &Edit::MergePatch(patch)), Ok(1));
-    };
-    let mut pair = Pair::new();
-    put(&mut pair, 0, json!({"l": [1, 2, 3]}));
-    let mut other = pair.clone();
-    put(&mut pair, 0, json!({"l": [3, 1, 2]}));
-    put(&mut other, 1, json!({"a": 1}));
-    assert!(pair.receive(&other.changes[1]) && !pair.either.is_flat());
-    (0..16).for_each(|turn| put(&mut pair, 0, json!({"n": turn})));
-    assert!(pair.either.is_flat());
-    pair.compact(2);
-    put(&mut pair, 0, json!({"l": [3, 4, 1, 2]}));
-    assert!(pair.either.is_flat());
+    assert_eq!(failed, Err(EditRefused::PatchTest(0)));
 }

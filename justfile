@@ -9,6 +9,7 @@ default:
 # Format everything
 fmt:
     cargo fmt --all && cargo fmt --manifest-path fuzz/Cargo.toml && cargo fmt --manifest-path bench/merges/Cargo.toml
+    rustfmt --edition 2024 fuzz/released/src/main.rs
 
 # Clippy without a build, warnings refused
 lint:
@@ -73,7 +74,7 @@ measure-leaves binary="target/release/knot":
 
 # Every history of up to five edits against the reference model of merging; also `just laws moves 4`, `just laws random 30 0 1000`
 laws *args:
-    cargo run --profile full -p knot-testkit --features knot-engine/self-checks --example laws -- {{args}}
+    cargo run --profile full -p knot-testkit --features self-checks --example laws -- {{args}}
 
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:
@@ -86,6 +87,11 @@ mutants *args:
 # Fuzz each target for some seconds: `just fuzz 7200`
 fuzz seconds="60":
     KNOT_CI_FUZZ_SECONDS={{seconds}} .ci/run fuzz
+
+# Compare today's documents with those of a release, on a range of seeds or on one: `just fuzz-released 17`
+fuzz-released seeds="0..5000":
+    fuzz/released/extract
+    cargo run --locked --release --manifest-path fuzz/released/Cargo.toml --target-dir "{{target}}/released" -- {{seeds}}
 
 # Measure knot beside etcd and Redis, and print Markdown tables: `just bench --help`, `just bench --only 10kB/uncached`
 bench *args:

@@ -437,7 +437,7 @@ impl AutomergeDocument {
         Ok(authored)
     }
 
-    /// Commits a change without operations, if possible without building a state: a work queue deletes documents that it
+    /// Commits a change without operations, if possible without a state: a work queue deletes documents that it
     /// has only created, and never reads them.
     fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
         let last = match self.built.source().changes().last() {

@@ -192,3 +192,31 @@ fn a_document_that_several_servers_edit_all_the_time_stays_small() {
         assert!(twin.log.weight() * 3 < twin.whole.log.weight());
     }
 }
+
+/// The first snapshot empties the plain value of the moved text. The second keeps that value, inside its removed list.
+#[test]
+fn a_moved_text_survives_two_snapshots_with_concurrent_changes() {
+    let patch = |operation| Edit::JsonPatch(json!([operation]));
+    let [mut a, mut b, mut c] = [1, 2, 3].map(Twins::new);
+    a.edit(&Edit::Put(json!({"l": ["moved", "stays"]})));
+    b.pull(&a);
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+
+    let edits = [json!({"op": "add", "path": "/l/1", "value": 0}), json!({"op": "remove", "path": "/l"})];
+    for (round, edit) in edits.into_iter().enumerate() {
+        // The cut falls after this edit of `b`, which the next change has not seen.
+        c.pull(&a);
+        b.edit(&patch(edit));
+        c.edit(&Edit::MergePatch(json!({"unaware": round})));
+        a.pull(&b);
+        a.edit(&Edit::MergePatch(json!({"a": round})));
+        c.pull(&b);
+        c.edit(&Edit::MergePatch(json!({"c": round})));
+        a.pull(&c);
+
+        a.compact(1, true);
+        assert_eq!(a.compactions, round + 1);
+        a.check();
+        b.pull(&a);
+    }
+}

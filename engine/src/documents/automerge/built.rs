@@ -3,7 +3,7 @@
 //! The *source* is the snapshot and the changes after it. Many documents are written only once, so the state is built
 //! at its first use. Until then the document is *unbuilt*.
 //!
-//! Nearly all changes are valid, so a batch is first applied as a whole. If that fails, the state is built again without
+//! Nearly all changes are valid, so a batch is first applied as a whole. If that fails, the state is rebuilt without
 //! the batch, and takes its changes one by one.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Applies a request to a [view](super::view). This is the only place that decides what a request means.
 //!
 //! A *view* is the document as a tree of items, each with the stored values that it shows. An item's
-//! *rivals* are the concurrent values that have lost against it. An edit changes the view, and collects the values that it
+//! *rivals* are the concurrent values that have lost against it. An edit changes the view, and collects what it
 //! overwrites. Overwriting a rival resolves its conflict.
 //!
 //! A PUT or merge patch is applied as a *difference*, by the `differ*` methods, so that concurrent edits of other parts

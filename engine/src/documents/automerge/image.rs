@@ -1,6 +1,6 @@
 //! The state at a snapshot, in the layout that it has in memory.
 //!
-//! Every release can read a [snapshot](super::snapshot), but decoding one costs ten times as much as decoding its
+//! Every release can read a [snapshot](super::snapshot), but decoding one costs far more than decoding its
 //! *image*. An image is a cache, and never leaves its server. Its checksum covers the snapshot, so it fits no other.
 //!
 //! The *genesis* is the document's implicit first change, whose hash identifies the document.

@@ -8,7 +8,7 @@
 //! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or `seal_planned`
 //!    then only fills in the author. If the document has changed in the meantime, they ignore the plan.
 //!
-//! A document has two trees of values. This release reads the *merged* tree, and earlier releases read the *plain* tree.
+//! A document has two trees. This release reads the *merged* tree, and earlier releases read the *plain* tree.
 //! To show them a move, a change must also hold a *copy* of the moved value. If a change grows too large, the writer
 //! falls back to another [`Style`].
 

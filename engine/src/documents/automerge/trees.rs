@@ -119,7 +119,7 @@ impl Trees {
         None
     }
 
-    /// Applies operations to the plain tree, and removes the invalid ones from `change`. Returns whether all were valid.
+    /// Applies operations to the plain tree, and drops the invalid ones from `change`. Returns whether all were valid.
     pub(super) fn apply_plain(&mut self, change: &mut Steps, seen: Seen<'_>) -> bool {
         self.plain.grow(&self.pool);
         self.plain.add_root(Serial::ROOT);

@@ -199,7 +199,8 @@ impl ViewWriter<'_> {
 
     /// False if one quick pass shows that the trees have the same values in a container.
     fn may_differ(&self, containers: &[Serial], hosts: &Hosts) -> bool {
-        !matches!((containers, hosts.stored()), ([container], [host]) if self.drift.have_same_contents(*container, *host))
+        let ([container], [host]) = (containers, hosts.stored()) else { return true };
+        !self.drift.have_same_contents(*container, *host)
     }
 
     /// Overwrites the containers that read like the winner until this edit. They would otherwise become conflicts.

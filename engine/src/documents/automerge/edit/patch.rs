@@ -94,7 +94,7 @@ impl<'a> Patchable<'a> for PatchedView<'_, 'a> {
         match parent(self.root, above)? {
             Parent::Object(object) => self.editing.set_field(object, token, value),
             Parent::Array(array) => {
-                // The retries of a request insert one element, and so do two servers that move one value into one array.
+                // The retries of a request insert one element, as do two servers that move one value into one array.
                 let reason = match addition {
                     Addition::Operation(index) => self.receipt.map(|receipt| receipt.insertion(index)),
                     Addition::Move => self.last_removed.map(Digest::unique),

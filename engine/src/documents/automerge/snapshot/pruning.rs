@@ -51,7 +51,10 @@ pub(super) fn prune(trees: &Trees, roots: &BTreeSet<Id>, is_settled: &dyn Fn(Id)
     let values = by_id(trees.merged(), merged.kept_values());
     parts.tree.nodes.reserve_exact(values.len());
     for (id, value) in values {
-        let is_shared_text = matches!(trees.merged.datum(value), Datum::Text(_)) && plain.kept[value.index()];
+        // An earlier snapshot may have emptied the plain value of a moved text.
+        let datum = trees.merged.datum(value);
+        let is_in_plain = plain.kept[value.index()] && datum.is_same(trees.plain.datum(value), &trees.pool);
+        let is_shared_text = is_in_plain && matches!(datum, Datum::Text(_));
         let atom = if is_shared_text { Atom::Null } else { trees.merged().literal(value).atom() };
         parts.shared_texts.extend(is_shared_text.then_some(id));
         parts.tree.nodes.push((id, merged.node(value, atom)));

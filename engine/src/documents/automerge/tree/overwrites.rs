@@ -1,4 +1,4 @@
-//! Overwrites, covers and increments the values of a [tree](super), and finds the writes that an overwrite has stranded.
+//! Overwrites, covers and increments the values of a [tree](super), and finds stranded writes.
 //!
 //! Nearly every overwrite has seen all that it removes, so reads can ignore the old value. Any other overwrite, and any
 //! write into a removed value, sets [`Flag::MayStrand`]. Reads search only the values with that flag.

@@ -84,6 +84,9 @@ fn a_single_edit_overtakes_waiting_groups() {
     let server = Server::start(&mut Builder::new_current_thread());
     let handle = server.running.handle.clone();
     let test = async move {
+        // Until the server's first commit is durable, edits wait. It then serves their documents in any order.
+        handle.edit_with(put("first", 0), EditOptions::default()).await.unwrap().unwrap();
+
         let mut groups = Vec::new();
         for group in 0..8 {
             // Each group writes the document `last` twice.

@@ -452,7 +452,7 @@ pub enum ReadError {
     VersionTooLong,
 }
 
-/// Limits the changes replayed for an earlier version.
+/// Limits the changes that are replayed at once for an earlier version.
 pub const VERSION_BYTES_MAX: usize = 16 << 20;
 
 /// An earlier version of a document.

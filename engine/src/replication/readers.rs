@@ -13,6 +13,7 @@ use self::ancestors::Searches;
 use self::history::Histories;
 use self::serve::RepairResponses;
 use self::version::Versions;
+use super::store::Store;
 
 /// The reads in progress, by kind.
 #[derive(Debug, Default)]
@@ -21,4 +22,12 @@ pub(crate) struct Readers {
     pub(crate) searches: Searches,
     pub(crate) histories: Histories,
     pub(crate) versions: Versions,
+}
+
+/// How much of a log a listing or the search for a version loads at a time.
+fn page_bytes(store: &Store) -> usize {
+    /// A page is measured in repair windows, so that a simulation with small windows has small pages too.
+    const WINDOWS_PER_PAGE: usize = 8;
+
+    store.limits().window_bytes.saturating_mul(WINDOWS_PER_PAGE)
 }

@@ -11,6 +11,8 @@
 //! | run the job | [`Versions::on_built`], which answers or loads again |
 //!
 //! If the changes exceed one page, the read first [surveys](survey) them, and then loads only as many as it needs.
+//! If those are too many to hold at once, it *advances*: it applies one page at a time, and replaces each with an
+//! interim snapshot that is never stored.
 
 mod survey;
 
@@ -19,7 +21,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
-use self::survey::VersionSurvey;
+use self::survey::{SurveyedPrefix, VersionExtent, VersionSurvey};
 use crate::api::{Event, LoadId, ReadError, ReadId, VERSION_BYTES_MAX, VersionView};
 use crate::documents::{Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
@@ -31,10 +33,8 @@ use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, changes_between};
 use crate::replication::store::stored::{Chunks, StoredLog, extend_log, log_at};
 
-/// The most that a read loads. It exceeds the limit of a version, to allow for keys and concurrent changes.
+/// How far a read searches from a snapshot, which also bounds its time.
 const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
-/// The size of a page in repair windows, so that a simulation with small windows has small pages too.
-const WINDOWS_PER_PAGE: usize = 8;
 
 /// A read in progress. It collects its rows, and is then the job that builds the value.
 #[derive(Debug)]
@@ -48,6 +48,8 @@ pub(crate) struct VersionRead {
     snapshot: Option<Snapshot>,
     /// The snapshots to try next, the latest last. `None` until they are loaded.
     earlier: Option<Vec<Snapshot>>,
+    /// How far the read has advanced from `snapshot`.
+    interim: Option<Snapshot>,
     image: Image,
     phase: VersionPhase,
     rows: Vec<(Bytes, Bytes)>,
@@ -62,8 +64,23 @@ enum VersionPhase {
     /// All, if they fit into one page.
     First,
     Surveying(VersionSurvey),
+    /// The next page to replace with an interim snapshot.
+    Advancing(VersionSurvey, SurveyedPrefix),
     /// Those before this log index.
     Needed(u32),
+}
+
+impl VersionPhase {
+    const fn all_at_once(extent: &VersionExtent) -> Result<Self, ReadError> {
+        if extent.bytes > VERSION_BYTES_MAX { Err(ReadError::VersionTooLong) } else { Ok(Self::Needed(extent.end)) }
+    }
+
+    fn next_advance(survey: VersionSurvey, extent: &VersionExtent) -> Result<Self, ReadError> {
+        match survey.prefix(extent) {
+            Some(prefix) => Ok(Self::Advancing(survey, prefix)),
+            None => Self::all_at_once(extent),
+        }
+    }
 }
 
 impl VersionRead {
@@ -73,7 +90,7 @@ impl VersionRead {
 
     /// Whether the job is cheap enough for the engine's task: it has few bytes, and no change to verify.
     pub(crate) fn is_small(&self) -> bool {
-        let snapshot = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.kept.len());
+        let snapshot = self.origin().map_or(0, |snapshot| snapshot.kept.len());
         let bytes = snapshot + self.image.0.len() + self.rows.iter().map(|(_, value)| value.len()).sum::<usize>();
         self.record.verified == self.record.changes && bytes <= INLINE_BYTES_MAX
     }
@@ -81,41 +98,91 @@ impl VersionRead {
     /// Returns `None` if the read needs further rows.
     pub(crate) fn run<D: Document>(&mut self) -> Option<Result<VersionView, ReadError>> {
         let rows = std::mem::take(&mut self.rows);
-        let work = || match self.phase {
-            VersionPhase::Surveying(_) => self.survey::<D>(&rows).err().map(Err),
-            VersionPhase::First if !self.is_complete => {
-                self.phase = VersionPhase::Surveying(VersionSurvey::new(self.start().max(self.record.base.changes)));
-                None
-            }
-            VersionPhase::First | VersionPhase::Needed(_) => Some(self.build::<D>(&rows)),
+        let work = || {
+            self.phase = match std::mem::replace(&mut self.phase, VersionPhase::First) {
+                VersionPhase::First if !self.is_complete => {
+                    let first = self.start().max(self.record.base.changes);
+                    self.survey::<D>(VersionSurvey::new(first, &self.heads), &rows)?
+                }
+                VersionPhase::Surveying(survey) => self.survey::<D>(survey, &rows)?,
+                VersionPhase::Advancing(survey, prefix) => self.advance::<D>(survey, prefix, &rows)?,
+                VersionPhase::First | VersionPhase::Needed(_) => return self.build::<D>(&rows).map(Some),
+            };
+            Ok(None)
         };
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or(Some(Err(ReadError::Unreadable)))
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(ReadError::Unreadable)).transpose()
+    }
+
+    /// The snapshot that the next rows follow.
+    fn origin(&self) -> Option<&Snapshot> {
+        self.interim.as_ref().or(self.snapshot.as_ref())
     }
 
     /// The log index of the first row that a build needs.
     fn start(&self) -> u32 {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes())
+        self.origin().map_or(0, |snapshot| snapshot.cut.changes())
     }
 
     /// Adds a page to the survey, and ends that once it has found the heads or cannot go on.
-    fn survey<D: Document>(&mut self, rows: &[(Bytes, Bytes)]) -> Result<(), ReadError> {
-        let VersionPhase::Surveying(survey) = &mut self.phase else { return Ok(()) };
+    fn survey<D: Document>(
+        &self,
+        mut survey: VersionSurvey,
+        rows: &[(Bytes, Bytes)],
+    ) -> Result<VersionPhase, ReadError> {
         survey.add_page::<D>(rows).ok_or(ReadError::Unreadable)?;
+        let has_more_rows = !self.is_complete && !rows.is_empty();
+        if survey.lacks_heads() && has_more_rows && survey.bytes() < ROW_BYTES_MAX {
+            return Ok(VersionPhase::Surveying(survey));
+        }
 
+        // A snapshot cannot represent a quarantine.
         let extent = survey.extent(&self.heads);
-        if extent.bytes > VERSION_BYTES_MAX {
-            return Err(ReadError::VersionTooLong);
+        if extent.bytes <= VERSION_BYTES_MAX || survey.lacks_heads() || self.record.quarantined > 0 {
+            return VersionPhase::all_at_once(&extent);
         }
-        if extent.has_all_heads || self.is_complete || rows.is_empty() || survey.bytes() >= ROW_BYTES_MAX {
-            self.phase = VersionPhase::Needed(extent.end);
+        VersionPhase::next_advance(survey, &extent)
+    }
+
+    /// Replaces a page with an interim snapshot. If concurrent changes prevent that, the rest must fit at once.
+    fn advance<D: Document>(
+        &mut self,
+        mut survey: VersionSurvey,
+        prefix: SurveyedPrefix,
+        rows: &[(Bytes, Bytes)],
+    ) -> Result<VersionPhase, ReadError> {
+        let stored = self.decode::<D>(rows)?;
+        let Some(interim) = self.compact::<D>(&stored, prefix) else {
+            return VersionPhase::all_at_once(&survey.extent(&self.heads));
+        };
+
+        survey.forget_before(interim.cut.changes());
+        self.interim = Some(interim);
+        let extent = survey.extent(&self.heads);
+        VersionPhase::next_advance(survey, &extent)
+    }
+
+    /// As in a trim, the cut stays below the operations that the later changes build on.
+    fn compact<D: Document>(&self, stored: &StoredLog, prefix: SurveyedPrefix) -> Option<Snapshot> {
+        let log = stored.log.as_ref().filter(|log| log.len() == prefix.end as usize)?;
+        let (replaceable, _) = log.below_op(prefix.later_op, log.len());
+        let cut = log.cut(log.len() - replaceable)?;
+
+        let chunks = Chunks::new(stored.changes.iter(), self.record.verified);
+        let mut trial = chunks.load::<D>(&self.document, self.origin(), stored.base_snapshot(), &self.image).ok()?;
+        if !trial.refused.is_empty() {
+            return None;
         }
-        Ok(())
+        trial.document.compact(&cut).map(|kept| Snapshot { cut, kept })
+    }
+
+    fn decode<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<StoredLog, ReadError> {
+        let genesis = D::genesis_hash(&self.document);
+        StoredLog::read::<D>(rows, self.origin(), &genesis, self.faults).ok_or(ReadError::Unreadable)
     }
 
     fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
         let genesis = D::genesis_hash(&self.document);
-        let stored =
-            StoredLog::read::<D>(rows, self.snapshot.as_ref(), &genesis, self.faults).ok_or(ReadError::Unreadable)?;
+        let stored = self.decode::<D>(rows)?;
         let log = stored.log.as_ref().ok_or(ReadError::Unreadable)?;
         self.check_heads(log)?;
 
@@ -129,11 +196,11 @@ impl VersionRead {
         }
 
         // Those changes give the value, and their log tells whether the document was deleted.
-        let start = self.snapshot.as_ref().or(stored.base_snapshot());
+        let start = self.origin().or(stored.base_snapshot());
         let version_log =
             extend_log::<D>(log_at(&genesis, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
         let chunks = Chunks::new(changes.iter(), self.record.verified);
-        let trial = chunks.load::<D>(&self.document, self.snapshot.as_ref(), stored.base_snapshot(), &self.image);
+        let trial = chunks.load::<D>(&self.document, self.origin(), stored.base_snapshot(), &self.image);
         let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
         match trial.refused.first() {
             Some((_, why)) => Err(ReadError::NotApplied(*why)),
@@ -196,6 +263,7 @@ impl Versions {
             record,
             snapshot: None,
             earlier: None,
+            interim: None,
             image: Image::default(),
             phase: VersionPhase::First,
             rows: Vec::new(),
@@ -251,17 +319,20 @@ impl Versions {
     /// Begins an attempt from this snapshot, or from the beginning of the log.
     fn load_changes(&mut self, store: &mut Store, mut version: Box<VersionRead>, snapshot: Option<Snapshot>) {
         version.snapshot = snapshot;
+        version.interim = None;
         version.phase = VersionPhase::First;
         self.load_rows(store, version);
     }
 
     fn load_rows(&mut self, store: &mut Store, version: Box<VersionRead>) {
         let VersionRead { key, record, phase, .. } = &*version;
-        let page_bytes = store.limits().window_bytes.saturating_mul(WINDOWS_PER_PAGE);
+        let page_bytes = super::page_bytes(store);
         let query = match phase {
             VersionPhase::First => changes_between(key, version.start(), record.changes, page_bytes),
             VersionPhase::Surveying(survey) => changes_between(key, survey.next(), record.changes, page_bytes),
-            VersionPhase::Needed(end) => changes_between(key, version.start(), *end, usize::MAX),
+            VersionPhase::Advancing(_, SurveyedPrefix { end, .. }) | VersionPhase::Needed(end) => {
+                changes_between(key, version.start(), *end, usize::MAX)
+            }
         };
         self.loading.insert(store.outbox.load(query, LoadPurpose::Version), version);
     }
@@ -270,7 +341,7 @@ impl Versions {
     pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<VersionRead> {
         let mut version = self.end_load(load);
         version.rows = rows;
-        if !matches!(version.phase, VersionPhase::Needed(_)) {
+        if matches!(version.phase, VersionPhase::First | VersionPhase::Surveying(_)) {
             version.is_complete = is_complete;
         }
         version
@@ -278,20 +349,22 @@ impl Versions {
 
     pub(crate) fn on_load_failed(&mut self, store: &mut Store, load: LoadId) {
         let version = self.end_load(load);
-        self.on_built(store, version, Some(Err(ReadError::Unreadable)));
+        self.on_built(store, version, Some(Err(ReadError::Unreadable)), None);
     }
 
     fn end_load(&mut self, load: LoadId) -> Box<VersionRead> {
         self.loading.remove(&load).expect("each load is answered once")
     }
 
+    /// Answers, or loads again. `trimming` is the document that is being trimmed.
     pub(crate) fn on_built(
         &mut self,
         store: &mut Store,
         mut version: Box<VersionRead>,
         answer: Option<Result<VersionView, ReadError>>,
+        trimming: Option<DocKey>,
     ) {
-        let Some(answer) = answer else { return self.load_rows(store, version) };
+        let Some(mut answer) = answer else { return self.load_rows(store, version) };
 
         // A trim may have removed rows between two pages. Each such retry begins at a later base.
         if matches!(answer, Err(ReadError::Unreadable))
@@ -302,8 +375,8 @@ impl Versions {
             return self.load_changes(store, version, None);
         }
 
-        // The version may be older than the snapshot.
-        if answer.is_err() && version.snapshot.is_some() {
+        // The version may be older than the snapshot. If the read has advanced, it is not.
+        if answer.is_err() && version.snapshot.is_some() && version.interim.is_none() {
             let Some(earlier) = &mut version.earlier else {
                 let load = store.outbox.load(Snapshot::query_all(&version.key), LoadPurpose::VersionSnapshot);
                 self.loading.insert(load, version);
@@ -311,6 +384,16 @@ impl Versions {
             };
             let snapshot = earlier.pop();
             return self.load_changes(store, version, snapshot);
+        }
+
+        // Storage can show a trim before the index does. The missing rows are then no damage.
+        if matches!(answer, Err(ReadError::Unreadable)) && trimming == Some(version.key) {
+            answer = Err(ReadError::Busy);
+        }
+
+        // The survey has found the version, so it needs history that an interim snapshot has replaced.
+        if matches!(answer, Err(ReadError::NoVersion | ReadError::Unreadable)) && version.interim.is_some() {
+            answer = Err(ReadError::VersionTooLong);
         }
 
         self.pending -= 1;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::api::{HistoryEntry, ReadError, ReadId, VersionView};
+use crate::api::{HistoryEntry, ReadError, VersionView};
 use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::queue::Cause;
 use crate::replication::open::update::{ContentUpdate, DecodeLog, DecodedLog, Updated};
-use crate::replication::readers::history::HistoryPage;
+use crate::replication::readers::history::HistoryListing;
 use crate::replication::readers::version::VersionRead;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuild, Rebuilt};
 use crate::replication::recovery::scrub::Reading;
@@ -28,7 +28,7 @@ pub(super) enum Work<D> {
     /// Decodes loaded rows into a log.
     DecodeLog(DecodeLog),
     /// Lists changes.
-    History(Box<HistoryPage>),
+    History(Box<HistoryListing>),
     /// Builds an earlier value.
     Version(Box<VersionRead>),
     /// Processes one page of rows for the trim of this number.
@@ -53,7 +53,7 @@ pub struct Verdict<D> {
 pub(super) enum JobOutput<D> {
     Updated(Updated<D>),
     Decoded(DecodedLog),
-    History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
+    History(Box<HistoryListing>, Option<Result<Vec<HistoryEntry>, ReadError>>),
     Version(Box<VersionRead>, Option<Result<VersionView, ReadError>>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
     Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
@@ -69,7 +69,10 @@ impl<D: Document> Job<D> {
         let output = match self.work {
             Work::Update(update) => JobOutput::Updated(update.run()),
             Work::DecodeLog(decode) => JobOutput::Decoded(decode.run::<D>()),
-            Work::History(page) => JobOutput::History(page.id(), page.run::<D>()),
+            Work::History(mut listing) => {
+                let answer = listing.run::<D>();
+                JobOutput::History(listing, answer)
+            }
             Work::Version(mut version) => {
                 let answer = version.run::<D>();
                 JobOutput::Version(version, answer)
@@ -92,7 +95,7 @@ impl<D: Document> Work<D> {
         match self {
             Self::Update(update) => update.is_small(),
             Self::DecodeLog(decode) => decode.is_small(),
-            Self::History(page) => page.is_small(),
+            Self::History(listing) => listing.is_small(),
             Self::Version(version) => version.is_small(),
             Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(..) => false,
         }

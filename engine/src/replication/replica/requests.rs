@@ -107,7 +107,7 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn history(&mut self, id: ReadId, document: &DocumentId, changes: Range<u32>) {
         match self.admits_read(document) {
-            Ok(()) => self.readers.histories.start(&mut self.store, id, document, changes),
+            Ok(()) => self.readers.histories.start::<D>(&mut self.store, id, document, changes),
             Err(error) => self.store.outbox.event(Event::History(id, Err(error))),
         }
     }

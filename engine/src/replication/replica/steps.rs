@@ -14,7 +14,7 @@
 //! request.
 
 use super::Replica;
-use super::job::{JobOutput, Verdict, Work};
+use super::job::Work;
 use crate::api::{EditError, Event, ReadError, ReviewError};
 use crate::documents::{Document, DocumentId};
 use crate::replication::leaf;
@@ -84,13 +84,7 @@ impl<D: Document> Replica<D> {
         match self.open.next_request(&mut self.store, key) {
             RequestStep::Blocked => return false,
             RequestStep::Again => {}
-            RequestStep::Trial(mut update) => {
-                let Some(updated) = update.run_if_quick() else {
-                    self.hand_off(key, Work::Update(update));
-                    return false;
-                };
-                self.on_verdict(Verdict { key, output: JobOutput::Updated(updated) }, stats);
-            }
+            RequestStep::Trial(update) => self.run_job(key, Work::Update(update), stats),
             RequestStep::Serve(waiter, prepared) => self.serve_waiter(key, waiter, prepared, now, stats),
         }
         true

@@ -169,7 +169,7 @@ impl<D: Document> Replica<D> {
             for key in self.open.keys() {
                 self.advance(key, now, stats);
             }
-            self.readers.histories.resume_early(&mut self.store);
+            self.readers.histories.resume_early::<D>(&mut self.store);
         }
     }
 
@@ -222,7 +222,7 @@ impl<D: Document> Replica<D> {
         for key in self.open.keys() {
             self.fail_waiters(key, &EditError::StorageFailed, &ReviewError::StorageFailed);
         }
-        self.readers.histories.resume_early(&mut self.store);
+        self.readers.histories.resume_early::<D>(&mut self.store);
         self.store.outbox.event(Event::StorageFailed);
     }
 
@@ -320,11 +320,11 @@ impl<D: Document> Replica<D> {
             }
 
             // The readers.
-            LoadPurpose::History(id, key, changes) => {
+            LoadPurpose::History => {
                 let trimming = self.retained.trimming();
-                let page = self.readers.histories.on_loaded::<D>(&mut self.store, id, key, changes, rows, trimming);
-                if let Some(page) = page {
-                    self.run_job(key, Work::History(Box::new(page)), stats);
+                let listing = self.readers.histories.on_loaded(&mut self.store, load, rows, complete, trimming);
+                if let Some(listing) = listing {
+                    self.run_job(listing.key(), Work::History(listing), stats);
                 }
             }
             LoadPurpose::VersionSnapshot => self.readers.versions.on_snapshot_loaded::<D>(&mut self.store, load, rows),
@@ -369,9 +369,7 @@ impl<D: Document> Replica<D> {
             LoadPurpose::Open(key, _) | LoadPurpose::Snapshot(key) | LoadPurpose::Salvage(key) => {
                 self.on_unreadable(key, stats);
             }
-            LoadPurpose::History(id, ..) => {
-                self.readers.histories.finish(&mut self.store, id, Err(ReadError::Unreadable))
-            }
+            LoadPurpose::History => self.readers.histories.on_load_failed(&mut self.store, load),
             LoadPurpose::Version | LoadPurpose::VersionSnapshot => {
                 self.readers.versions.on_load_failed(&mut self.store, load)
             }
@@ -415,7 +413,7 @@ impl<D: Document> Replica<D> {
         self.advance(key, now, stats);
     }
 
-    pub(super) fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
+    fn on_verdict(&mut self, Verdict { key, output }: Verdict<D>, stats: &mut Stats) {
         match output {
             JobOutput::Decoded(decoded) => match self.open.on_log_decoded(&mut self.store, key, decoded) {
                 Ok(Some(update)) => self.run_job(key, Work::Update(update), stats),
@@ -430,8 +428,10 @@ impl<D: Document> Replica<D> {
                     self.on_unreadable(key, stats);
                 }
             }
-            JobOutput::History(id, answer) => self.readers.histories.finish(&mut self.store, id, answer),
-            JobOutput::Version(version, answer) => self.readers.versions.on_built(&mut self.store, version, answer),
+            JobOutput::History(listing, answer) => self.readers.histories.on_decoded(&mut self.store, listing, answer),
+            JobOutput::Version(version, answer) => {
+                self.readers.versions.on_built(&mut self.store, version, answer, self.retained.trimming())
+            }
             JobOutput::Trimmed(number, trimmer) => {
                 self.retained.on_trim_page(&mut self.store, &mut self.open, number, trimmer, stats);
             }

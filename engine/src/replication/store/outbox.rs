@@ -4,12 +4,11 @@
 //! *part* of it, and the engine hears of the delivery once all its parts are durable or dropped.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::records::{DocKey, Snapshot};
-use crate::api::{EditId, Edited, Event, LoadId, ReadId};
+use crate::api::{EditId, Edited, Event, LoadId};
 use crate::documents::{DocumentId, Scope};
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::retention::Notice;
@@ -104,8 +103,8 @@ pub(crate) enum LoadPurpose {
     Snapshot(DocKey),
     /// The changes of such a document, after this snapshot if there is one.
     Open(DocKey, Option<Box<Snapshot>>),
-    /// The changes at these log indexes, for a history listing.
-    History(ReadId, DocKey, Range<u32>),
+    /// A page of changes, for a history listing.
+    History,
     /// The snapshot and the image for a read of an earlier version.
     VersionSnapshot,
     /// The changes for such a read.

@@ -17,13 +17,16 @@
 //! that their *work* is many times that of the document. A heavy log keeps fewer changes, and its pairs have shorter
 //! distances. A report that is rewritten whole thus gets a snapshot for about every ten writes.
 //!
+//! One measure cannot replace the two. Small changes cost mainly their rows, and a limit on work that suits rewrites
+//! would let 10,000 of them gather. Counting each as a large one would compact a large document far too often.
+//!
 //! Each open document adapts its limits: `changes_max` and `work_max` say when the next compaction is due, and
 //! `changes_kept` how many recent changes that leaves. `Snapshot::kept` is no count, but the encoded state.
 
 use super::Documents;
 use super::document::{ContentState, OpenDocument};
 use super::update::ContentUpdate;
-use crate::documents::{Document, Log};
+use crate::documents::{Cut, Document, Log};
 use crate::replication::store::Store;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot};
 use crate::storage::Write;
@@ -41,6 +44,8 @@ const WORK_PER_CHANGE: usize = 512;
 const LARGEST_CHANGES_MIN: usize = 8;
 /// The compaction of a heavy log leaves this share of its work for concurrent edits.
 const WORK_KEPT_SHARE: usize = 4;
+/// A compaction applies the whole log again, so it must replace at least this share of a heavy log's work.
+const WORK_REPLACED_SHARE: usize = 4;
 /// A document with fewer changes than this share of [`Compaction::after`] has no snapshot, so no load looks for one.
 const FIRST_SNAPSHOT_SHARE: usize = 4;
 /// The distances of a heavy log's pairs are this share of the usual ones.
@@ -56,6 +61,29 @@ pub(crate) struct Compaction {
     pub(crate) after: usize,
     /// Recent changes kept for concurrent edits.
     pub(crate) kept: usize,
+}
+
+/// Why a compaction is due, and how many recent changes it should keep.
+#[derive(Clone, Copy)]
+enum DueCompaction {
+    Long { kept: usize },
+    Heavy { kept: usize, kept_min: usize },
+}
+
+impl DueCompaction {
+    fn cut(self, log: &Log) -> Option<Cut> {
+        let (kept, kept_min) = match self {
+            Self::Long { kept } => return log.cut(kept),
+            Self::Heavy { kept, kept_min } => (kept, kept_min),
+        };
+
+        // A late change among the kept ones holds the cut back to where its author was, and every load would apply all
+        // the work since then. In that case, keep fewer.
+        let fewer = |kept: &usize| (*kept > kept_min).then(|| (kept / 2).max(kept_min));
+        let work_left_max = log.work().total - log.work().total / WORK_REPLACED_SHARE;
+        let mut cuts = std::iter::successors(Some(kept), fewer).filter_map(|kept| log.cut(kept));
+        cuts.find(|cut| log.work_from(cut.changes() as usize) <= work_left_max)
+    }
 }
 
 impl Default for Compaction {
@@ -78,18 +106,19 @@ impl Compaction {
         self.after.saturating_mul(WORK_PER_CHANGE)
     }
 
-    /// How many recent changes to keep, if the log of this document is due.
-    fn kept_if_due<D>(self, log: &Log, open: &OpenDocument<D>) -> Option<usize> {
+    fn due<D>(self, log: &Log, open: &OpenDocument<D>) -> Option<DueCompaction> {
         let work = log.work();
         let heavy_work = self.heavy_work_min().max(open.work_max).max(work.largest * LARGEST_CHANGES_MIN);
         let may_be_cut = log.len() >= self.first_snapshot() && log.changes_after_cut() >= open.changes_kept * 2;
         if work.total >= heavy_work && may_be_cut {
-            return Some(log.latest_within(heavy_work / WORK_KEPT_SHARE).min(self.kept).max(open.changes_kept));
+            let kept_min = open.changes_kept.max(1);
+            let kept = log.latest_within(heavy_work / WORK_KEPT_SHARE).min(self.kept).max(kept_min);
+            return Some(DueCompaction::Heavy { kept, kept_min });
         }
 
         let kept = self.kept.max(open.changes_kept);
         let is_long = log.changes_after_cut() >= open.changes_max.max(self.after).max(kept * 2);
-        is_long.then_some(kept)
+        is_long.then_some(DueCompaction::Long { kept })
     }
 
     /// The work at which the log after a snapshot is worth the next one.
@@ -168,7 +197,7 @@ impl<D: Document> Documents<D> {
         let open = self.cache.get_mut(&key)?;
         let log = open.log.as_ref()?;
         let record = open.record.as_ref()?;
-        let kept = self.compaction.kept_if_due(log, open)?;
+        let due = self.compaction.due(log, open)?;
         if record.quarantined > 0 {
             return None;
         }
@@ -176,7 +205,7 @@ impl<D: Document> Documents<D> {
         match open.state() {
             ContentState::Loading(_) | ContentState::InJob(_) | ContentState::Rewriting => {}
             ContentState::Absent => open.wants_content = true,
-            ContentState::Ready(_) => match log.cut(kept) {
+            ContentState::Ready(_) => match due.cut(log) {
                 Some(cut) => return self.begin_update(store, &key, Some(cut)),
                 None => self.postpone_compaction(key),
             },

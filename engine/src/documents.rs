@@ -582,6 +582,10 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         DeadlineEffect::default()
     }
 
+    /// Does the searches of [`Document::correction`] that find nothing, so that they can run in a job.
+    #[doc(hidden)]
+    fn prepare_corrections(&mut self) {}
+
     /// Takes the next [`Correction`] that is due. It considers a request only if `may_correct` accepts the actor of one
     /// of its attempts.
     #[doc(hidden)]
@@ -652,6 +656,10 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Makes the lineage name the increments without a key that are applied from now on, and no earlier ones.
     #[doc(hidden)]
     fn watch_increments(&mut self) {}
+
+    /// Makes the document drop overwritten values as if its history were long. Only a simulation calls this.
+    #[doc(hidden)]
+    fn prune_eagerly(&mut self) {}
 
     /// Makes the next edit search the whole document for what earlier releases would read differently. Tests check that
     /// it finds no more than the usual, local search.

@@ -579,7 +579,7 @@ impl Faults {
         Self { mixes_forms, ..self }
     }
 
-    /// Makes a job prepare every edit and read, as it does for large documents.
+    /// Treats every document as a large one: a job prepares each edit and read, and its state is pruned early.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_all_prepared(self, prepares_all: bool) -> Self {

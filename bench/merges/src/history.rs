@@ -1,4 +1,4 @@
-//! The histories: which replica edits what, when the replicas exchange changes, and what they must hold in the end.
+//! Defines each history: the edits of its replicas, their exchanges of changes, and the expected result.
 
 use std::fmt;
 use std::time::Instant;

@@ -272,6 +272,19 @@ impl Document for AutomergeDocument {
         next_surplus_removal(source, state, may_correct)
     }
 
+    fn prepare_corrections(&mut self) {
+        if self.joined.is_some() || self.built.is_unbuilt() {
+            return;
+        }
+
+        // The pairs of a deleted document wait, because a concurrent edit may yet revive its elements.
+        let state = self.built.state();
+        if state.repeats.has_unchecked() && state.history.head_stamps().iter().any(|head| !head.is_delete) {
+            // After a panic, all pairs are still queued.
+            let _ = catch_unwind(AssertUnwindSafe(|| repeats::rule_out_harmless(state)));
+        }
+    }
+
     fn value(&mut self) -> Value {
         match &self.joined {
             Some(joined) => Value::Object(joined.value.clone()),
@@ -334,6 +347,10 @@ impl Document for AutomergeDocument {
     fn watch_increments(&mut self) {
         // While this list exists, the state adds each increment without an idempotency key to it.
         self.built.unpruned_state().unkeyed = Some(Vec::new());
+    }
+
+    fn prune_eagerly(&mut self) {
+        self.built.parts().0.prune_eagerly();
     }
 
     #[cfg(feature = "self-checks")]

@@ -207,6 +207,26 @@ fn an_element_too_large_to_copy_still_moves_and_takes_edits() {
 }
 
 #[test]
+fn small_edits_retry_a_copy_that_did_not_fit_at_doubling_intervals() {
+    // The element shrinks by 10 kB with each edit, and fits into a change after the tenth.
+    let mut a = tasks();
+    let parts: Value = (0..50).map(|part| (part.to_string(), "x".repeat(10_000))).collect();
+    a.edit(&patch(json!({"op": "add", "path": "/l/0/parts", "value": parts})));
+    a.edit(&patch(json!({"op": "add", "path": "/l/0/text", "value": "x".repeat(638_000)})));
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+
+    let mut edits_with_copy = Vec::new();
+    for edit in 1..=20 {
+        a.edit(&patch(json!({"op": "remove", "path": format!("/l/1/parts/{edit}")})));
+        if a.changes.last().unwrap().len() > 638_000 {
+            edits_with_copy.push(edit);
+        }
+    }
+    assert_eq!(edits_with_copy, [16]);
+    assert!(Plain::new(9, &a.changes).value() == a.doc.value());
+}
+
+#[test]
 fn lists_of_hundreds_of_elements_merge_as_in_automerge() {
     for seed in 0..sampled(20) {
         assert_list_reads_as_in_automerge(seed, 300, 4);

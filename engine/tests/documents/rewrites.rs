@@ -18,7 +18,7 @@ pub(super) struct Rewrites {
 }
 
 impl Rewrites {
-    /// Each rewrite has four operations for each row. A document prunes after 50,000 operations or more.
+    /// Each rewrite has four operations for each row. A document prunes after 20,000 operations or more.
     pub(super) fn new(rows: usize, rewrites: usize) -> Self {
         let mut author = Auto::new(1);
         let mut pruned = AutomergeDocument::new(&id());

@@ -13,7 +13,7 @@ use crate::documents::Cut;
 use crate::identity::ChangeHash;
 
 /// The first byte. Raise it when the layout or the meaning of a serialised type changes: other images count as absent.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 const CHECKSUM_BYTES: usize = 16;
 const BODY_AT: usize = 1 + CHECKSUM_BYTES;
 

@@ -42,7 +42,7 @@ pub(super) struct Joined {
     pub(super) conflicts: Vec<Conflict>,
 }
 
-/// Reads concurrent legacy changes as 4847fd2 did, by guessing what their authors meant. Returns `None` if the merged
+/// Reads concurrent legacy changes as 0.1.0 did, by guessing what their authors meant. Returns `None` if the merged
 /// tree applies instead. May panic on hostile changes.
 ///
 /// It steps back through the history three times. Each set contains the next:

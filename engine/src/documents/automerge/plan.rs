@@ -21,6 +21,8 @@ use super::AutomergeDocument;
 use super::edit::Editing;
 use super::encode::Operations;
 use super::op::{self, Author, Id};
+use super::pool::Serial;
+use super::read::Shown;
 use super::retries::Receipt;
 use super::state::DocumentState;
 use super::view::{Object, ViewReader};
@@ -261,7 +263,8 @@ impl AutomergeDocument {
         if !editing.is_changed && !always_has_effect && !by.renews {
             return Ok(Written::new(first));
         }
-        let updates_plain = style != Style::MergedOnly;
+        let updates_plain =
+            style != Style::MergedOnly && (recreates || may_have_room_for_plain(state, &editing.overwritten));
         let mut written = write::document(state, root, &editing.overwritten, first, updates_plain);
         written.has_effect = (editing.is_changed && written.has_effect) || always_has_effect;
         Ok(written)
@@ -302,16 +305,53 @@ fn check_limits(by: Signature<'_>, before: &Object<'_>, after: &Object<'_>) -> R
     Ok(())
 }
 
+/// Whether an edit should try to update the plain tree.
+///
+/// An update that has not fitted several times will hardly fit now, and each attempt copies a whole array. So only
+/// edits that remove much try again, and other edits at doubling intervals.
+fn may_have_room_for_plain(state: &DocumentState, overwritten: &[Serial]) -> bool {
+    if state.edits_without_plain == 0 || state.edits_without_plain.is_power_of_two() {
+        return true;
+    }
+
+    let removed = overwritten.iter().map(|value| Shown::new(state.trees.merged(), &[*value]).size());
+    removed.map(|Size { nodes, bytes }| 1 + nodes + bytes / BYTES_PER_NODE).sum::<usize>() > QUICK_OPS_MAX
+}
+
 /// Whether a small edit may have to visit a large part of the document.
 fn may_visit_much(state: &DocumentState, edit: &Edit) -> bool {
-    let must_compare_trees = state.may_drift_anywhere || state.trees.merged.touched().len() > QUICK_OPS_MAX;
+    let must_compare_trees =
+        state.may_drift_anywhere || state.edits_without_plain > 0 || state.trees.merged.touched().len() > QUICK_OPS_MAX;
     let may_resolve_much = state.is_contested() && state.size_max().nodes > QUICK_CONTESTED_NODES_MAX;
+
+    // Concurrent arrays can read as one. An edit inside them resolves all positions, and the first one copies them.
+    let may_have_united_arrays = state.roots.shown.len() > 1 || state.trees.merged.has_rival_containers();
+    let may_edit_united_arrays = may_have_united_arrays && may_enter_array(edit);
 
     // A move or a copy writes a stored value again.
     let reads_stored_value = |operation: &Value| operation.get("from").is_some() || operation["path"] == "";
     let copies = matches!(edit, Edit::JsonPatch(Value::Array(operations)) if operations.iter().any(reads_stored_value));
     let removes_most = matches!(edit, Edit::Put(_));
-    must_compare_trees || may_resolve_much || copies || removes_most
+    must_compare_trees || may_resolve_much || may_edit_united_arrays || copies || removes_most
+}
+
+/// False if the edit neither has an array nor names an element.
+fn may_enter_array(edit: &Edit) -> bool {
+    let names_element =
+        |pointer: &str| pointer.split('/').any(|token| token == "-" || json::array_index(token).is_some());
+    match edit {
+        Edit::Put(value) | Edit::MergePatch(value) => has_array(value),
+        Edit::JsonPatch(patch) => {
+            let mut operations = patch.as_array().into_iter().flatten();
+            operations.any(|operation| operation["path"].as_str().is_some_and(names_element))
+        }
+        Edit::Increment { pointer, .. } => names_element(pointer),
+        Edit::Delete => false,
+    }
+}
+
+fn has_array(value: &Value) -> bool {
+    value.is_array() || value.as_object().is_some_and(|fields| fields.values().any(has_array))
 }
 
 /// Encodes the operations of a first change. Uses the signature's plan, if it has one for a creation.

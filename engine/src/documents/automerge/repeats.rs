@@ -16,7 +16,8 @@
 //! This module finds the pairs of attempts, and [`search`] the elements:
 //!
 //! 1. `handle_change` records each attempt, and pairs it with the concurrent attempts of the same request.
-//! 2. `pop_unchecked` hands each new pair out for one search, which may yield a correction.
+//! 2. `pop_unchecked` hands each new pair out for one search, which may yield a correction. Most yield none, so a job
+//!    that has applied many changes calls `rule_out_harmless` first.
 //! 3. `handle_removal` queues a pair again if a later removal may have changed the result of that search.
 //!
 //! Replays also ask what each request has done to the document. `undone` and `by_request` answer from the attempts.
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use super::history::Stamp;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id};
+use super::state::DocumentState;
 use super::tree::TreeRef;
 use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
@@ -229,6 +231,13 @@ impl Repeats {
         const ATTEMPT_BYTES: usize = 140;
         (self.attempts.len() + self.by_operation.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
     }
+}
+
+/// Searches all unchecked pairs, and leaves only those queued that need a correction.
+pub(super) fn rule_out_harmless(state: &mut DocumentState) {
+    let Repeats { pairs, unchecked, .. } = &state.repeats;
+    let has_surplus = |index: &usize| Repeat { pair: pairs[*index].clone() }.removal(state).is_some();
+    state.repeats.unchecked = unchecked.iter().copied().filter(has_surplus).collect();
 }
 
 impl Repeat {

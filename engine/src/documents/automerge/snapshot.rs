@@ -75,11 +75,15 @@ pub(super) fn plain_changes(state: &DocumentState, later: &[&HeldChange]) -> Opt
     encode_chain(&plain, state.history.last_op(), "").iter().map(|chunk| Change::try_from(&chunk[..]).ok()).collect()
 }
 
-/// The trees that [`encode`] and [`decode`] would give.
-pub(super) fn pruned_trees(state: &DocumentState, later: &[&ChangeHeader]) -> Option<Trees> {
+/// Gives the state the trees that [`encode`] and [`decode`] would give. After `None`, it is unusable.
+pub(super) fn prune(state: &mut DocumentState, later: &[&ChangeHeader]) -> Option<()> {
     let roots = roots(&stamps_for(&state.history, later));
     let (plain, merged) = pruning::prune(&state.trees, &roots, &settled(&state.history, later)?);
-    pruned::restore(plain, merged, &roots)
+
+    // Free the old trees first, to lower the peak of memory.
+    state.trees = Trees::default();
+    state.set_trees(pruned::restore(plain, merged, &roots)?);
+    Some(())
 }
 
 /// How many operations of the `applied` changes one of the `later` changes has not seen.

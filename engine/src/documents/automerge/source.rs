@@ -20,10 +20,18 @@ use super::steps::{Step, Steps};
 use crate::documents::{Authored, ChangeHeader, Quarantine};
 use crate::identity::ChangeHash;
 
-/// A state is pruned once it has this many operations, plus [`OPS_PER_VALUE_MAX`] for each value that it shows.
-const UNPRUNED_OPS_MAX: usize = 50_000;
-/// Pruning copies the state, which costs about as much as applying this many operations for each value.
-const OPS_PER_VALUE_MAX: usize = 10;
+/// A state is pruned once it has `ops` operations, plus `ops_per_value` for each value that it shows.
+#[derive(Clone, Copy, Debug)]
+struct PruningThreshold {
+    ops: u32,
+    ops_per_value: u32,
+}
+
+impl PruningThreshold {
+    /// Pruning copies the state, which costs about as much as applying ten operations for each value.
+    const DEFAULT: Self = Self { ops: 20_000, ops_per_value: 8 };
+    const EAGER: Self = Self { ops: 0, ops_per_value: 0 };
+}
 
 /// A document's snapshot, if it has one, and the changes after it.
 #[derive(Clone, Debug)]
@@ -36,6 +44,7 @@ pub(super) struct Source {
     /// The encoded size of the changes.
     bytes: usize,
     has_legacy_changes: bool,
+    threshold: PruningThreshold,
     /// How many changes the state held when it was last pruned, or zero.
     pruned_at: u32,
     /// After an attempt to prune, the next waits until the state has this many operations.
@@ -61,6 +70,7 @@ impl Source {
             changes: Vec::new(),
             bytes: 0,
             has_legacy_changes: false,
+            threshold: PruningThreshold::DEFAULT,
             pruned_at: 0,
             next_pruning_ops: 0,
         }
@@ -130,7 +140,7 @@ impl Source {
         later: &[&HeldChange],
     ) -> Option<()> {
         // Nothing that a waiting change has not seen can be pruned. So a late change goes back to where it was made.
-        if changes.iter().map(|change| change.header.ops).sum::<u64>() > UNPRUNED_OPS_MAX as u64 {
+        if changes.iter().map(|change| change.header.ops).sum::<u64>() > u64::from(self.threshold.ops) {
             changes.sort_by_key(|change| change.header.start_op);
         }
 
@@ -146,7 +156,7 @@ impl Source {
 
             if self.is_pruning_due(state) {
                 let waiting = changes.as_slice().iter().chain([&change]).map(|change| &change.header);
-                self.prune(state, &waiting.chain(later.iter().map(|change| &change.header)).collect::<Vec<_>>());
+                self.prune(state, &waiting.chain(later.iter().map(|change| &change.header)).collect::<Vec<_>>())?;
             }
             let steps = Steps::decode(&change.chunk, &mut state.trees.pool).ok()?;
             self.apply(state, change, steps).ok()?;
@@ -160,7 +170,7 @@ impl Source {
             Some(image) => image.decode().ok_or(Quarantine::Apply)?,
             None => DocumentState::new(History::new(self.genesis)),
         };
-        Ok((Self::new(self.genesis, self.image.clone()), state))
+        Ok((Self { threshold: self.threshold, ..Self::new(self.genesis, self.image.clone()) }, state))
     }
 
     /// Builds the state of the selected changes, which must include their ancestors, and returns it with its source.
@@ -192,28 +202,33 @@ impl Source {
         Ok((source, state))
     }
 
+    pub(super) const fn prune_eagerly(&mut self) {
+        self.threshold = PruningThreshold::EAGER;
+    }
+
     pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {
-        let ops_max = UNPRUNED_OPS_MAX + OPS_PER_VALUE_MAX * state.size_max().nodes;
+        let PruningThreshold { ops, ops_per_value } = self.threshold;
+        let ops_max = ops as usize + ops_per_value as usize * state.size_max().nodes;
 
         // A replay, and the search for what a retry has revived, look at overwritten values.
         let needs_history = state.unkeyed.is_some() || state.repeats.has_unchecked();
         state.trees.pool.next().index() > ops_max.max(self.next_pruning_ops) && !needs_history
     }
 
-    /// Drops the values that none of the `waiting` changes can name, unless too few would go.
-    fn prune(&mut self, state: &mut DocumentState, waiting: &[&ChangeHeader]) {
+    /// Drops the values that none of the `waiting` changes can name, unless too few would go. After `None`, the state
+    /// is unusable.
+    fn prune(&mut self, state: &mut DocumentState, waiting: &[&ChangeHeader]) -> Option<()> {
         /// At most this share of the operations may be unknown to a waiting change.
         const UNSETTLED_SHARE: u64 = 4;
 
         let ops = u64::from(state.trees.pool.next().0);
         let unsettled_ops = snapshot::unsettled_ops(&state.history, &self.changes, waiting);
-        if unsettled_ops.is_some_and(|unsettled| unsettled <= ops / UNSETTLED_SHARE)
-            && let Some(trees) = snapshot::pruned_trees(state, waiting)
-        {
-            state.set_trees(trees);
+        if unsettled_ops.is_some_and(|unsettled| unsettled <= ops / UNSETTLED_SHARE) {
+            snapshot::prune(state, waiting)?;
             self.pruned_at = state.history.applied();
         }
         self.next_pruning_ops = 2 * state.trees.pool.next().index();
+        Some(())
     }
 
     fn push(&mut self, change: HeldChange) {

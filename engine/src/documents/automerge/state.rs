@@ -40,6 +40,9 @@ pub(super) struct DocumentState {
     pub(super) roots: Roots,
     /// Whether the plain tree may also have drifted where no slot is marked as touched.
     pub(super) may_drift_anywhere: bool,
+    /// How many edits in a row have left the plain tree alone, because its update did not fit into their changes.
+    #[serde(skip)]
+    pub(super) edits_without_plain: u32,
     /// The idempotency keys of the applied requests.
     pub(super) receipts: Receipts,
     /// The concurrent attempts of one request, which may have doubled array elements.
@@ -121,6 +124,7 @@ impl DocumentState {
             trees: Trees::default(),
             roots: Roots::default(),
             may_drift_anywhere: false,
+            edits_without_plain: 0,
             receipts: Receipts::default(),
             repeats: Repeats::default(),
             revivals: Revivals::default(),
@@ -167,6 +171,11 @@ impl DocumentState {
 
         let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
         let MergeOutcome { is_valid, increment } = self.apply_operations(&mut change, first, note, &stamp);
+        if change.uses_only_scratch_field() {
+            self.edits_without_plain += 1;
+        } else if !change.steps.is_empty() {
+            self.edits_without_plain = 0;
+        }
 
         let change = AppliedChange { header, stamp: &stamp, first, steps: &change.steps, note, increment };
         if self.history.heads().len() > 1 || !self.roots.are_those_of(&stamp.lives) {

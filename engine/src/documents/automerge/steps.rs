@@ -130,6 +130,14 @@ impl Steps {
         }
         Ok(Some(note))
     }
+
+    /// Whether the writer has left the plain tree alone: even its first value is deleted again at the end.
+    pub(super) fn uses_only_scratch_field(&self) -> bool {
+        let [first, .., last] = &self.steps[..] else { return false };
+        last.is_in_scratch_field()
+            && matches!(last.action, StepAction::Delete)
+            && self.preds_of(last).contains(&first.serial)
+    }
 }
 
 impl Step {

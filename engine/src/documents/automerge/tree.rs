@@ -82,6 +82,7 @@ pub(super) struct Tree {
     sizes: Vec<(Serial, Size)>,
     /// The slots that have changed since [`Tree::forget_touched`], but not those inside new containers.
     touched: Vec<Serial>,
+    has_rival_containers: bool,
 }
 
 /// A tree with the pool that its serials and texts refer to.
@@ -273,6 +274,7 @@ impl Tree {
             self.toggle_live(pool, slot);
         } else {
             self.contest(self.container(slot));
+            self.has_rival_containers |= self.datum(previous).is_container();
         }
         Label::Rewrite { slot, previous }
     }
@@ -388,6 +390,11 @@ impl Tree {
 impl Tree {
     pub(super) const fn with<'a>(&'a self, pool: &'a Pool) -> TreeRef<'a> {
         TreeRef { tree: self, pool }
+    }
+
+    /// Whether a write was concurrent with that of a container to the same slot. It only serves to estimate work.
+    pub(super) const fn has_rival_containers(&self) -> bool {
+        self.has_rival_containers
     }
 
     #[inline]

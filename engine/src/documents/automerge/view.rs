@@ -199,6 +199,7 @@ impl<'a> Item<'a> {
             Content::Stored => self.as_stored().literal(),
             Content::New(value) => Literal::from_json(value),
             Content::NewCounter(total) => Literal::Counter(*total),
+            // The editor has refused a sum that overflows.
             Content::Incremented { from, by } => Literal::Counter(from + by),
             Content::Object(_) => Literal::Map,
             Content::Array(_) => Literal::List,
@@ -283,7 +284,7 @@ impl<'a> Object<'a> {
         })
     }
 
-    /// Opens the fields whose slots are selected, and those that a replaced life has.
+    /// Opens the fields whose slots are selected, and all fields of deleted creations that a concurrent edit continued.
     pub(super) fn open_where(&mut self, is_selected: impl Fn(&[Serial]) -> bool) {
         let tree = self.reader.tree();
         let selected = read::field_slots(tree, &self.maps).into_iter().filter(|slots| is_selected(slots));

@@ -179,11 +179,15 @@ impl<D: Document> ContentUpdate<D> {
             return updated;
         }
 
+        if faults.prepares_all() {
+            document.prune_eagerly();
+        }
         if let Some(cut) = cut {
             updated.compacts = true;
             updated.snapshot = document.compact(&cut).map(|kept| Snapshot { cut, kept });
         }
         updated.image = Image::from_document(document, faults);
+        document.prepare_corrections();
         if let Some(preparation) = preparation {
             updated.prepared = preparation.run(document).map(Box::new);
         }
@@ -231,8 +235,12 @@ impl<D: Document> ContentUpdate<D> {
         self.chunks.load_quickly(&self.genesis, self.start.snapshot(), &self.image)
     }
 
-    /// Whether [`Self::run`] is quick enough for the engine's task. With candidates, it never is.
+    /// Whether [`Self::run`] is quick enough for the engine's task.
     pub(crate) fn is_small(&self) -> bool {
+        if !self.chunks.candidates.is_empty() || self.preparation.is_some() {
+            return false;
+        }
+
         // The start costs time only if it must be compacted or decoded.
         let start_bytes = match &self.start {
             Start::Content(document) if self.cut.is_some() => document.weight(),
@@ -240,7 +248,7 @@ impl<D: Document> ContentUpdate<D> {
             Start::Content(_) | Start::Log(None) => 0,
         };
         let bytes = self.chunks.trusted.iter().map(Bytes::len).sum::<usize>() + start_bytes;
-        self.chunks.candidates.is_empty() && bytes <= D::QUICK_BYTES_MAX && self.loaded_ops <= INLINE_OPS_MAX
+        bytes <= D::QUICK_BYTES_MAX && self.loaded_ops <= INLINE_OPS_MAX
     }
 }
 

@@ -136,10 +136,10 @@ impl SurplusSearch<'_> {
     /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
     fn surplus_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
         let tree = self.tree;
-        let values: BTreeSet<Id> =
-            lists.iter().flat_map(|list| tree.children(*list)).map(|value| tree.id(value)).collect();
+        let values = || lists.iter().flat_map(|list| tree.children(*list)).map(|value| tree.id(value));
         let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| self.has_added(attempt, *id));
-        if !values.iter().any(is_added) {
+        let added: Vec<Id> = values().filter(is_added).collect();
+        if added.is_empty() {
             return BTreeSet::new();
         }
 
@@ -149,15 +149,23 @@ impl SurplusSearch<'_> {
             let shape = element.item.as_stored().shape();
             shapes.extend(shown(tree, &element.item).map(|id| (id, shape)));
         }
-        let mut equals: BTreeMap<Digest, Vec<Id>> = BTreeMap::new();
-        for id in values {
-            if let Some(shape) = shapes.get(&id).copied().or_else(|| tree.first_shape(tree.find(id)?)) {
-                equals.entry(shape).or_default().push(id);
+        let shape_of = |id: Id| shapes.get(&id).copied().or_else(|| tree.first_shape(tree.find(id)?));
+
+        // Only a shown value can be surplus. If later edits have replaced all that was added, the search ends here.
+        let shown_shapes: BTreeSet<&Digest> = shapes.values().collect();
+        let suspects = added.into_iter().filter_map(shape_of).filter(|shape| shown_shapes.contains(shape));
+        let mut equals: BTreeMap<Digest, BTreeSet<Id>> = suspects.map(|shape| (shape, BTreeSet::new())).collect();
+        if equals.is_empty() {
+            return BTreeSet::new();
+        }
+        for id in values() {
+            if let Some(equal) = shape_of(id).and_then(|shape| equals.get_mut(&shape)) {
+                equal.insert(id);
             }
         }
 
         let mut surplus = BTreeSet::new();
-        for equal in equals.values().filter(|equal| equal.iter().any(is_added)) {
+        for equal in equals.values() {
             for class in self.classes(equal) {
                 surplus.extend(self.surplus_in_class(&class, &|id| shapes.contains_key(&id)));
             }
@@ -178,7 +186,7 @@ impl SurplusSearch<'_> {
     }
 
     /// Sorts equal values into their classes. Leaves out the classes with a single value.
-    fn classes(&self, equal: &[Id]) -> Vec<Vec<Id>> {
+    fn classes(&self, equal: &BTreeSet<Id>) -> Vec<Vec<Id>> {
         let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
         for (one, other) in
             self.state.repeats.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
@@ -206,7 +214,7 @@ impl SurplusSearch<'_> {
     ///
     /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
     /// the added `x2`, and `x4` to the held `x1`.
-    fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &[Id]) -> Vec<(Id, Id)> {
+    fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());

@@ -1,4 +1,5 @@
-//! Lists the conflicts of a [view](super): the fields and elements whose rivals differ from what they show.
+//! Lists the conflicts of a [view](super): the fields and elements where a losing value, a *rival*, differs from the
+//! shown one.
 //!
 //! The tree marks the containers around each concurrent write as *contested*. The search opens only those.
 
@@ -56,9 +57,13 @@ impl Item<'_> {
     pub(in crate::documents::automerge) fn has_conflicts(&self) -> bool {
         let mut item = self.clone();
         item.open_contested();
+        item.has_open_conflicts()
+    }
 
+    /// Like [`Item::has_conflicts`], for an item whose contested values are open already.
+    fn has_open_conflicts(&self) -> bool {
         let mut found = false;
-        item.visit(&mut Vec::new(), &mut |_, shown, rivals| found |= conflict(shown, rivals).is_some());
+        self.visit(&mut Vec::new(), &mut |_, shown, rivals| found |= conflict(shown, rivals).is_some());
         found
     }
 
@@ -182,7 +187,7 @@ fn list_rival(rival: &Rival<'_>, path: &[PathStep<'_>], values: &mut Vec<Conflic
     rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {
         for inner in rivals {
             // A loser that equals its winner shows nothing new, unless it has conflicts of its own.
-            if inner.is_current() && (!inner.was_equal || inner.item.has_conflicts()) {
+            if inner.is_current() && (!inner.was_equal || inner.item.has_open_conflicts()) {
                 list_rival(inner, path, values);
             }
         }

@@ -26,7 +26,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use automerge::Change;
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
 use super::DELETE_MESSAGE;
 use crate::documents::{
@@ -114,7 +113,19 @@ pub(super) fn operations(bytes: &[u8]) -> Option<u64> {
 }
 
 pub(super) fn hash(bytes: &[u8]) -> ChangeHash {
-    ChangeHash(Sha256::digest(bytes.get(HASHED_AT..).unwrap_or_default()).into())
+    sha256(bytes.get(HASHED_AT..).unwrap_or_default())
+}
+
+/// On a processor without SHA instructions, AWS-LC still uses vector instructions, which `sha2` does not.
+#[cfg(feature = "aws-lc")]
+pub(super) fn sha256(bytes: &[u8]) -> ChangeHash {
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
+    ChangeHash(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+#[cfg(not(feature = "aws-lc"))]
+pub(super) fn sha256(bytes: &[u8]) -> ChangeHash {
+    ChangeHash(<sha2::Sha256 as sha2::Digest>::digest(bytes).into())
 }
 
 /// The length of the first chunk.

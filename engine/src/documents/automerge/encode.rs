@@ -13,11 +13,11 @@ mod creation;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use smallvec::SmallVec;
 
 use self::columns::{EncodedColumns, OpTable, prefixed, signed, unsigned};
 use super::DELETE_MESSAGE;
-use super::chunk::{CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, CHECKSUM_BYTES, CHUNK_CHANGE, MAGIC, hash};
+use super::chunk::{CHANGE_NAME_BYTES_MAX, CHANGE_PREDECESSORS_MAX, CHECKSUM_BYTES, CHUNK_CHANGE, MAGIC, hash, sha256};
 use super::op::{Author, Id, Op, OpKey};
 use super::rows::{Reference, RowKey};
 use crate::documents::gate::OPERATION_COUNTER_MAX;
@@ -184,8 +184,11 @@ fn other_authors<'a>(ops: impl Iterator<Item = &'a Op>, own: &[Author]) -> Vec<A
 /// The hash that [`frame`] gives a body of these parts. Its length must fit one byte of LEB128.
 pub(super) fn short_hash(parts: [&[u8]; 3]) -> ChangeHash {
     let length = i8::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a short body");
-    let header = Sha256::new_with_prefix([CHUNK_CHANGE, length.cast_unsigned()]);
-    ChangeHash(parts.into_iter().fold(header, Sha256::chain_update).finalize().into())
+    let mut hashed = SmallVec::<[u8; 64]>::from_slice(&[CHUNK_CHANGE, length.cast_unsigned()]);
+    for part in parts {
+        hashed.extend_from_slice(part);
+    }
+    sha256(&hashed)
 }
 
 /// Adds the chunk header.

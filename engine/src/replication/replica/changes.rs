@@ -135,7 +135,9 @@ impl<D: Document> Replica<D> {
             renewal: Renewal::Requested(options.ttl, clock),
             plan: plan.as_ref(),
         };
-        let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
+        // A new document cannot be recent, which spares an import the search among all that it has just written.
+        let exists = self.open.get(&key).is_some_and(|open| open.record().is_some());
+        let source = ValueSource::Content { is_recent: exists && self.store.is_recent(&key, now, RECENT) };
         let input = EditInput { key, document: &document, edit: &edit, by, source };
         let result = self.make_checked_edit(input, &precondition, options.recreates, now, stats);
 

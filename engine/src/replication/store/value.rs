@@ -14,9 +14,9 @@ use bytes::Bytes;
 
 use super::author::is_system;
 use super::index::etag;
-use super::records::{DocKey, DocumentRecord};
+use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, scope_tag};
 use crate::api::Etag;
-use crate::documents::DocumentId;
+use crate::documents::{DocumentId, Scope};
 use crate::storage::{Table, VALUE_PREFIX, Write};
 use crate::time::Wall;
 
@@ -72,11 +72,16 @@ impl StoredValue {
 pub struct ValueLocator {
     secret: [u8; 32],
     zone: Arc<str>,
+    /// The tags of the two scopes that the node holds. Hashing one takes as long as hashing a name.
+    global_tag: [u8; SCOPE_TAG_BYTES],
+    zone_tag: [u8; SCOPE_TAG_BYTES],
 }
 
 impl ValueLocator {
     pub(crate) fn new(secret: [u8; 32], zone: &str) -> Self {
-        Self { secret, zone: zone.into() }
+        let global_tag = scope_tag(&secret, &Scope::Global);
+        let zone_tag = scope_tag(&secret, &Scope::Zone(zone.into()));
+        Self { secret, zone: zone.into(), global_tag, zone_tag }
     }
 
     /// The document's key in [`Table::Documents`]. `None` if only the engine may answer a read: the document belongs to
@@ -86,7 +91,8 @@ impl ValueLocator {
         if !id.scope().is_held_in(&self.zone) || is_system(id.collection()) {
             return None;
         }
-        Some(DocKey::new(&self.secret, id).0)
+        let tag = if *id.scope() == Scope::Global { self.global_tag } else { self.zone_tag };
+        Some(DocKey::tagged(tag, &self.secret, id).0)
     }
 }
 

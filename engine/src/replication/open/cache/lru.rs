@@ -88,6 +88,7 @@ impl<T> Lru<T> {
     }
 
     /// Tries the newest link first: a request touches its document, and then looks it up at every step.
+    #[inline]
     fn find(&self, key: &DocKey) -> Option<usize> {
         if let Some(newest) = self.newest
             && self.links[newest].key == *key

@@ -207,7 +207,10 @@ impl<M: OrderMember> Order<M> {
     }
 
     fn chunk_mut(&mut self, key: &M::Key) -> &mut Vec<M> {
-        let fenced = self.rest.range_mut::<M::Key, _>((Unbounded, Included(key))).next_back();
+        // Keys that arrive in order need no search.
+        let is_in_last = self.rest.last_key_value().is_some_and(|(fence, _)| fence.borrow() <= key);
+        let end = if is_in_last { Unbounded } else { Included(key) };
+        let fenced = self.rest.range_mut::<M::Key, _>((Unbounded, end)).next_back();
         fenced.map_or(&mut self.first, |(_, chunk)| chunk)
     }
 }

@@ -71,6 +71,7 @@ use self::orphans::Orphans;
 use self::prepare::Prepared;
 use self::queue::{Incoming, Task, Waiter};
 use self::update::ContentUpdate;
+use self::value::ValueRow;
 use super::store::Store;
 use super::store::records::DocKey;
 use crate::config::Limits;
@@ -81,6 +82,8 @@ use crate::stats::Queue;
 
 /// After this many consecutive trials, requests take priority, so remote writes cannot starve them.
 const TRIALS_AWAITED_MAX: u8 = 2;
+/// A commit that creates this many documents belongs to bulk work, such as an import or a catch-up.
+const BULK_CREATIONS_MIN: usize = 64;
 
 /// The documents in memory.
 #[derive(Debug)]
@@ -352,6 +355,27 @@ impl<D: Document> Documents<D> {
         }
         planted!(store.faults(), PersistWakesNobody, return false);
         open.is_awaited()
+    }
+
+    /// Call with the documents that one commit has created. If that is bulk work, they leave the cache at once.
+    ///
+    /// They would otherwise displace the documents that clients are editing. The next batch also reuses their memory
+    /// while the processor still has it cached.
+    pub(crate) fn on_created(&mut self, store: &Store, keys: &[DocKey]) {
+        if keys.len() < BULK_CREATIONS_MIN {
+            return;
+        }
+
+        for key in keys {
+            // Storage has all changes of such a document, and the value that serves its reads.
+            if let Some(open) = self.cache.get(key)
+                && open.value_row == ValueRow::Current
+                && open.is_idle()
+                && open.pending_batch(store).is_none()
+            {
+                self.cache.remove(key);
+            }
+        }
     }
 
     /// The documents with writes that are not durable yet.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Scope};
 use knot_engine::storage::VALUE_PREFIX;
-use knot_engine::{EditRequest, Event, Limits, NodeId, Recovered, Review, StoredValue, Table};
+use knot_engine::{EditOptions, EditRequest, Event, Limits, NodeId, Recovered, Review, StoredValue, Table, Wall};
 use knot_testkit::disk::{chunks, quarantine};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
@@ -70,6 +70,29 @@ fn an_edit_stores_its_value_in_its_batch_and_a_delete_removes_it() {
     assert!(!rows(&node.disk).iter().any(is_recovered));
     node.edit(EditRequest::new(ada(), Edit::Delete));
     assert!(rows(&node.disk).is_empty() && backfill(&mut node, &ada()).is_none());
+}
+
+#[test]
+fn documents_that_are_created_in_bulk_leave_the_cache_to_others() {
+    let mut node = keeping::<AutomergeDocument>(Disk::new());
+    node.put(&ada(), json!({"n": 1}));
+    let cached = node.engine.caches().map(|cache| cache.depth);
+
+    let documents: Vec<DocumentId> = (0..128).map(|number| id(Scope::Global, &format!("k{number}"))).collect();
+    for document in &documents {
+        let request = EditRequest::new(document.clone(), Edit::Put(json!({"key": document.key()})));
+        node.engine.edit_with(request, EditOptions::default(), Wall(1), node.now);
+    }
+    node.settle();
+    assert_eq!(node.engine.caches().map(|cache| cache.depth), cached);
+    assert!(documents.iter().all(|document| stored(&node, document) == Some(json!({"key": document.key()}))));
+
+    node.load_bytes.clear();
+    for (document, loads) in [(&ada(), 0), (&documents[7], 1)] {
+        node.edit(EditRequest::new(document.clone(), Edit::MergePatch(json!({"n": 2}))));
+        assert_eq!(node.load_bytes.len(), loads);
+    }
+    assert_eq!(stored(&node, &documents[7]), Some(json!({"key": "k7", "n": 2})));
 }
 
 #[test]

@@ -138,6 +138,7 @@ impl<D: Document> Cache<D> {
         self.log_weight -= entry.log_weight;
         self.content_weight -= entry.content_weight;
 
+        entry.open.free_empty_queues();
         let weight = entry.open.weigh();
         entry.log_weight = weight.log_bytes;
         if weight.content_bytes >= LARGE_BYTES {

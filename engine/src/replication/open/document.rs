@@ -306,6 +306,16 @@ impl<D: Document> OpenDocument<D> {
         self.batch = None;
     }
 
+    /// Frees the buffers of empty queues. They can take more memory than a small document does.
+    pub(super) fn free_empty_queues(&mut self) {
+        if self.waiters.is_empty() {
+            self.waiters = VecDeque::new();
+        }
+        if self.incoming.is_empty() {
+            self.incoming = VecDeque::new();
+        }
+    }
+
     pub(super) fn weigh(&self) -> Weight {
         let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
         let rendered = self.rendered.as_ref().map_or(0, |rendered| rendered.json.len());

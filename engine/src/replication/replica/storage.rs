@@ -51,6 +51,8 @@ struct DiscardedRead {
 struct FollowUps {
     /// The documents to advance.
     woken: Vec<DocKey>,
+    /// The documents that have got their first change.
+    created: Vec<DocKey>,
     /// The changes to push.
     authored: Vec<(DocumentId, Bytes)>,
     /// The edits to answer.
@@ -90,10 +92,11 @@ impl<D: Document> Replica<D> {
             self.complete(done, completions.peek(), &mut follow_ups, now, stats);
         }
 
-        let FollowUps { woken, mut authored, mut edits } = follow_ups;
+        let FollowUps { woken, created, mut authored, mut edits } = follow_ups;
         for key in woken {
             self.advance(key, now, stats);
         }
+        self.open.on_created(&self.store, &created);
 
         planted!(self.store.faults(), PushBeforePersist, authored.clear());
         planted!(self.store.faults(), AckBeforePersist, edits.clear());
@@ -118,6 +121,10 @@ impl<D: Document> Replica<D> {
                     follow_ups.authored.push((record.id.clone(), chunk));
                 } else {
                     stats.changes_received += 1;
+                }
+
+                if record.changes == 1 {
+                    follow_ups.created.push(key);
                 }
 
                 let is_reported = !only_announces_expiry(&key, &record, next);

@@ -1,7 +1,7 @@
 //! The task that owns the engine: feeds it inputs and performs its outputs.
 //!
-//! The driver makes no protocol decisions and never blocks. Other tasks and threads do the I/O and report through one
-//! bounded channel.
+//! The driver makes no protocol decisions and never blocks. Other tasks and threads do the I/O and report through
+//! bounded channels.
 //! A *stream* is the connection under a peer session. A *load* is a read from storage for the engine. A *verification*
 //! is a computation that the engine hands to a worker, and its result is a *verdict*.
 //!
@@ -26,6 +26,9 @@
 //! The driver itself keeps the reads that await a reply. Bulk edits wait in a separate queue, and the driver serves all
 //! other requests between two groups of them. Its threads belong to the `supervisor`, and a panic in any of them stops
 //! the node.
+//!
+//! A large frame, such as a window of a catch-up, also gets a turn to itself, and the outcomes of commits overtake it.
+//! So the disk writes one window and the peer reads another while the engine checks a third.
 
 mod acceptor;
 mod answered;
@@ -105,6 +108,8 @@ const INPUTS_MAX: usize = 8_192;
 const DATAGRAMS_MAX: usize = 4_096;
 /// Inputs handled before outputs are polled, so that they share a write batch and a push.
 const INPUTS_AT_ONCE: usize = 256;
+/// A frame of this size can hold a hundred changes, which take the engine milliseconds.
+const BULK_FRAME_BYTES: usize = 32 << 10;
 const DATAGRAM_BYTES_MAX: usize = 1_500;
 
 /// Why the driver stopped.
@@ -161,6 +166,9 @@ pub(crate) struct Driver {
     /// Tasks and threads get a clone of it. What they send arrives in `input_receiver`.
     input_sender: mpsc::Sender<Input>,
     input_receiver: mpsc::Receiver<Input>,
+    /// A large frame that waits for the end of this turn. Later inputs stay in their queue until then.
+    bulk_frame: Option<Input>,
+    commit_outcomes: mpsc::Receiver<StorageEvent>,
     commands: mpsc::Receiver<Command>,
     queues: DriverQueues,
     feed: broadcast::Sender<knot_engine::Summary>,
@@ -206,7 +214,8 @@ impl Driver {
         let (inputs, input_receiver) = mpsc::channel(INPUTS_MAX);
         let persistent = PersistentState::restore(&*resources.storage);
         let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
-        let (committer, commits) = Committer::new(resources.storage.clone(), inputs.clone(), environment.defect());
+        let (outcomes, commit_outcomes) = mpsc::channel(INPUTS_MAX);
+        let (committer, commits) = Committer::new(resources.storage.clone(), outcomes, environment.defect());
 
         Ok(Self {
             committer,
@@ -223,6 +232,8 @@ impl Driver {
             time_zero,
             input_sender: inputs,
             input_receiver,
+            bulk_frame: None,
+            commit_outcomes,
             commands,
             queues,
             feed,
@@ -307,7 +318,8 @@ impl Driver {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop), if !self.leaving.has_begun() => self.leave(false),
                 () = &mut timer, if wake.is_some() => self.on_timeout(),
-                Some(input) = self.input_receiver.recv() => self.on_input(input),
+                Some(outcome) = self.commit_outcomes.recv() => self.on_storage(outcome),
+                Some(input) = self.input_receiver.recv() => self.on_queued_input(input),
                 command = self.commands.recv(), if !self.are_handles_dropped => match command {
                     Some(command) => self.on_command(command),
                     None => {
@@ -325,11 +337,15 @@ impl Driver {
             }
 
             let group = group.or_else(|| self.queues.groups.try_recv().ok());
-            if expects_edits || group.is_some() {
+            if expects_edits || group.is_some() || self.bulk_frame.is_some() {
                 // The runtime runs a woken task next. Without this, each edit would get a turn and a batch to itself.
                 tokio::task::yield_now().await;
             }
             self.take_inputs();
+            if let Some(frame) = self.bulk_frame.take() {
+                self.begin_bulk_work();
+                self.on_input(frame);
+            }
             if let Some(group) = group {
                 self.on_bulk_group(group);
             }
@@ -338,9 +354,10 @@ impl Driver {
         self.persist_handshakes();
         self.damage.end_salvage(&self.committer);
 
-        let Self { committer, workers, input_receiver, .. } = self;
+        let Self { committer, workers, input_receiver, commit_outcomes, .. } = self;
         // Unblocks the workers that wait for channel capacity.
         drop(input_receiver);
+        drop(commit_outcomes);
         drop(committer);
         workers.finish().await;
         stop
@@ -396,7 +413,8 @@ impl Driver {
 
     /// Handles what waits in each queue, within [`INPUTS_AT_ONCE`].
     fn take_inputs(&mut self) {
-        self.take(|driver| driver.input_receiver.try_recv().ok(), Self::on_input);
+        self.take(|driver| driver.commit_outcomes.try_recv().ok(), Self::on_storage);
+        self.take(Self::next_input, Self::on_queued_input);
         self.take(|driver| driver.commands.try_recv().ok(), Self::on_command);
         self.take(|driver| driver.queues.edits.try_recv().ok(), Self::on_single_edit);
         self.take(|driver| driver.received_datagrams.as_mut()?.try_recv().ok(), Self::on_datagram);
@@ -406,6 +424,19 @@ impl Driver {
         for _ in 1..INPUTS_AT_ONCE {
             let Some(input) = next(self) else { break };
             handle(self, input);
+        }
+    }
+
+    fn next_input(&mut self) -> Option<Input> {
+        // The frames of a session must stay in order.
+        if self.bulk_frame.is_some() { None } else { self.input_receiver.try_recv().ok() }
+    }
+
+    fn on_queued_input(&mut self, input: Input) {
+        if matches!(&input, Input::Session(_, SessionEvent::Frame(frame), _) if frame.len() >= BULK_FRAME_BYTES) {
+            self.bulk_frame = Some(input);
+        } else {
+            self.on_input(input);
         }
     }
 
@@ -438,7 +469,7 @@ impl Driver {
             Input::Agreed(session, key) => self.on_key_agreed(session, key),
             Input::Ended(session, peer, role, error) => self.on_stream_ended(session, &peer, role, &error, now),
 
-            Input::Storage(event) => self.on_storage(event, now),
+            Input::Storage(event) => self.on_storage(event),
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
 
             Input::Check(call) => self.on_netcheck_call(call, now),
@@ -473,7 +504,8 @@ impl Driver {
             || self.observers.handle_frame(session, frame, &mut self.engine, &mut self.streams, now)
     }
 
-    fn on_storage(&mut self, event: StorageEvent, now: Instant) {
+    fn on_storage(&mut self, event: StorageEvent) {
+        let now = self.now();
         if matches!(event, StorageEvent::Full(_)) {
             // The engine's list of damaged documents may not be stored.
             self.damage.keep_salvage_flag();
@@ -610,12 +642,16 @@ impl Driver {
         self.pacing.handle_edit(now);
     }
 
-    /// A group takes milliseconds, so the other requests of this turn go ahead of it.
-    fn on_bulk_group(&mut self, group: EditGroup) {
+    /// Bulk work takes milliseconds, so the outputs of this turn's other requests go ahead of it.
+    fn begin_bulk_work(&mut self) {
         self.perform();
         // tokio reserves the task that was woken last for this thread. A new task takes that place, so that another
         // thread can send the response or parse the next group meanwhile.
         tokio::spawn(async {});
+    }
+
+    fn on_bulk_group(&mut self, group: EditGroup) {
+        self.begin_bulk_work();
 
         let now = self.now();
         self.queues.count_request();

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use knot_engine::{BatchId, StorageEvent, Write};
 use tokio::sync::mpsc;
 
-use super::input::Input;
 use crate::hooks::{Defect, planted};
 use crate::storage::{Storage, StorageError};
 
@@ -33,11 +32,11 @@ pub(super) struct Committer {
 impl Committer {
     pub(super) fn new(
         storage: Arc<dyn Storage>,
-        inputs: mpsc::Sender<Input>,
+        outcomes: mpsc::Sender<StorageEvent>,
         defect: Option<Defect>,
     ) -> (Self, CommitLoop) {
         let (batches, waiting) = mpsc::channel(QUEUE_MAX);
-        (Self { batches }, CommitLoop { waiting, storage, inputs, refused_epoch: None, failed: false, defect })
+        (Self { batches }, CommitLoop { waiting, storage, outcomes, refused_epoch: None, failed: false, defect })
     }
 
     /// Returns false if the queue is full or closed.
@@ -55,7 +54,7 @@ impl Committer {
 pub(crate) struct CommitLoop {
     waiting: mpsc::Receiver<Batch>,
     storage: Arc<dyn Storage>,
-    inputs: mpsc::Sender<Input>,
+    outcomes: mpsc::Sender<StorageEvent>,
     /// Batches up to this epoch depend on a refused batch.
     refused_epoch: Option<u32>,
     failed: bool,
@@ -109,7 +108,7 @@ impl CommitLoop {
     async fn report(&self, outcome: Option<StorageEvent>) {
         if let Some(event) = outcome {
             // Fails only if the driver has stopped.
-            let _ = self.inputs.send(Input::Storage(event)).await;
+            let _ = self.outcomes.send(event).await;
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) enum Input {
     Tunnel(SessionId, Offer),
     /// A handshake has succeeded with this cluster key.
     Agreed(SessionId, KeyId),
-    /// A commit or a load has ended.
+    /// A load has ended.
     Storage(StorageEvent),
     /// A worker has finished a computation for the engine.
     Verdict(Box<Verdict<AutomergeDocument>>),

@@ -67,4 +67,8 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
         self.storage.look_up_value(place, may_block)
     }
+
+    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+        self.storage.look_up_values(places, bytes_max, may_block)
+    }
 }

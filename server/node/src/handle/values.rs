@@ -23,6 +23,8 @@ use crate::storage::{Storage, StoreStats, ValueLookup};
 const LOOKUPS_MAX: usize = 512;
 /// Soft limit of such a call: the last value may exceed it.
 const LOOKUP_BYTES_MAX: usize = 64 << 10;
+/// Such a call reads this many documents first, to learn their size.
+const FIRST_LOOKUPS: usize = 8;
 /// So few lookups cost less than a handoff to another thread.
 const INLINE_LOOKUPS_MAX: usize = 16;
 /// The limit on documents that wait for the backfill. Further ones are left to its scan, or to their next read.
@@ -168,32 +170,52 @@ impl StoredValues {
 
     /// Answers for the first of `ids`. Unless `may_block`, it stops where it would need the disk.
     fn look_up(&self, ids: &[DocumentId], may_block: bool) -> VecDeque<Option<StoredValue>> {
-        let Some(ValueSource { storage, locator, sequence }) = self.source() else {
-            return ids.iter().map(|_| None).collect();
-        };
+        let Some(source) = self.source() else { return ids.iter().map(|_| None).collect() };
 
         let mut found = VecDeque::with_capacity(ids.len());
         let mut bytes = 0;
-        for id in ids {
-            let Some(place) = locator.place(id) else {
-                found.push_back(None);
-                continue;
-            };
-            let value = match storage.look_up_value(&place, may_block) {
-                ValueLookup::Found { record, value } => StoredValue::read(&place, &record, &value),
+        while found.len() < ids.len() && bytes < LOOKUP_BYTES_MAX {
+            // The store locates all documents of a round before it reads one, so ask only for those that should fit.
+            let room_bytes = LOOKUP_BYTES_MAX - bytes;
+            let fitting = (room_bytes * found.len()).checked_div(bytes).map_or(FIRST_LOOKUPS, |count| count + 1);
+            let values = source.read(ids[found.len()..].iter().take(fitting), room_bytes, may_block);
+            if values.is_empty() {
+                break;
+            }
+
+            bytes += values.iter().flatten().map(|value| value.json.len()).sum::<usize>();
+            found.extend(values);
+        }
+        found
+    }
+}
+
+impl ValueSource<'_> {
+    /// Answers for the first of `ids`, which must not be empty. It answers for none only if that would block.
+    fn read<'a>(
+        &self,
+        ids: impl Iterator<Item = &'a DocumentId>,
+        bytes_max: usize,
+        may_block: bool,
+    ) -> Vec<Option<StoredValue>> {
+        let places: Vec<_> = ids.map_while(|id| self.locator.place(id)).collect();
+        if places.is_empty() {
+            // Only the engine may answer for the first document.
+            return vec![None];
+        }
+
+        let mut values = Vec::with_capacity(places.len());
+        for (place, lookup) in places.iter().zip(self.storage.look_up_values(&places, bytes_max, may_block)) {
+            let value = match lookup {
+                ValueLookup::Found { record, value } => StoredValue::read(place, &record, &value),
                 ValueLookup::WouldBlock if !may_block => break,
                 ValueLookup::WouldBlock | ValueLookup::Missing => None,
             };
 
             // The store can be ahead of the engine, and a read must not show what a later list would lack.
-            let value = value.filter(|value| value.sequence <= sequence);
-            bytes += value.as_ref().map_or(0, |value| value.json.len());
-            found.push_back(value);
-            if bytes >= LOOKUP_BYTES_MAX {
-                break;
-            }
+            values.push(value.filter(|value| value.sequence <= self.sequence));
         }
-        found
+        values
     }
 }
 

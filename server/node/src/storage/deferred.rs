@@ -121,6 +121,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
         self.inner.look_up_value(place, may_block)
     }
+
+    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+        self.inner.look_up_values(places, bytes_max, may_block)
+    }
 }
 
 /// Only the first write to each meta row may wait in memory. A document is never acknowledged before it is durable.

@@ -216,6 +216,10 @@ impl Storage for JournaledStorage {
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
         self.switch.current().look_up_value(place, may_block)
     }
+
+    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+        self.switch.current().look_up_values(places, bytes_max, may_block)
+    }
 }
 
 impl Drop for JournaledStorage {

@@ -20,7 +20,7 @@
 //! | [`files`] | the interface to the file system |
 //! | [`frame`], [`rows`], [`entry`], [`commit`] | the encoding of a commit |
 //! | [`segment`], [`manifest`], [`salt`] | the files, and the copies that let the store tell what damage has cost |
-//! | [`sorted`], [`index`], [`read`] | finding and reading rows |
+//! | [`sorted`], [`index`], [`read`], [`values`] | finding and reading rows |
 //! | [`recovery`], [`replay`], [`loss`] | the start, and what replaces damaged rows |
 //! | [`log`], [`health`], [`space`] | the open store: commits, checkpoints and the reserve |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
@@ -49,6 +49,7 @@ mod sorted;
 mod space;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -63,13 +64,13 @@ use knot_engine::storage::{Query, Table, Write};
 use self::commit::Packing;
 pub(super) use self::files::Directory;
 pub use self::files::{SegmentFile, SegmentFolder};
-use self::index::{Index, Run};
+use self::index::Index;
 use self::log::Log;
 use self::maintenance::{CompactionProgress, Compactions, NextStep, Schedule};
 pub(super) use self::manifest::COPY_NAMES;
 use self::manifest::Manifest;
 pub(super) use self::recovery::Replayed;
-use self::rows::{FIRST_CHANGE, Group, RECORD, VALUE};
+use self::rows::{Group, RECORD, VALUE};
 pub(super) use self::segment::SegmentId;
 use super::background::BackgroundThread;
 use super::error::StorageError;
@@ -81,8 +82,6 @@ use crate::hooks::Defect;
 const SNAPSHOTS_MAX: usize = 4;
 /// How long a commit waits before it tries again to get a file descriptor.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
-/// A larger entry takes too long for a caller that must not block, even from the page cache.
-const UNBLOCKING_BYTES_MAX: u32 = 64 << 10;
 
 /// The sizes that the simulator and tests scale down.
 #[derive(Clone, Copy, Debug)]
@@ -290,18 +289,6 @@ impl SegmentStore {
             schedule.repay_debt(&self.log, self.now());
         }
     }
-
-    /// Reads the intact rows of a run. Returns `None` if that would block and the caller does not allow it.
-    fn read_entry(&self, segment: &segment::Segment, run: &Run, may_block: bool) -> Option<Vec<(u32, Bytes)>> {
-        let bytes = if may_block {
-            self.log.health.guard(|| segment.read(run.extent)).unwrap_or_default()
-        } else if run.extent.bytes <= UNBLOCKING_BYTES_MAX {
-            segment.read_cached(run.extent)?
-        } else {
-            return None;
-        };
-        Some(read::decode(segment, run, &bytes))
-    }
 }
 
 impl Storage for SegmentStore {
@@ -402,26 +389,12 @@ impl Storage for SegmentStore {
         self.log.index().runs(&Group::Document(*place), &(VALUE..RECORD)).next().is_some()
     }
 
-    /// A damaged row counts as missing here. The engine's own read or the scrub reports it.
     fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
-        let runs: Vec<_> = {
-            let index = self.log.index();
-            index.runs(&Group::Document(*place), &(VALUE..FIRST_CHANGE)).map(|run| index.with_segment(run)).collect()
-        };
-        let has_value_and_record = runs.iter().map(|(_, run)| run.rows.len()).sum::<usize>() >= 2;
-        if !has_value_and_record || self.log.health.check().is_err() {
-            return ValueLookup::Missing;
-        }
+        self.look_up_values(&[*place], usize::MAX, may_block).pop().unwrap_or(ValueLookup::Missing)
+    }
 
-        let entries: Option<Vec<_>> =
-            runs.iter().map(|(segment, run)| self.read_entry(segment, run, may_block)).collect();
-        let Some(entries) = entries else { return ValueLookup::WouldBlock };
-
-        let mut rows = entries.into_iter().flatten();
-        match (rows.next(), rows.next()) {
-            (Some((VALUE, value)), Some((RECORD, record))) => ValueLookup::Found { record, value },
-            _ => ValueLookup::Missing,
-        }
+    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+        values::look_up(&self.log, places, bytes_max, may_block)
     }
 }
 

@@ -129,6 +129,13 @@ pub trait Storage: Send + Sync + 'static {
     fn look_up_value(&self, _place: &Place, _may_block: bool) -> ValueLookup {
         ValueLookup::Missing
     }
+
+    /// Like [`Storage::look_up_value`] for the first of `places`, in order. It answers for at least one, if there are
+    /// any, and for no further one once the values have `bytes_max`.
+    #[doc(hidden)]
+    fn look_up_values(&self, places: &[Place], bytes_max: usize, may_block: bool) -> Vec<ValueLookup> {
+        take_lookups(places.iter().map(|place| self.look_up_value(place, may_block)), bytes_max)
+    }
 }
 
 /// Receives the key and the value of a row, and says whether it wants more.
@@ -152,6 +159,22 @@ pub enum ValueLookup {
     Missing,
     /// The answer needs the disk. Ask again on a thread that may block.
     WouldBlock,
+}
+
+/// Takes lookups until their values have `bytes_max`, and at least one.
+pub(super) fn take_lookups(lookups: impl ExactSizeIterator<Item = ValueLookup>, bytes_max: usize) -> Vec<ValueLookup> {
+    let mut taken = Vec::with_capacity(lookups.len());
+    let mut bytes = 0;
+    for lookup in lookups {
+        if let ValueLookup::Found { value, .. } = &lookup {
+            bytes += value.len();
+        }
+        taken.push(lookup);
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    taken
 }
 
 /// A read-only view of a store at one moment. Later commits do not affect it.

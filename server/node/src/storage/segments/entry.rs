@@ -216,6 +216,16 @@ impl<'a> Entry<'a> {
         }
     }
 
+    /// A document's stored value, if the entry has it intact.
+    pub(super) fn value(&self) -> Option<Bytes> {
+        let item = self.head.items.first().filter(|item| item.rows.start == VALUE)?;
+        match item.codec {
+            Codec::Plain => self.verified(item).map(Bytes::copy_from_slice),
+            Codec::Compressed => self.decompress(self.verified(item)?),
+            Codec::Removed | Codec::Packed => None,
+        }
+    }
+
     /// A document's place and record, if the entry has it intact.
     pub(super) fn record(&self) -> Option<(&Place, &'a [u8])> {
         let Group::Document(place) = &self.head.group else { return None };

@@ -152,7 +152,7 @@ impl<'a> RowReader<'a> {
 }
 
 /// The intact rows of `run`, whose entry is in `bytes`.
-pub(super) fn decode(segment: &Segment, run: &Run, bytes: &[u8]) -> Vec<(u32, Bytes)> {
+fn decode(segment: &Segment, run: &Run, bytes: &[u8]) -> Vec<(u32, Bytes)> {
     let mut rows = Vec::with_capacity(run.rows.len());
     if let Some(entry) = Entry::parse(bytes, segment.entry_seed(run.extent.offset)) {
         entry.read(&run.rows, &mut rows);

@@ -207,7 +207,7 @@ impl Segment {
         Window::new(&*self.data, self.seed, limit)
     }
 
-    /// Reads one entry. Returns no bytes if the file was cut short.
+    /// Reads one entry, or several neighbours. Returns no bytes if the file was cut short.
     pub(super) fn read(&self, extent: Extent) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; extent.bytes as usize];
         match self.data.read(extent.offset.into(), &mut bytes) {
@@ -217,7 +217,7 @@ impl Segment {
         }
     }
 
-    /// Reads one entry from the page cache. Returns `None` if that needs the disk or fails.
+    /// Like [`Segment::read`], from the page cache. Returns `None` if that needs the disk or fails.
     pub(super) fn read_cached(&self, extent: Extent) -> Option<Vec<u8>> {
         let mut bytes = vec![0; extent.bytes as usize];
         self.data.read_cached(extent.offset.into(), &mut bytes).then_some(bytes)

@@ -148,6 +148,9 @@ fn assert_reads_like(store: &SegmentStore, model: &Model, random: &mut Random) {
         _ => ValueLookup::Missing,
     };
     assert!(store.look_up_value(&place(document), random.below(2) == 0) == expected);
+    let places: Vec<Place> = (0..12).chain([document]).map(place).collect();
+    let lookups = store.look_up_values(&places, usize::MAX, true);
+    assert!(lookups.into_iter().eq(places.iter().map(|place| store.look_up_value(place, true))));
     let mut records = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
         records.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
@@ -488,6 +491,33 @@ fn document(number: u64, order: u64) -> [Write; 3] {
     blake3::Hasher::new().update(&[number, order].map(u64::to_le_bytes).concat()).finalize_xof().fill(&mut text);
     let part = |start: usize, end: usize| Some(Bytes::copy_from_slice(&text[start..end]));
     [change(number, order, part(0, 290)), record(number, part(0, 62)), value(number, part(100, 280))]
+}
+
+#[test]
+fn the_values_of_neighbours_share_a_read() {
+    let folder = MemoryFolder::default();
+    let store = open_idle(&folder);
+    for batch in 0..10 {
+        let writes: Vec<Write> = (0..100).flat_map(|number| document(100 * batch + number, 0)).collect();
+        store.commit(&[&writes]).unwrap();
+    }
+
+    let values_and_reads = |numbers: Vec<u64>, bytes_max| {
+        let reads = folder.volume().reads;
+        let places: Vec<Place> = numbers.iter().copied().map(place).collect();
+        let lookups = store.look_up_values(&places, bytes_max, true);
+        for (number, lookup) in numbers.into_iter().zip(&lookups) {
+            let [_, record, value] = document(number, 0).map(|write| write.value.unwrap());
+            assert_eq!(*lookup, ValueLookup::Found { record, value });
+        }
+        (lookups.len(), folder.volume().reads - reads)
+    };
+    assert_eq!(values_and_reads((100..200).collect(), usize::MAX), (100, 1));
+    assert_eq!(values_and_reads(vec![900, 0, 500], usize::MAX), (3, 3));
+    assert_eq!(values_and_reads(vec![900, 0, 500], 1), (1, 1));
+
+    let (values, reads) = values_and_reads((0..1_000).collect(), usize::MAX);
+    assert!((500..700).contains(&values) && reads < 30, "{values} values in {reads} reads");
 }
 
 #[test]

@@ -23,7 +23,30 @@ pub fn rfc3339(wall: Wall) -> String {
     let hour = ms / 3_600_000;
     let minute = ms / 60_000 % 60;
     let second = ms / 1_000 % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1_000)
+
+    // A list has a time in each entry, and `format!` would take longer than all the rest of that entry.
+    let mut text = String::with_capacity("2026-11-21T09:30:00.000Z".len());
+    if (0..10_000).contains(&year) {
+        push_digits::<4>(&mut text, year);
+    } else {
+        text += &format!("{year:04}");
+    }
+    for (separator, number) in [('-', month), ('-', day), ('T', hour), (':', minute), (':', second)] {
+        text.push(separator);
+        push_digits::<2>(&mut text, number);
+    }
+    text.push('.');
+    push_digits::<3>(&mut text, ms);
+    text.push('Z');
+    text
+}
+
+/// Appends the last `DIGITS` decimal digits of a number that is not negative.
+fn push_digits<const DIGITS: u32>(text: &mut String, number: i64) {
+    for position in (0..DIGITS).rev() {
+        let digit = (number.unsigned_abs() / 10_u64.pow(position) % 10) as u8;
+        text.push(char::from(b'0' + digit));
+    }
 }
 
 #[cfg(test)]
@@ -38,6 +61,7 @@ mod tests {
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),
             (1_795_253_400_123, "2026-11-21T09:30:00.123Z"),
             (4_102_444_799_000, "2099-12-31T23:59:59.000Z"),
+            (253_402_300_800_007, "10000-01-01T00:00:00.007Z"),
         ] {
             assert_eq!(rfc3339(Wall(ms)), text);
         }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use hyper::Method;
+use hyper::body::Bytes;
 use knot_api::build;
 use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
 use knot_api::documents::{ListQuery, PAGE_ROWS_MAX, collection_path};
@@ -12,12 +13,15 @@ use knot_formats::import::Counts;
 use knot_formats::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tokio::sync::mpsc;
 
 use crate::cli::client::{Ask, Client};
 use crate::cli::error::CliError;
 use crate::cli::output::{printable, warn_of_typos};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// How many pages a listing fetches beyond the one that is being visited.
+const PAGES_AHEAD: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Collection {
@@ -69,35 +73,106 @@ pub(super) struct RawDocument<'a> {
 struct RawPage<'a> {
     #[serde(borrow)]
     data: Vec<RawDocument<'a>>,
-    next: Option<String>,
     #[serde(default)]
     damaged: Vec<String>,
     #[serde(default)]
     incomplete: bool,
 }
 
-impl<'a> RawPage<'a> {
-    fn parse(body: &'a [u8]) -> Result<Self, String> {
-        // One check of the whole text is faster than one for each string.
-        let page = match str::from_utf8(body) {
-            Ok(text) => serde_json::from_str(text),
-            Err(_) => serde_json::from_slice(body),
-        };
-        page.map_err(|error| match json::read(body) {
-            Ok(_) => error.to_string(),
-            Err(error) => format!("the response is not JSON ({error})"),
-        })
+fn parse_page<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, String> {
+    // One check of the whole text is faster than one for each string.
+    let page = match str::from_utf8(body) {
+        Ok(text) => serde_json::from_str(text),
+        Err(_) => serde_json::from_slice(body),
+    };
+    page.map_err(|error| match json::read(body) {
+        Ok(_) => error.to_string(),
+        Err(error) => format!("the response is not JSON ({error})"),
+    })
+}
+
+/// The field of a page that leads to the next one.
+#[derive(Deserialize)]
+struct PageLink {
+    next: Option<String>,
+}
+
+impl PageLink {
+    /// Servers write `next` after the documents, so this usually parses only the end of the page.
+    fn parse(body: &[u8]) -> Result<Self, String> {
+        const FIELD: &[u8] = br#","next":"#;
+
+        // A match within a document leaves unbalanced brackets, and so does not parse.
+        if let Some(at) = body.windows(FIELD.len()).rposition(|text| text == FIELD)
+            && let Ok(link) = serde_json::from_slice(&[b"{", &body[at + 1..]].concat())
+        {
+            return Ok(link);
+        }
+        parse_page(body)
     }
 }
 
+/// Takes the documents of a listing in key order, one page at a time. It runs on a thread that may block.
+pub(super) trait PageVisitor: Send + 'static {
+    fn visit(&mut self, page: Vec<RawDocument<'_>>) -> Result<(), CliError>;
+}
+
+/// Ignores the documents.
+impl PageVisitor for () {
+    fn visit(&mut self, _: Vec<RawDocument<'_>>) -> Result<(), CliError> {
+        Ok(())
+    }
+}
+
+/// Gathers the keys.
+impl PageVisitor for Vec<String> {
+    fn visit(&mut self, page: Vec<RawDocument<'_>>) -> Result<(), CliError> {
+        self.extend(page.into_iter().map(|listed| listed.key.into_owned()));
+        Ok(())
+    }
+}
+
+/// Parses and visits pages until the channel closes.
+fn visit_pages<V: PageVisitor>(
+    mut pages: mpsc::Receiver<Bytes>,
+    mut visitor: V,
+    client: &Client,
+) -> Result<(V, Omissions), CliError> {
+    let mut omissions = Omissions::default();
+    while let Some(body) = pages.blocking_recv() {
+        let page: RawPage<'_> = parse_page(&body).map_err(|why| client.malformed(why))?;
+        visitor.visit(page.data)?;
+        omissions.damaged_keys.extend(page.damaged);
+        omissions.is_incomplete |= page.incomplete;
+    }
+    Ok((visitor, omissions))
+}
+
 impl Collection {
-    /// Passes the documents to `visit` in key order, one page at a time.
-    pub(super) async fn list(
+    /// Passes the documents to `visitor`, and returns it. The server reads the next page during each visit.
+    pub(super) async fn list<V: PageVisitor>(
         &self,
         client: &Client,
         options: ListOptions<'_>,
-        mut visit: impl FnMut(Vec<RawDocument<'_>>) -> Result<(), CliError>,
-    ) -> Result<Omissions, CliError> {
+        visitor: V,
+    ) -> Result<(V, Omissions), CliError> {
+        let (sender, pages) = mpsc::channel(PAGES_AHEAD);
+        let visiting_client = client.clone();
+        let visiting = tokio::task::spawn_blocking(move || visit_pages(pages, visitor, &visiting_client));
+        let fetched = self.fetch_pages(client, options, sender).await;
+
+        // The visitor's error comes first, because it concerns an earlier page.
+        let visited = visiting.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        fetched.map(|()| visited)
+    }
+
+    /// Sends the body of each page, until the list ends or the channel closes.
+    async fn fetch_pages(
+        &self,
+        client: &Client,
+        options: ListOptions<'_>,
+        pages: mpsc::Sender<Bytes>,
+    ) -> Result<(), CliError> {
         let mut query = build!(ListQuery {
             prefix: options.prefix.to_owned(),
             limit: Some(PAGE_ROWS_MAX),
@@ -107,22 +182,20 @@ impl Collection {
         warn_of_typos(options.conditions, None);
 
         let mut client = client.clone();
-        let mut omissions = Omissions::default();
-        loop {
+        while let Ok(slot) = pages.reserve().await {
             let body = client.fetch(Ask::new(Method::GET, self.path()).parameters(&query)?).await?;
-            let page = RawPage::parse(&body).map_err(|why| client.malformed(why))?;
+            let link = PageLink::parse(&body).map_err(|why| client.malformed(why))?;
             // All pages must come from one server, because another may lag behind.
             client = client.pinned();
 
-            visit(page.data)?;
-            omissions.damaged_keys.extend(page.damaged);
-            omissions.is_incomplete |= page.incomplete;
-            query.after = match page.next {
-                None => return Ok(omissions),
+            slot.send(body);
+            query.after = match link.next {
+                None => break,
                 next if next > query.after => next,
                 Some(_) => return Err(client.malformed("the pages do not advance".to_owned()).into()),
             };
         }
+        Ok(())
     }
 
     /// Fails unless the server has processed all of `lines`.
@@ -173,5 +246,23 @@ pub(super) fn ensure_complete(counts: &Counts) -> Result<(), CliError> {
         (0, 0) => Ok(()),
         (0, late) => Err(CliError::NotSo(format!("{late} writes are durable here, but their replicas timed out"))),
         (failed, _) => Err(CliError::NotSo(format!("{failed} of {} records failed", counts.total()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_of_a_document_is_never_taken_for_the_link_to_the_next_page() {
+        let data = r#""data":[{"key":"a","value":{"n":1,"next":"wrong"}}]"#;
+        for (page, next) in [
+            (format!(r#"{{{data},"next":"a"}}"#), Some("a")),
+            (format!(r#"{{{data},"next":null,"damaged":[",\"next\":"]}}"#), None),
+            (format!(r#"{{"next":"a",{data}}}"#), Some("a")),
+            (format!("{{{data}}}"), None),
+        ] {
+            assert_eq!(PageLink::parse(page.as_bytes()).unwrap().next.as_deref(), next, "{page}");
+        }
     }
 }

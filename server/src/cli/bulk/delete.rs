@@ -8,7 +8,7 @@ use knot_formats::import::Counts;
 use serde_json::json;
 
 use super::batches::BATCH_RECORDS;
-use super::collection::{Collection, ListOptions, RawDocument, ensure_complete};
+use super::collection::{Collection, ListOptions, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
@@ -74,13 +74,7 @@ pub(in crate::cli) async fn run(
 
 /// Lists the keys with this prefix, including those of damaged documents.
 async fn list_keys(client: &Client, collection: &Collection, prefix: &str) -> Result<Vec<String>, CliError> {
-    let mut keys = Vec::new();
-    let gather = |page: Vec<RawDocument<'_>>| {
-        keys.extend(page.into_iter().map(|listed| listed.key.into_owned()));
-        Ok(())
-    };
-    let omissions = collection.list(client, ListOptions::keys(prefix), gather).await?;
-
+    let (mut keys, omissions) = collection.list(client, ListOptions::keys(prefix), Vec::new()).await?;
     keys.extend(omissions.damaged_keys);
     if omissions.is_incomplete {
         eprintln!("warning: {UNNAMED_DAMAGE}");

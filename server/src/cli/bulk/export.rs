@@ -10,7 +10,7 @@ use knot_api::documents::{CollectionList, CollectionsQuery};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::collection::{Collection, ListOptions, RawDocument};
+use super::collection::{Collection, ListOptions, PageVisitor, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
@@ -77,12 +77,10 @@ async fn export_collection(
     totals: &mut Totals,
 ) -> Result<(), CliError> {
     let format = LineFormat::new(collection.zone.as_deref(), &collection.name);
-    let print_page = |page: Vec<RawDocument<'_>>| {
-        totals.exported += page.len();
-        if page.is_empty() { Ok(()) } else { print_streamed(lines(&format, &page)) }
-    };
-    let omissions = collection.list(client, options, print_page).await?;
+    let (printer, omissions) =
+        collection.list(client, options, Printer { format, text: String::new(), printed: 0 }).await?;
 
+    totals.exported += printer.printed;
     totals.is_incomplete |= omissions.is_incomplete;
     for key in omissions.damaged_keys {
         totals.damaged += 1;
@@ -130,14 +128,24 @@ impl LineFormat {
     }
 }
 
-/// One line for each document, without the last line break. Servers send compact JSON, so values are copied.
-fn lines(format: &LineFormat, page: &[RawDocument<'_>]) -> String {
-    let mut text = String::new();
-    for RawDocument { key, value } in page {
-        format.append(&mut text, key, value.map_or("null", RawValue::get));
+/// Prints one line for each document. Servers send compact JSON, so values are copied.
+struct Printer {
+    format: LineFormat,
+    /// The lines of one page. All pages reuse its memory.
+    text: String,
+    printed: usize,
+}
+
+impl PageVisitor for Printer {
+    fn visit(&mut self, page: Vec<RawDocument<'_>>) -> Result<(), CliError> {
+        self.text.clear();
+        for RawDocument { key, value } in &page {
+            self.format.append(&mut self.text, key, value.map_or("null", RawValue::get));
+        }
+
+        self.printed += page.len();
+        self.text.strip_suffix('\n').map_or(Ok(()), print_streamed)
     }
-    text.pop();
-    text
 }
 
 /// Lists the collections on this server, and warns if the cluster has other zones.

@@ -54,7 +54,7 @@ impl Selection {
         let client = client.pinned();
 
         // Only a list names the damaged documents.
-        let omissions = collection.list(&client, ListOptions::keys(prefix), |_| Ok(())).await?;
+        let ((), omissions) = collection.list(&client, ListOptions::keys(prefix), ()).await?;
         let damaged = BTreeSet::from_iter(omissions.damaged_keys);
         let readable = snapshot.documents.into_iter().filter(|(key, _)| !damaged.contains(key));
         let candidates = readable.map(|(key, etag)| Candidate { key, etag }).collect();

@@ -10,6 +10,8 @@
 //! stored      None  None  JSON  None       the stored values of the first names
 //! loaded      JSON  JSON                   the engine's answers for the leading gaps in `stored`
 //! ```
+//!
+//! If the documents are small, another thread reads the next refill of `stored` while the walk visits the current one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -32,6 +34,10 @@ const READS_FIRST: usize = 4;
 const READS_MAX: usize = 16;
 /// Target size of a batch of reads, estimated from the previous batch.
 const READS_BYTES: usize = 256 << 10;
+
+/// A walk reads ahead if a batch of stored values has at least this many. Fewer are too quick to visit, or too large to
+/// hold twice.
+const READ_AHEAD_VALUES_MIN: usize = 64;
 
 /// A walk lets other tasks run after this many documents, so that their requests do not wait for a whole batch.
 const VISITS_AT_ONCE: usize = 64;
@@ -93,6 +99,8 @@ pub(super) struct Walk {
     unvisited: VecDeque<Summary>,
     /// The stored values of the first documents of `unvisited`.
     stored: VecDeque<Option<DocumentJson>>,
+    /// At most one task, which reads the values that follow those of `stored`. It ends with the walk.
+    read_ahead: JoinSet<Result<VecDeque<Option<DocumentJson>>, Stopped>>,
     /// The engine's answers for the first documents of `unvisited`, which have no stored values.
     loaded: VecDeque<Result<Result<DocumentJson, ReadError>, Stopped>>,
     /// How many documents the next refill of `loaded` reads at most.
@@ -186,6 +194,7 @@ impl Walk {
             has_more_names: false,
             unvisited: VecDeque::new(),
             stored: VecDeque::new(),
+            read_ahead: JoinSet::new(),
             loaded: VecDeque::new(),
             concurrent_reads: READS_FIRST,
         };
@@ -240,8 +249,7 @@ impl Walk {
     /// Reads the value of the first document of `unvisited`, and its conflicts if the range asks for them.
     async fn read_first(&mut self) -> Result<Visited, DocumentError> {
         if self.stored.is_empty() {
-            let _permit = self.handle.value_permit().await?;
-            self.stored = self.handle.stored_json(self.unvisited.iter().map(summary_id)).await?;
+            self.refill_stored().await?;
         }
 
         // After an error the same document is still next, so the answers for later ones must leave `loaded`.
@@ -270,6 +278,22 @@ impl Walk {
                 Err(error.into())
             }
         }
+    }
+
+    /// Takes the next batch of stored values, and starts to read the one after it.
+    async fn refill_stored(&mut self) -> Result<(), Stopped> {
+        self.stored = match self.read_ahead.join_next().await {
+            Some(joined) => joined.map_err(|_| Stopped)??,
+            None => read_stored(&self.handle, self.unvisited.iter().map(summary_id)).await?,
+        };
+
+        let count = self.stored.len();
+        if count >= READ_AHEAD_VALUES_MIN && count < self.unvisited.len() {
+            let ids: Vec<DocumentId> = self.unvisited.range(count..).take(count).map(summary_id).cloned().collect();
+            let handle = self.handle.clone();
+            self.read_ahead.spawn(async move { read_stored(&handle, ids.iter()).await });
+        }
+        Ok(())
     }
 
     /// The engine's answer for the first document of `unvisited`, which has no stored value.
@@ -309,6 +333,14 @@ pub fn named(engine: &ServerEngine, scope: &Scope, collection: &str, key: &str) 
 /// The id of a summary. A closure in its place would keep the future that holds it from being `Send`.
 pub(in crate::documents) fn summary_id(summary: &Summary) -> &DocumentId {
     &summary.id
+}
+
+async fn read_stored(
+    handle: &Handle,
+    ids: impl Iterator<Item = &DocumentId>,
+) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
+    let _permit = handle.value_permit().await?;
+    handle.stored_json(ids).await
 }
 
 async fn read(handle: &Handle, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {

@@ -18,6 +18,7 @@ use knot_engine::{Random, Seed};
 use knot_measure::sampled;
 
 use super::memory::{MemoryFolder, Volume};
+use super::rows::FIRST_CHANGE;
 use super::scrub::Scrub;
 use super::*;
 use crate::storage::testing::{Model, apply, commit, contents, put};

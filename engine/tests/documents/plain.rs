@@ -213,11 +213,12 @@ fn small_edits_retry_a_copy_that_did_not_fit_at_doubling_intervals() {
     let parts: Value = (0..50).map(|part| (part.to_string(), "x".repeat(10_000))).collect();
     a.edit(&patch(json!({"op": "add", "path": "/l/0/parts", "value": parts})));
     a.edit(&patch(json!({"op": "add", "path": "/l/0/text", "value": "x".repeat(638_000)})));
-    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+    a.edit(&patch(json!({"op": "add", "path": "/l/-", "value": "last"})));
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/2"})));
 
     let mut edits_with_copy = Vec::new();
     for edit in 1..=20 {
-        a.edit(&patch(json!({"op": "remove", "path": format!("/l/1/parts/{edit}")})));
+        a.edit(&patch(json!({"op": "remove", "path": format!("/l/2/parts/{edit}")})));
         if a.changes.last().unwrap().len() > 638_000 {
             edits_with_copy.push(edit);
         }

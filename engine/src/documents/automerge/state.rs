@@ -171,7 +171,10 @@ impl DocumentState {
 
         let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
         let MergeOutcome { is_valid, increment } = self.apply_operations(&mut change, first, note, &stamp);
-        if change.uses_only_scratch_field() {
+
+        // A removal that leaves the plain tree alone needs no operation at all.
+        let removes_only_by_note = change.steps.is_empty() && note.is_some_and(|note| !note.overwrites.is_empty());
+        if removes_only_by_note || change.uses_only_scratch_field() {
             self.edits_without_plain += 1;
         } else if !change.steps.is_empty() {
             self.edits_without_plain = 0;

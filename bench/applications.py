@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures queries beside CouchDB, open feeds, and documents that expire.
 
-docs/reference/benchmarks.md explains the rows.
+docs/reference/costs.md explains the rows.
 
     bench/applications.py queries --knot target/release/knot --couchdb PREFIX/lib/couchdb
     bench/applications.py feeds --knot target/release/knot

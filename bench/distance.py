@@ -3,7 +3,7 @@
 
     unshare -rn bench/distance.py --knot target/release/knot [ROW ...]
 
-It needs `ip`, and `strace` for the row `slow-disk`. docs/reference/benchmarks.md explains the rows.
+It needs `ip`, and `strace` for the row `slow-disk`. docs/reference/costs.md explains the rows.
 """
 
 import argparse

@@ -3,7 +3,7 @@
 
     bench/edits.py --knot target/release/knot
 
-The server listens on loopback, and every document is checked. docs/reference/benchmarks.md explains the rows.
+The server listens on loopback, and every document is checked. docs/reference/costs.md explains the rows.
 """
 
 import argparse
@@ -18,8 +18,8 @@ from typing import Any
 
 from harness import Connection, Server, start_knot, wait_until
 
-# In memory, these take several times the server's cache, so each edit of a cycle loads its document.
-DOCUMENTS = 40
+# In memory, these exceed the server's cache of 48 MiB, so each edit of a cycle loads its document.
+DOCUMENTS = 120
 RECORDS = 1_150
 CYCLES = 3
 # A document keeps its latest 100 versions, and is trimmed once a fifth of its changes can go.

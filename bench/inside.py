@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the streams into a space through a server that does not host it.
 
-docs/reference/benchmarks.md has the results.
+docs/reference/costs.md has the command.
 
     bench/inside.py --knot target/release/knot
 

@@ -3,7 +3,7 @@
 
     bench/store.py --knot target/release/knot
 
-docs/reference/benchmarks.md has the results. The default size needs 25 GB in the temporary folder. The server listens
+docs/reference/costs.md has the results. The default size needs 25 GB in the temporary folder. The server listens
 on loopback, and every document is checked at the end.
 """
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how one user at their limits changes the latency of another. docs/reference/benchmarks.md explains the rows.
+"""Measures how one user at their limits changes the latency of another. docs/reference/costs.md explains the rows.
 
     bench/users.py --knot target/release/knot
 

@@ -136,9 +136,8 @@ impl SurplusSearch<'_> {
     /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
     fn surplus_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
         let tree = self.tree;
-        let values = || lists.iter().flat_map(|list| tree.children(*list)).map(|value| tree.id(value));
         let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| self.has_added(attempt, *id));
-        let added: Vec<Id> = values().filter(is_added).collect();
+        let added: Vec<Id> = self.values_in(lists).filter(is_added).collect();
         if added.is_empty() {
             return BTreeSet::new();
         }
@@ -158,7 +157,8 @@ impl SurplusSearch<'_> {
         if equals.is_empty() {
             return BTreeSet::new();
         }
-        for id in values() {
+
+        for id in self.values_in(lists) {
             if let Some(equal) = shape_of(id).and_then(|shape| equals.get_mut(&shape)) {
                 equal.insert(id);
             }
@@ -171,6 +171,11 @@ impl SurplusSearch<'_> {
             }
         }
         surplus
+    }
+
+    /// All values of these lists, including the overwritten ones.
+    fn values_in(&self, lists: &[Serial]) -> impl Iterator<Item = Id> {
+        lists.iter().flat_map(|list| self.tree.children(*list)).map(|value| self.tree.id(value))
     }
 
     /// The shown values of a class, except the first that is not revived.

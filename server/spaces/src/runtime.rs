@@ -390,8 +390,17 @@ impl Runtime {
 
     async fn start_container(&self, id: &str) -> Result<String, RuntimeError> {
         let started = self.client.execute(Call::post(format!("/containers/{id}/start")));
-        self.within("start the container", CALL_TIMEOUT, started).await.map_err(ports::explain)?;
-        Ok(id.to_owned())
+        match self.within("start the container", CALL_TIMEOUT, started).await {
+            Ok(()) => Ok(id.to_owned()),
+            // Podman refuses the slower of two simultaneous starts, although it accepts a later one.
+            Err(RuntimeError::Refused { .. }) if self.is_running(id).await => Ok(id.to_owned()),
+            Err(error) => Err(ports::explain(error)),
+        }
+    }
+
+    async fn is_running(&self, id: &str) -> bool {
+        let containers = self.containers(None).await.unwrap_or_default();
+        containers.iter().any(|container| container.id == id && container.phase() == Phase::Running)
     }
 
     async fn stop_container(&self, container: &Summary) -> Result<(), RuntimeError> {

@@ -498,6 +498,33 @@ fn both_documents_judge_forged_notes_alike() {
 }
 
 #[test]
+fn a_note_that_names_a_concurrent_author_has_one_verdict_in_any_order() {
+    use automerge::ScalarValue::Str;
+    use automerge::legacy::OpType::Put;
+    use data_encoding::BASE64_NOPAD;
+
+    let mut start = Pair::new();
+    start.edit(Signature::new(&actor(0), Wall(0)), &Edit::Put(json!({"a": 0}))).unwrap();
+    let [honest, template] = [1, 2].map(|author| {
+        let edit = Edit::MergePatch(json!({"b": author}));
+        start.thorough.clone().edit(&actor(author), &edit, false, Wall(0)).unwrap().unwrap().chunk
+    });
+
+    // The only role says that operation 0 is a copy of the other author's operation 2.
+    let note = [&[0, 0, 0, 1, 0, 1, 1, 2], &actor(1).0[..], &[0, 0]].concat();
+    let mut forged = expanded(&template);
+    let text = format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note)));
+    forged.operations[1].action = Put(Str(text.into()));
+    let forged = encoded(forged);
+
+    for order in [[&honest, &forged], [&forged, &honest]] {
+        let mut pair = start.clone();
+        assert_eq!(order.map(|change| pair.receive(change)), [true, true]);
+        assert_eq!(pair.usual.value(), json!({"a": 0, "b": 1}));
+    }
+}
+
+#[test]
 fn both_documents_read_elements_with_one_identity_alike() {
     let actor = actor(0);
     let mut pair = Pair::new();

@@ -241,6 +241,11 @@ impl History {
         !self.authors.contains_key(&id.author) || self.seen_prefix(clock, &id.author).last_op >= id.counter
     }
 
+    /// Whether the clock includes a change of this author.
+    pub(super) fn sees_author(&self, clock: &VectorClock, author: &Author) -> bool {
+        self.seen_prefix(clock, author).seq > 0
+    }
+
     /// The number of changes since the cut.
     pub(super) const fn applied(&self) -> u32 {
         self.applied

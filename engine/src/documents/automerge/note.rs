@@ -106,6 +106,19 @@ impl Note {
         ]
     }
 
+    /// Removes the selected ids wherever the note only mentions an operation, and needs no effect of it.
+    pub(super) fn remove_mentions(&mut self, is_selected: impl Fn(Id) -> bool) {
+        self.roles.retain(|(_, role)| !matches!(role, OpRole::Shows(position) if is_selected(*position)));
+        for (_, role) in &mut self.roles {
+            if let OpRole::Copy(values) = role {
+                values.retain(|id| !is_selected(*id));
+            } else if let OpRole::Move { insertions, .. } = role {
+                let needed = insertions.first().copied();
+                insertions.retain(|id| Some(*id) == needed || !is_selected(*id));
+            }
+        }
+    }
+
     /// The ids of all operations that the note names.
     pub(super) fn references(&self) -> impl Iterator<Item = Id> {
         self.overwrites.iter().copied().chain(self.roles.iter().flat_map(|(_, role)| role.references()))

@@ -164,10 +164,16 @@ impl DocumentState {
 
     /// Adds a change to the history and to both trees. Its parents must have been applied.
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut change: Steps) -> Result<Rules, Invalid> {
-        let note = change.take_note(&mut self.trees.pool).map_err(|_| Invalid::Header)?;
-        let note = note.as_ref();
-        let (stamp, rules) = stamp(&self.history, header, note).ok_or(Invalid::Header)?;
+        let mut note = change.take_note(&mut self.trees.pool).map_err(|_| Invalid::Header)?;
+        let (stamp, rules) = stamp(&self.history, header, note.as_ref()).ok_or(Invalid::Header)?;
         self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
+
+        // Only a forged note mentions an author without a change among its ancestors. Earlier releases accept it unless
+        // such a change has arrived first. To ignore the mention gives their verdict in every order of arrival.
+        if let Some(note) = &mut note {
+            note.remove_mentions(|id| !self.history.sees_author(&stamp.clock, &id.author));
+        }
+        let note = note.as_ref();
 
         let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
         let MergeOutcome { is_valid, increment } = self.apply_operations(&mut change, first, note, &stamp);

@@ -183,11 +183,12 @@ impl VersionRead {
     fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
         let genesis = D::genesis_hash(&self.document);
         let stored = self.decode::<D>(rows)?;
-        let log = stored.log.as_ref().ok_or(ReadError::Unreadable)?;
+        let log = stored.log.as_ref().ok_or(self.unless_advanced(ReadError::Unreadable))?;
         self.check_heads(log)?;
 
         // The version consists of the heads and their ancestors, so exclude what a peer with these heads would lack.
-        let excluded = log.lacking(&[&self.heads[..], &[genesis]].concat()).ok_or(ReadError::NoVersion)?;
+        let excluded =
+            log.lacking(&[&self.heads[..], &[genesis]].concat()).ok_or(self.unless_advanced(ReadError::NoVersion))?;
         let loaded = stored.changes.iter().cloned().zip(stored.headers.iter().cloned());
         let (changes, headers): (Vec<_>, Vec<_>) =
             loaded.filter(|(change, _)| excluded.binary_search(&change.order).is_err()).unzip();
@@ -197,15 +198,21 @@ impl VersionRead {
 
         // Those changes give the value, and their log tells whether the document was deleted.
         let start = self.origin().or(stored.base_snapshot());
-        let version_log =
-            extend_log::<D>(log_at(&genesis, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
+        let version_log = extend_log::<D>(log_at(&genesis, start), &changes, &headers, self.faults)
+            .ok_or(self.unless_advanced(ReadError::Unreadable))?;
         let chunks = Chunks::new(changes.iter(), self.record.verified);
         let trial = chunks.load::<D>(&self.document, self.origin(), stored.base_snapshot(), &self.image);
-        let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
+        let mut trial = trial.map_err(|_| self.unless_advanced(ReadError::Unreadable))?;
         match trial.refused.first() {
             Some((_, why)) => Err(ReadError::NotApplied(*why)),
             None => Ok(VersionView { value: trial.document.value(), deleted: version_log.is_deleted() }),
         }
+    }
+
+    /// The error for intact rows that do not give the version. If the read has advanced, its survey has found the
+    /// version, which thus needs history that an interim snapshot has replaced.
+    fn unless_advanced(&self, error: ReadError) -> ReadError {
+        if self.interim.is_some() { ReadError::VersionTooLong } else { error }
     }
 
     /// Checks that the log has every requested head, outside quarantine.
@@ -214,7 +221,7 @@ impl VersionRead {
             planted!(self.faults, VersionGuessed if log.index_of(head).is_none(), continue);
             let index = match log.index_of(head) {
                 Some(index) => index,
-                None if self.is_complete => return Err(ReadError::NoVersion),
+                None if self.is_complete => return Err(self.unless_advanced(ReadError::NoVersion)),
                 // The head may be among the rows that were not loaded.
                 None => return Err(ReadError::VersionTooLong),
             };
@@ -389,11 +396,6 @@ impl Versions {
         // Storage can show a trim before the index does. The missing rows are then no damage.
         if matches!(answer, Err(ReadError::Unreadable)) && trimming == Some(version.key) {
             answer = Err(ReadError::Busy);
-        }
-
-        // The survey has found the version, so it needs history that an interim snapshot has replaced.
-        if matches!(answer, Err(ReadError::NoVersion | ReadError::Unreadable)) && version.interim.is_some() {
-            answer = Err(ReadError::VersionTooLong);
         }
 
         self.pending -= 1;

@@ -658,6 +658,7 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     fn watch_increments(&mut self) {}
 
     /// Makes the document drop overwritten values as if its history were long. Only a simulation calls this.
+    #[cfg(feature = "planted")]
     #[doc(hidden)]
     fn prune_eagerly(&mut self) {}
 

@@ -349,6 +349,7 @@ impl Document for AutomergeDocument {
         self.built.unpruned_state().unkeyed = Some(Vec::new());
     }
 
+    #[cfg(feature = "planted")]
     fn prune_eagerly(&mut self) {
         self.built.parts().0.prune_eagerly();
     }

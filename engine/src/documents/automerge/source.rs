@@ -30,7 +30,6 @@ struct PruningThreshold {
 impl PruningThreshold {
     /// Pruning copies the state, which costs about as much as applying ten operations for each value.
     const DEFAULT: Self = Self { ops: 20_000, ops_per_value: 8 };
-    const EAGER: Self = Self { ops: 0, ops_per_value: 0 };
 }
 
 /// A document's snapshot, if it has one, and the changes after it.
@@ -202,8 +201,9 @@ impl Source {
         Ok((source, state))
     }
 
+    #[cfg(feature = "planted")]
     pub(super) const fn prune_eagerly(&mut self) {
-        self.threshold = PruningThreshold::EAGER;
+        self.threshold = PruningThreshold { ops: 0, ops_per_value: 0 };
     }
 
     pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {

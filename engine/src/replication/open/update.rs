@@ -179,6 +179,7 @@ impl<D: Document> ContentUpdate<D> {
             return updated;
         }
 
+        #[cfg(feature = "planted")]
         if faults.prepares_all() {
             document.prune_eagerly();
         }

@@ -3,6 +3,7 @@
 //! No call waits. A request returns an id, and an [`Event`] with that id answers it later. In the same way, the engine
 //! asks for I/O with an [`Output`], and the driver answers with a [`SessionEvent`] or a [`StorageEvent`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,9 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::circuit::Step;
-use crate::documents::{Conflict, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Quarantine, Scope, Ttl};
+use crate::documents::{
+    Conflict, DocumentId, Edit, EditRefused, Editor, Horizon, IdempotencyKey, Quarantine, Scope, Ttl,
+};
 use crate::identity::{Address, ChangeHash, ClusterId, NodeId, SessionId};
 use crate::membership::{Evidence, Status};
 use crate::replication::Job;
@@ -218,6 +221,9 @@ pub struct EditOptions {
     /// The driver takes the total of an increment with [`Engine::take_total`](crate::Engine::take_total).
     #[doc(hidden)]
     pub reports_total: bool,
+    /// The edit merges with the writes after this horizon as if it were concurrent. A delete fails if there are any.
+    #[doc(hidden)]
+    pub horizon: Option<Arc<Horizon>>,
 }
 
 impl EditOptions {

@@ -42,6 +42,7 @@ use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
+pub(crate) use self::automerge::replay;
 pub use self::automerge::{AutomergeDocument, Plan};
 pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
@@ -51,8 +52,8 @@ pub use self::json::element_identifier;
 pub use self::json::merge as apply_merge_patch;
 pub(crate) use self::json::{pointer_push, pointer_tokens};
 pub use self::lifetime::{Lifetime, Ttl};
-pub use self::lineage::Lineage;
 use self::lineage::{EditHash, KeyHash, ReplayRecord};
+pub use self::lineage::{Horizon, Lineage};
 pub use self::model::ModelDocument;
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
@@ -142,6 +143,8 @@ pub struct Signature<'a> {
     pub(crate) keeps_deadline: bool,
     /// The operations that a job has prepared. The plan must have been made for this edit and key.
     pub(crate) plan: Option<&'a Plan>,
+    /// The edit overwrites no later writes.
+    pub(crate) horizon: Option<&'a Horizon>,
     pub(crate) faults: Faults,
 }
 
@@ -159,6 +162,7 @@ impl<'a> Signature<'a> {
             renews: false,
             keeps_deadline: false,
             plan: None,
+            horizon: None,
             faults: Faults::NONE,
         }
     }
@@ -388,6 +392,9 @@ pub enum EditRefused {
     /// The edit would grow the document beyond [`DOCUMENT_BYTES_MAX`].
     #[error("the document would grow beyond {} MiB", DOCUMENT_BYTES_MAX >> 20)]
     DocumentTooLarge,
+    /// A listed delete would remove writes that came after its listing.
+    #[error("the document was edited after this delete was listed")]
+    EditedSince,
 }
 
 /// Writes to one location that cannot all be shown.
@@ -417,6 +424,8 @@ pub struct ConflictValue {
 #[non_exhaustive]
 pub struct Correction {
     pub(crate) edit: Edit,
+    /// Operations that take the place of the edit.
+    pub(crate) plan: Option<Plan>,
     pub(crate) key: Option<IdempotencyKey>,
     pub(crate) editor: Option<Editor>,
     pub(crate) wall: Wall,
@@ -642,7 +651,7 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         BTreeSet::new()
     }
 
-    /// Lets the engine replay late changes exactly. Without it, the engine compares only values.
+    /// Which changes the document has merged or replayed.
     fn lineage(&mut self) -> Lineage {
         Lineage::default()
     }
@@ -653,9 +662,16 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         Vec::new()
     }
 
-    /// Makes the lineage name the increments without a key that are applied from now on, and no earlier ones.
+    /// Lets the engine replay late changes. It only lists those of any other document type.
     #[doc(hidden)]
-    fn watch_increments(&mut self) {}
+    fn as_automerge(&mut self) -> Option<&mut AutomergeDocument> {
+        None
+    }
+
+    /// Makes the document restore all overwritten values, and keep them from now on. Tests compare it with a pruned one.
+    #[cfg(feature = "self-checks")]
+    #[doc(hidden)]
+    fn stop_pruning(&mut self) {}
 
     /// Makes the document drop overwritten values as if its history were long. Only a simulation calls this.
     #[cfg(feature = "planted")]

@@ -509,6 +509,10 @@ pub enum PromiseFault {
     RecreateIgnored,
     /// Leaves deletes out when a reader resumes the feed.
     DeletesUnfed,
+    /// Takes `modified` from the change that has arrived last.
+    ModifiedByArrival,
+    /// Lets an online leaf edit an overdue document at once, and so undo each expiry.
+    LeafOutrunsExpiry,
 }
 
 impl PromiseFault {
@@ -528,6 +532,8 @@ impl PromiseFault {
         ("conflicts_unlisted", Self::ConflictsUnlisted),
         ("recreate_ignored", Self::RecreateIgnored),
         ("deletes_unfed", Self::DeletesUnfed),
+        ("modified_by_arrival", Self::ModifiedByArrival),
+        ("leaf_outruns_expiry", Self::LeafOutrunsExpiry),
     ];
 }
 

@@ -61,7 +61,8 @@ pub mod wire;
 
 /// Exchanges documents with leaves.
 pub mod transfer {
-    pub use crate::replication::{Additions, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
+    pub use crate::documents::replay::Additions;
+    pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
 }
 
 pub use self::api::*;

@@ -180,7 +180,32 @@ marks! {
     "delivery not whole": "a partial delivery is not acknowledged",
     "batches waiting": "writes accumulate while storage is busy",
     "joined a batch under way": "a late request waits for the batch in flight",
+
+    // Recovery
+    "late change replayed": "a change of trimmed history is written again",
+    "late change found replayed": "a second holder of a late change adds nothing",
+    "replayed for another author": "a late change does not need its author",
+    "replay paused": "a long replay continues after each commit",
+    "late move replayed": "a late move finds its element",
+    "predecessor removed": "an insertion follows its nearest surviving predecessor",
+    "late insertion unites": "equal insertions of both sides are one element",
+    "late insertion found retried": "a retried insertion counts once",
+    "late increment found retried": "a retried increment counts once",
+    "late replacement restores": "a late replacement beats a removal",
+    "late write stranded": "a late write into a removed value is a conflict",
+    "late removal strands a write": "a late removal keeps the cluster's write as a conflict",
+    "late recreation replaces": "a late recreation shows nothing of the earlier document",
+    "late edit revives": "a late edit beats a delete",
+    "late edit deleted on both sides": "a replay does not revive what its author has deleted too",
+    "late delete lost": "the cluster's edit beats a late delete, which is listed",
+    "late edit of a purged document": "a purged document does not return",
+    "both sides trimmed": "the side without its changes lists its version",
 }
+
+/// The last of the [`MARKS`]. They need a node that returns after a trim, so the histories of returns must reach them,
+/// and a campaign need not.
+#[doc(hidden)]
+pub const RECOVERY: &[Mark] = MARKS.split_at(place("late change replayed") as usize).1;
 
 /// Counts a coverage mark, optionally under a condition. An unlisted name fails to compile.
 #[macro_export]

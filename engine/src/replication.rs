@@ -49,10 +49,10 @@ mod replica;
 mod retention;
 mod store;
 
+pub use self::leaf::discard::Discard;
 pub use self::leaf::export::{Export, Holding, Rejection, Scan, StoredDocument};
 pub use self::leaf::{Transfer, Unsent};
 pub(crate) use self::open::queue::QueuedEdit;
-pub use self::recovery::replay::Additions;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;
 pub(crate) use self::replica::{Outgoing, Replica};

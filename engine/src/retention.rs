@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::documents::DocumentId;
+use crate::documents::{DocumentId, Horizon};
 use crate::identity::{Address, NodeId};
 use crate::time::Wall;
 
@@ -109,6 +109,12 @@ pub struct Unplaced {
     pub ttl: Option<Duration>,
     /// No edit said anything about the deadline. Otherwise, edits without a `ttl` have removed it.
     pub keeps_deadline: bool,
+    /// The writes that the document held when the edits were listed. Earlier releases did not record them.
+    #[doc(hidden)]
+    pub horizon: Option<Horizon>,
+    /// Its value at that time.
+    #[doc(hidden)]
+    pub listed_against: Option<Value>,
 }
 
 /// Why a late edit is listed instead of replayed.
@@ -119,7 +125,7 @@ pub enum UnplacedReason {
     Pending,
     /// The cluster deleted the document.
     Deleted,
-    /// The cluster has other values in the edited fields.
+    /// The cluster has a version with which the edits cannot be merged.
     Conflict,
 }
 

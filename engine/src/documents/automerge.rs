@@ -21,7 +21,8 @@
 //! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
 //! | [`write`](mod@write), [`written`], [`note`], [`identity`] | record that decision |
 //! | [`snapshot`], [`image`] | replace old changes |
-//! | [`provenance`] | tells a replay which writes made each value |
+//! | [`replay`], [`doubles`] | write late changes again, and correct what two such replays leave |
+//! | [`provenance`] | says where the document and its values come from |
 //! | [`legacy`] | the changes of earlier releases |
 //!
 //! A document has one form, whether it was ever merged or not. Each step visits only what the request or the change
@@ -49,13 +50,14 @@
 //! | trial | applying untrusted changes, to find the invalid ones |
 //! | plan | the operations of an edit, computed ahead on another thread |
 //! | genesis | the implicit empty change from which all others descend |
-//! | lineage | which writes made each value |
+//! | lineage | the creations, merged changes and replays of a document |
 //! | receipt | the hashes of a request's idempotency key and edit |
 //! | correction | a server's own change that removes what a retried request has written twice |
 
 mod align;
 mod built;
 mod chunk;
+mod doubles;
 mod edit;
 mod encode;
 mod history;
@@ -69,6 +71,7 @@ mod pool;
 mod provenance;
 mod read;
 mod repeats;
+pub(crate) mod replay;
 mod retries;
 mod revivals;
 mod rows;
@@ -89,7 +92,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use self::built::Built;
 use self::encode::{Envelope, Operations, SEQ, START_OP};
@@ -98,14 +101,16 @@ use self::legacy::Joined;
 use self::op::Op;
 pub use self::plan::Plan;
 use self::plan::Style;
+use self::replay::Draft;
 use self::retries::Receipt;
 use self::rows::Encoded;
 use self::source::{HeldChange, Source};
 use self::state::DocumentState;
 use self::written::Written;
+use super::lineage::OperationId;
 use super::{
     Actor, Authored, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect, Document, DocumentId, Edit, EditRefused,
-    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, json, lifetime,
+    Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -214,6 +219,11 @@ impl Document for AutomergeDocument {
     }
 
     fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
+        if let Some(drafted) = by.plan.and_then(Plan::as_draft) {
+            let ops = drafted.ops(op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
+            return self.commit(by, &by.message().unwrap_or_default(), ops).map(|authored| vec![authored]);
+        }
+
         let authored = match edit {
             Edit::Delete if deleted => None,
             Edit::Delete => return self.delete(by),
@@ -269,7 +279,7 @@ impl Document for AutomergeDocument {
         {
             return Some(repeated_delete);
         }
-        next_surplus_removal(source, state, may_correct)
+        stale_doubles_removal(state, may_correct).or_else(|| next_surplus_removal(source, state, may_correct))
     }
 
     fn prepare_corrections(&mut self) {
@@ -296,8 +306,7 @@ impl Document for AutomergeDocument {
         if self.joined.is_some() {
             return self.value().pointer_mut(pointer).map(Value::take);
         }
-        let root = self.built.state().shown();
-        json::pointer_tokens(pointer)?.iter().try_fold(root, |parent, token| parent.child(token)).map(|it| it.value())
+        self.built.state().value_at(pointer)
     }
 
     fn json(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
@@ -331,22 +340,28 @@ impl Document for AutomergeDocument {
     }
 
     fn counters(&mut self) -> BTreeSet<String> {
-        self.lineage().values.into_iter().filter(|(_, value)| value.is_counter).map(|(pointer, _)| pointer).collect()
+        let mut counters = BTreeSet::new();
+        provenance::find_counters(&self.built.state().shown(), &mut String::new(), &mut counters);
+        counters
     }
 
     fn lineage(&mut self) -> Lineage {
-        provenance::lineage(self.built.unpruned_state())
+        provenance::lineage(self.built.state())
     }
 
     fn replayed(&self) -> Vec<(Actor, u64)> {
         let replayed = self.built.state_if_built().into_iter().flat_map(|state| &state.replayed);
-        // `increments` is a sequence number: the last change that the actor's own server has replayed.
+        // `increments` is a sequence number: the last change that is replayed in full.
         replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
     }
 
-    fn watch_increments(&mut self) {
-        // While this list exists, the state adds each increment without an idempotency key to it.
-        self.built.unpruned_state().unkeyed = Some(Vec::new());
+    fn as_automerge(&mut self) -> Option<&mut Self> {
+        Some(self)
+    }
+
+    #[cfg(feature = "self-checks")]
+    fn stop_pruning(&mut self) {
+        self.built.stop_pruning();
     }
 
     #[cfg(feature = "planted")]
@@ -384,6 +399,16 @@ impl Document for AutomergeDocument {
 }
 
 impl AutomergeDocument {
+    /// The operations that have written the live values of a field outside arrays.
+    pub(crate) fn writers(&mut self, pointer: &str) -> Vec<OperationId> {
+        provenance::writers(self.built.state(), pointer)
+    }
+
+    /// Whether the document was created, and is not deleted.
+    pub(crate) fn exists(&mut self) -> bool {
+        self.built.state().exists()
+    }
+
     const fn from_built(built: Built) -> Self {
         Self { built, joined: None, has_new_image: false }
     }
@@ -443,6 +468,10 @@ impl AutomergeDocument {
 
     /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
     fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
+        if by.horizon.is_some_and(|horizon| !horizon.covers(&self.lineage().horizon)) {
+            return Err(EditRefused::EditedSince);
+        }
+
         let mut authored = Vec::new();
         if let Some(editor) = by.editor {
             let ended = editor.is_expiry().then_some(Lifetime::ENDED);
@@ -556,6 +585,22 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
     Some((snapshot_bytes, later.iter().map(|change| change.chunk.clone()).collect()))
 }
 
+/// Removes what only a second replay of a late change keeps alive; see [`doubles`].
+fn stale_doubles_removal(state: &mut DocumentState, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+    let mut stale = doubles::take_stale(state);
+    stale.retain(|value| may_correct(&Actor(state.trees.pool.id(*value).author.to_vec().into())));
+    if stale.is_empty() {
+        return None;
+    }
+
+    let mut draft = Draft::new(state);
+    for value in stale {
+        draft.overwrite(value);
+    }
+    let plan = Some(Plan::from_draft(draft.finish().into_correction()));
+    Some(Correction { edit: Edit::MergePatch(Map::new().into()), plan, key: None, editor: None, wall: Wall::default() })
+}
+
 /// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].
 fn next_surplus_removal(
     source: &Source,
@@ -568,7 +613,7 @@ fn next_surplus_removal(
             && let Some((edit, key)) = repeat.removal(state)
         {
             let editor = AutomergeDocument::editor(&attempt.chunk);
-            return Some(Correction { edit, key: Some(key), editor, wall: attempt.header.wall });
+            return Some(Correction { edit, plan: None, key: Some(key), editor, wall: attempt.header.wall });
         }
     }
     None

@@ -36,9 +36,12 @@ pub use self::cut::Cut;
 pub use self::deadlines::DeadlineEffect;
 use super::{Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Quarantine};
 use crate::identity::ChangeHash;
+use crate::time::Wall;
 
 /// Half of Automerge's 32-bit range, beyond which it panics. Lasts seven years at ten operations per second.
 pub const OPERATION_COUNTER_MAX: u64 = 1 << 31;
+/// An `Option` would add eight bytes to each entry.
+const UNKNOWN_TIME: Wall = Wall(i64::MIN);
 
 /// The verdict of [`judge`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +90,8 @@ struct LogEntry {
     hash: ChangeHash,
     seq: u64,
     last_op: u64,
+    /// When it was made. It is [`UNKNOWN_TIME`] before a cut.
+    wall: Wall,
     /// Its range in [`Log::deps`].
     deps_start: u32,
     deps_len: u32,
@@ -173,6 +178,7 @@ impl Log {
             hash: header.hash,
             seq: header.seq,
             last_op: last_op(header),
+            wall: header.wall,
             deps_start: 0,
             deps_len: 0,
             author: self.intern_author(&header.actor),
@@ -332,6 +338,13 @@ impl Log {
 
     pub(crate) const fn genesis(&self) -> &ChangeHash {
         &self.genesis
+    }
+
+    /// The time of the latest head, which does not depend on the order of arrival. A cut keeps no times, so `known`
+    /// stands in for a head before it.
+    pub(crate) fn modified(&self, known: Wall) -> Wall {
+        let times = self.heads.iter().filter_map(|head| self.entry(*head)).map(|entry| entry.wall);
+        times.map(|wall| if wall == UNKNOWN_TIME { known } else { wall }).max().unwrap_or(known)
     }
 
     pub(crate) fn actors(&self) -> impl Iterator<Item = &Actor> {

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::held::{HOLD_MAX, HeldEdits};
+use self::held::{HOLD_MAX, HeldEdits, LEAF_HOLD_MAX};
 use super::context::{Context, scope_index};
 use super::repair::{self, Repair};
 use super::retention::expected_members;
@@ -84,6 +84,8 @@ pub(super) enum InEvent {
     Enable,
     /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
     TrustClocks(bool),
+    /// Whether this leaf has a session with its cluster.
+    UplinkChanged(bool),
     SessionOpened(NodeId),
     /// The replica is about to get an edit that keeps the deadline. See [`Expirer::update_deadline_recording`].
     DeadlineKept,
@@ -109,6 +111,8 @@ pub(super) struct Expirer {
     /// When the driver turned expiry on. Until then, this node deletes nothing.
     enabled_at: Option<Instant>,
     trusts_clocks: bool,
+    /// This node is a leaf that would hear of its cluster's deletes.
+    is_online_leaf: bool,
     /// When the members' versions were last looked at.
     versions_checked_at: Option<Instant>,
     /// When to save the uptime.
@@ -198,6 +202,7 @@ impl Expirer {
                 }
             }
             InEvent::TrustClocks(trusts) => self.trusts_clocks = trusts,
+            InEvent::UplinkChanged(is_online) => self.is_online_leaf = is_online,
             InEvent::SessionOpened(peer) => self.on_session_opened(cx, peer),
             InEvent::OverdueEdit(edit) => self.hold_or_apply(cx, *edit, now),
             InEvent::Checked { peer, scope, check, is_complete } => {
@@ -307,8 +312,13 @@ impl Expirer {
     fn hold_or_apply(&mut self, cx: &mut Context<'_, impl Document>, edit: QueuedEdit, now: Instant) {
         let scope = edit.request.document.scope();
         let has_room = self.held.has_room();
-        if self.may_delete(cx) && has_room && self.replicas(cx.membership, cx.faults, scope).has_quorum() {
-            self.held.push(edit, now);
+        let is_online_leaf = self.is_online_leaf;
+        planted!(cx.faults, LeafOutrunsExpiry, let is_online_leaf = false);
+
+        if has_room && is_online_leaf {
+            self.held.push(edit, LEAF_HOLD_MAX, now);
+        } else if has_room && self.may_delete(cx) && self.replicas(cx.membership, cx.faults, scope).has_quorum() {
+            self.held.push(edit, HOLD_MAX, now);
         } else {
             cx.replica.edit(edit, now, cx.stats);
         }

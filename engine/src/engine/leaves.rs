@@ -46,6 +46,12 @@ impl<D: Document> Engine<D> {
         self.replica.note_earlier_cluster(is_earlier);
     }
 
+    /// On a leaf: reports whether it has a session. If so, an edit of an overdue document waits for the cluster's delete.
+    #[doc(hidden)]
+    pub fn note_uplink(&mut self, is_online: bool, now: Instant) {
+        self.run_expiry(super::expiry::InEvent::UplinkChanged(is_online), now);
+    }
+
     /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.
     #[must_use]
     pub fn stored(&self, document: &DocumentId) -> StoredDocument {

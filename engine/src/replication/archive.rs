@@ -20,7 +20,7 @@ use super::recovery::damage::{Damage, is_lost_commits};
 use super::retention::first_sync::Newcomer;
 use super::store::base::Rank;
 use super::store::countdowns::{Countdown, Countdowns};
-use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
+use super::store::meta::{DAMAGED, KEPT, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
     DocKey, DocumentRecord, Image, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode,
@@ -107,7 +107,7 @@ pub fn salvage<E>(
         found(Salvaged::Certain(ArchiveEntry::Cluster(ClusterIdentity { id: node.cluster, secret: node.secret })))?;
     }
 
-    for prefix in [TRIMMED, PURGED, UNPLACED] {
+    for prefix in [TRIMMED, PURGED, UNPLACED, KEPT] {
         let mut rows = RowCursor::new(scan, Table::Meta, prefix);
         while let Some((key, value)) = rows.next_if(|_| true)? {
             found(Salvaged::Certain(ArchiveEntry::Meta(key, value)))?;

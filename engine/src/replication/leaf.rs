@@ -22,6 +22,7 @@
 //! 2. With [`Transfer::PurgeCreator`], a server purges the creator. An old copy of the leaf's folder still has the
 //!    dropped change, and would otherwise replay it a second time.
 
+pub(crate) mod discard;
 pub(crate) mod export;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,9 +30,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::discard::{BegunDiscard, Discard};
 use self::export::StoredDocument;
 use super::open::Documents;
 use super::open::queue::Cause;
+use super::open::rewrite::Clearance;
 use super::recovery::{Recovery, RecoveryContext};
 use super::retention::actors::number_of;
 use super::store::batch::{Completion, RecordRemoval};
@@ -44,7 +47,7 @@ use crate::api::Etag;
 use crate::documents::{Actor, Document, DocumentId, Log};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
-use crate::storage::Table;
+use crate::storage::{Table, Write};
 
 /// A leaf's actors of one document differ in a number, the *salt*. These bits of it count recreations, and the others
 /// identify the run.
@@ -66,6 +69,12 @@ pub enum Transfer {
     /// On a server: purges the actor of a leaf's [`Transfer::Recreate`], so that no copy of the leaf's folder can
     /// repeat the replay. Does nothing if the document has changes of this actor.
     PurgeCreator(Actor),
+    /// On a leaf: removes the document without a tombstone, and stores rows that list its edits in the same batch.
+    #[doc(hidden)]
+    Discard(Discard),
+    /// On a leaf: replaces the document's unplaced edit of this number with these rows, in one batch.
+    #[doc(hidden)]
+    Relist(u64, Vec<Write>),
 }
 
 /// A leaf's unconfirmed changes of one document. Stored in the same batch as each change.
@@ -85,6 +94,8 @@ pub(crate) struct Leaf {
     unsent: BTreeMap<DocumentId, Unsent>,
     /// What each pending write of `unsent` has replaced, in the order of their completions.
     undo: VecDeque<(DocumentId, Option<Unsent>)>,
+    /// The discards that wait until their documents are quiet.
+    discards: BTreeMap<Ticket, Discard>,
 }
 
 impl Leaf {
@@ -122,7 +133,14 @@ impl Leaf {
             .map(|unsent| Unsent { changes: unsent.changes.saturating_sub(in_flight), ..unsent.clone() });
 
         let may_have_snapshot = record.as_ref().is_some_and(|record| open.may_be_cut(record));
-        StoredDocument { id: id.clone(), unsent, key, record, may_have_snapshot }
+        StoredDocument {
+            id: id.clone(),
+            unsent,
+            key,
+            record,
+            may_have_snapshot,
+            is_damaged: store.index().is_hidden(&key),
+        }
     }
 
     /// Counts a local change of a synced document as unsent. Call before appending it.
@@ -183,6 +201,30 @@ impl Leaf {
         }
     }
 
+    pub(crate) fn queue_discard(&mut self, ticket: Ticket, discard: Discard) {
+        self.discards.insert(ticket, discard);
+    }
+
+    pub(crate) fn cancel_discard(&mut self, store: &mut Store, ticket: Ticket) {
+        self.discards.remove(&ticket);
+        store.outbox.fail_part(Some(ticket));
+    }
+
+    /// Runs [`Transfer::Discard`], as a rebuild that leaves no log.
+    pub(crate) fn discard(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        recovery: &mut Recovery,
+        key: DocKey,
+        ticket: Ticket,
+    ) {
+        let Some((discard, open)) = self.discards.remove(&ticket).zip(cx.open.get(&key)) else {
+            return cx.store.outbox.fail_part(Some(ticket));
+        };
+        let stored = self.stored(cx.store, cx.open, open.id());
+        recovery.start_rebuild(cx, key, Cause::Discard(Box::new(BegunDiscard { discard, stored }), ticket));
+    }
+
     /// Runs [`Transfer::Forget`].
     pub(crate) fn forget(
         &mut self,
@@ -203,7 +245,7 @@ impl Leaf {
         self.set_unsent(cx.store, key, open.id().clone(), None);
         // The document may return without this run's latest changes, whose numbers must not be reused.
         cx.store.renew_actors();
-        cx.retained.clear(cx.store, cx.open, key);
+        cx.retained.clear(cx.store, cx.open, key, Clearance::Discarded(Vec::new()));
         cx.open.remove_record(cx.store, key, RecordRemoval::Purged);
         recovery.healing.end(cx, key);
         cx.store.then(Completion::Ticket(ticket));

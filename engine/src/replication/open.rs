@@ -57,7 +57,7 @@ mod read;
 pub(crate) mod renewal;
 mod replays;
 mod review;
-mod rewrite;
+pub(crate) mod rewrite;
 pub(crate) mod update;
 mod value;
 

@@ -13,18 +13,20 @@
 //!
 //! 1. Server A refuses B's change, because it does not descend from A's base, and replies with the rank of that base.
 //! 2. B has the lower rank. It [fetches the base](late) and queues a rebuild of the document.
-//! 3. The [`rebuild`] writes a new log that begins at the base. The same batch stores what B's late changes did as an
-//!    [`unplaced`] edit, so a crash loses neither.
+//! 3. The [`rebuild`] writes a new log that begins at the base. The same batch [keeps](kept) the old log, and adds an
+//!    [`unplaced`] edit that describes what was [left out](left_out). A crash loses none of them.
 //! 4. Requests for the document [wait](holds) while B fetches the rest in a full sync.
-//! 5. B [`replay`]s the edits as a new change, which replicates like any other. A field that the cluster has changed
-//!    too stays listed, until an operator applies or dismisses it.
+//! 5. B [replays](crate::documents::replay) each late change as a new one, which replicates like any other. That
+//!    releases the old log. What cannot be merged stays listed, until an operator applies or dismisses it.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;
 mod holds;
+pub(crate) mod kept;
 pub(crate) mod late;
+mod left_out;
+pub(crate) mod losers;
 pub(crate) mod rebuild;
-pub(crate) mod replay;
 pub(crate) mod scrub;
 pub(crate) mod unplaced;
 
@@ -39,6 +41,7 @@ use self::scrub::Scrub;
 use self::unplaced::UnplacedEdits;
 use super::open::Documents;
 use super::open::queue::{Cause, Incoming};
+use super::open::rewrite::Clearance;
 use super::retention::Retained;
 use super::retention::purge::Dropped;
 use super::store::Store;
@@ -146,11 +149,12 @@ impl Recovery {
     pub(crate) fn on_rebuild_loaded(
         &mut self,
         cx: &RecoveryContext<'_, impl Document>,
-        load: (DocKey, LoadId),
+        key: DocKey,
+        load: LoadId,
         rows: Vec<(Bytes, Bytes)>,
         now: Instant,
     ) -> Option<Rebuild> {
-        self.rebuilds.on_loaded(cx, load, rows, now)
+        self.rebuilds.on_loaded(cx, key, load, rows, now)
     }
 
     /// The load of a rebuild has failed.
@@ -171,48 +175,66 @@ impl Recovery {
     pub(crate) fn commit_rebuild(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
-        (key, id): (DocKey, DocumentId),
+        key: DocKey,
+        id: DocumentId,
         cause: &Cause,
         mut new: Rebuilt,
     ) {
         // This run's actor may have changes that are not in the new log, and must not use their numbers again.
-        if !new.left_out.is_empty() || !new.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
+        if !new.excluded.is_empty() || !new.left_out.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
             cx.store.renew_actors();
         }
-        if let Some((etag, dots)) = new.old_state.take() {
-            new.left_out.iter().for_each(|(_, header)| self.dropped.add(header));
+        if let Some((etag, dots)) = new.left_out.old_state.take() {
+            for (_, header) in &new.excluded {
+                self.dropped.add(header);
+            }
             self.dropped.add_state(etag, dots);
         }
-        cx.retained.clear(cx.store, cx.open, key);
+
+        let clearance = self.account_for_old_log(cx, &id, cause, &mut new);
+        cx.retained.clear(cx.store, cx.open, key, clearance);
         cx.store.extend(std::mem::take(&mut new.writes));
-        // `apply --all` goes by number, and must not end with a losing version.
-        for losers in std::mem::take(&mut new.trimmed_losers) {
-            self.unplaced.add(cx, id.clone(), losers, Vec::new());
-        }
-        match new.edits.take() {
-            Some((edits, losers)) => self.unplaced.add(cx, id.clone(), edits, losers),
-            None => cx.retained.end_actors(cx.store, id.scope(), new.late_actors.iter().copied()),
-        }
-        for losers in std::mem::take(&mut new.losers) {
-            self.unplaced.add(cx, id.clone(), losers, Vec::new());
-        }
+
         match cause {
+            Cause::Base(..) => {}
             Cause::Damage(_) => self.healing.on_salvaged(cx, key, &id, &new),
+            Cause::Discard(..) => self.healing.end(cx, key),
             Cause::Purged(..) => {
                 self.healing.end(cx, key);
-                cx.retained.purge_left_out(cx.store, key, &new.left_out, &new.lost_replays);
+                cx.retained.purge_left_out(cx.store, key, &new.excluded, &new.left_out.lost_replays);
             }
-            Cause::Base(..) => {}
         }
+
         if new.log.is_empty() {
-            let removal =
-                if matches!(cause, Cause::Purged(..)) { RecordRemoval::Purged } else { RecordRemoval::Emptied };
+            let removal = if cause.ends_document() { RecordRemoval::Purged } else { RecordRemoval::Emptied };
             cx.open.remove_record(cx.store, key, removal);
         } else {
             new.stage(cx, key, id);
         }
         if let Some(ticket) = cause.ticket() {
             cx.store.then(Completion::Ticket(ticket));
+        }
+    }
+
+    /// Adds an unplaced edit if the new log lacks a write, and returns why the old log may go.
+    fn account_for_old_log(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        id: &DocumentId,
+        cause: &Cause,
+        new: &mut Rebuilt,
+    ) -> Clearance {
+        if let Some(edits) = new.left_out.edits.take() {
+            return self.unplaced.add(cx, id.clone(), edits, std::mem::take(&mut new.left_out.rows));
+        }
+
+        // No replay will record these actors' changes, so causal tokens must stop waiting for them.
+        cx.retained.end_actors(cx.store, id.scope(), new.left_out.late_actors.iter().copied());
+        match cause {
+            Cause::Base(..) => Clearance::Covered,
+            Cause::Purged(..) => Clearance::Purged,
+            Cause::Damage(_) => Clearance::Salvaged,
+            Cause::Discard(..) => Clearance::Discarded(std::mem::take(&mut new.refused)),
         }
     }
 }

@@ -44,6 +44,7 @@ use self::rounds::{Report, Rounds};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
+use super::open::rewrite::Clearance;
 use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
@@ -379,8 +380,8 @@ impl<D: Document> Retained<D> {
 
     /// Removes a document's changes, and all that is derived from them. The caller must then stage or remove the
     /// record.
-    pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
-        open.clear(store, key);
+    pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey, clearance: Clearance) {
+        open.clear(store, key, clearance);
         if self.marks.remove(&key).is_some() {
             store.write(meta_removal(MARKS, &key.0));
         }

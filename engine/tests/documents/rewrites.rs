@@ -33,7 +33,7 @@ impl Rewrites {
         assert_eq!(pruned.value(), report(rows, rewrites - 1));
 
         let mut unpruned = AutomergeDocument::new(&id());
-        unpruned.watch_increments();
+        unpruned.stop_pruning();
         unpruned.apply(&author.changes).unwrap();
         Self { changes: author.changes, pruned, unpruned, state_bytes }
     }

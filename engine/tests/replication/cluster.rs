@@ -43,8 +43,8 @@ pub(super) struct Cluster {
     pub(super) abroad: BTreeSet<usize>,
     /// Delays and counts the frames between the two zones.
     pub(super) link: Option<Link>,
-    /// These nodes reach each other and no other node.
-    partitioned: BTreeSet<usize>,
+    /// The group of each partitioned node. It reaches only that group.
+    partitioned: BTreeMap<usize, usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
     numbers: u64,
     /// While present, frames wait here for [`Cluster::deliver_held`].
@@ -113,8 +113,15 @@ impl Cluster {
 
     /// Partitions these nodes from the rest. An empty list heals.
     pub(super) fn partition(&mut self, nodes: &[usize]) {
-        self.partitioned = nodes.iter().copied().collect();
-        self.close_streams(|one, other| nodes.contains(&one) != nodes.contains(&other));
+        self.split(&[nodes]);
+    }
+
+    /// Partitions each of these groups from all other nodes.
+    pub(super) fn split(&mut self, groups: &[&[usize]]) {
+        let members = groups.iter().enumerate().flat_map(|(group, nodes)| nodes.iter().map(move |node| (*node, group)));
+        let partitioned: BTreeMap<usize, usize> = members.collect();
+        self.close_streams(|one, other| partitioned.get(&one) != partitioned.get(&other));
+        self.partitioned = partitioned;
     }
 
     pub(super) fn heal(&mut self) {
@@ -279,7 +286,7 @@ impl Cluster {
 
     fn perform(&mut self, from: usize, output: Output<AutomergeDocument>) {
         let (now, nodes) = (self.now, self.nodes.len());
-        let is_reached = |to: &usize| self.partitioned.contains(&from) == self.partitioned.contains(to);
+        let is_reached = |to: &usize| self.partitioned.get(&from) == self.partitioned.get(to);
         let reached = |to: &Address| (0..nodes).find(|node| address(*node) == *to).filter(is_reached);
         let Node { engine, disk, events, load_bytes_max } = &mut self.nodes[from];
         match output {

@@ -556,7 +556,7 @@ fn listed_ttls(own: Ttl, other: Ttl) -> Vec<Option<Duration>> {
     cluster.partition(&[0]);
     cluster.run(60_000);
     [1, 2].into_iter().for_each(|node| cluster.force_leave(0, node));
-    cluster.count_to(0, &service(), 60);
+    cluster.edit(0, &service(), Edit::Delete).unwrap();
     cluster.run(8_000);
     cluster.converge();
     cluster.run(60_000);

@@ -18,13 +18,13 @@ fn a_long_replay_leaves_the_keys_of_clients() {
 }
 
 #[test]
-fn late_edits_beyond_one_change_are_replayed_or_listed_by_field() {
+fn late_edits_beyond_one_change_merge_past_the_limits_of_a_document() {
     let (mut cluster, ann, part) = (Cluster::new(2), named("ann"), "x".repeat(600_000));
     cluster.patch(0, &ann, json!({"owner": "old", "n": 10}));
     cluster.converge();
     cluster.partition(&[1]);
     ["a", "b"].into_iter().for_each(|field| cluster.patch(1, &ann, json!({field: part})));
-    // These no longer fit into the document once the cluster has filled it.
+    // These pass the limit on elements together with the cluster's, as any merge can.
     (0..3).for_each(|field| cluster.patch(1, &ann, json!({format!("mine{field}"): vec![0; 17_000]})));
     add(&mut cluster, 1, &ann, "/n", 5);
     (0..3).for_each(|field| cluster.patch(0, &ann, json!({format!("theirs{field}"): vec![0; 17_000]})));
@@ -33,6 +33,6 @@ fn late_edits_beyond_one_change_are_replayed_or_listed_by_field() {
     cluster.converge();
     let value = cluster.read(0, &ann).unwrap();
     assert!(value["a"] == part && value["b"] == part && value["owner"] == "new" && value["n"] == 15);
-    let missing = (0..3).map(|field| format!("/mine{field}")).filter(|pointer| value.pointer(pointer).is_none());
-    assert_eq!(listed(&cluster), [(1, missing.collect())]);
+    assert!((0..3).all(|field| value[format!("mine{field}")] == value[format!("theirs{field}")]));
+    assert_eq!(listed(&cluster), []);
 }

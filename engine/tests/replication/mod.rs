@@ -21,6 +21,7 @@ mod repeats;
 mod replays;
 mod retention;
 mod returning;
+mod returns;
 mod review;
 mod scrub;
 mod sessions;

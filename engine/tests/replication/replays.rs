@@ -1,13 +1,16 @@
-//! Late increments count once, however many there are and whatever interrupts their replay. A late write that has
-//! lost a conflict is listed, and a replay overwrites no loser that its author had not seen.
+//! Late increments count once, however many there are and whatever interrupts their replay. A replay overwrites nothing
+//! that its author had not seen, and the old log stays until each of its writes is accounted for.
 
 use knot_engine::Table;
-use knot_engine::documents::Edit;
+use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_measure::sampled;
 use knot_testkit::Disk;
 use serde_json::json;
 
 use super::cluster::Cluster;
-use super::late::{LATE, assert_visits, count, page, with_late_node};
+use super::late::{LATE, assert_visits, count, leave_behind, listed, page, with_late_node};
+use super::returning::replacement_from;
+use super::returns::assert_all_merge;
 
 /// Starts [`LATE`] on this disk, and lets it meet only `peer`.
 fn meet(cluster: &mut Cluster, disk: Disk, peer: usize) {
@@ -16,27 +19,41 @@ fn meet(cluster: &mut Cluster, disk: Disk, peer: usize) {
     cluster.run(5_000);
 }
 
+fn kept_rows(disk: &Disk) -> usize {
+    disk.keys().filter(|(table, key)| *table == Table::Meta && key.starts_with(b"was/")).count()
+}
+
 /// The disk of [`LATE`] at each pause of its replay.
 fn paused_disks(cluster: &mut Cluster) -> Vec<Disk> {
     let mut disks: Vec<Disk> = Vec::new();
-    let pause = |disk: &Disk| {
-        disk.iter()
-            .find(|((table, key), _)| *table == Table::Meta && key.starts_with(b"paused/"))
-            .map(|it| it.1.clone())
-    };
+    let changes = |disk: &Disk| disk.keys().filter(|(table, _)| *table == Table::Changes).count();
     cluster.partition(&[]);
     cluster.start(LATE, cluster.nodes[LATE].disk.clone());
     cluster.run_until(5_000, |cluster| !cluster.nodes[LATE].engine.unplaced(0, 1).is_empty());
     // The replay reaches no peer.
     cluster.partition(&[LATE]);
+    let before = changes(&cluster.nodes[LATE].disk);
     cluster.nodes[LATE].engine.read(&page(), false, cluster.now);
     cluster.run_watching(5_000, &mut |cluster| {
         let disk = &cluster.nodes[LATE].disk;
-        if pause(disk).is_some() && pause(disk) != disks.last().and_then(pause) {
+        if kept_rows(disk) > 0 && changes(disk) > disks.last().map_or(before, changes) {
             disks.push(disk.clone());
         }
     });
     disks
+}
+
+#[test]
+fn pairs_of_edits_merge_alike_after_a_trim() {
+    assert_all_merge(2, sampled(1_000));
+}
+
+#[test]
+fn tmp3() {
+    assert_all_merge(
+        std::env::var("E").map_or(1, |x| x.parse().unwrap()),
+        std::env::var("P").map_or(1000, |x| x.parse().unwrap()),
+    );
 }
 
 #[test]
@@ -80,7 +97,7 @@ fn a_replay_continues_after_a_crash_and_before_any_read() {
 }
 
 #[test]
-fn a_counter_that_is_set_during_a_pause_is_listed() {
+fn a_counter_that_is_set_during_a_pause_is_a_conflict() {
     let mut cluster = with_late_node();
     count(&mut cluster, LATE, 0..600, false);
     let disks = paused_disks(&mut cluster);
@@ -88,8 +105,9 @@ fn a_counter_that_is_set_during_a_pause_is_listed() {
     cluster.partition(&[]);
     cluster.start(LATE, disks[0].clone());
     cluster.converge();
-    let listed: Vec<_> = cluster.nodes[LATE].engine.unplaced(0, 10).into_iter().map(|entry| entry.fields).collect();
-    assert_eq!(listed, [["/visits"]]);
+    let contested = cluster.contested(0, &page());
+    assert!(contested[0] == "many" && contested.contains(&json!(600)), "{contested:?}");
+    assert_eq!(listed(&cluster), []);
 }
 
 /// Nodes 2 and 3 are force-left. After `meanwhile` and a trim, they each write a title and receive the other's.
@@ -126,7 +144,10 @@ fn either_author_of_a_late_conflict_keeps_both_values_if_the_other_stays_away() 
             cluster.run(60_000);
             let listed = cluster.nodes[returns].engine.unplaced(0, 10).into_iter().filter_map(|entry| entry.value);
             let versions: Vec<_> = listed.chain(cluster.read(0, &page())).collect();
-            let is_lost = |title: &usize| versions.iter().all(|version| version["title"] != *title);
+            let contested = cluster.contested(0, &page());
+            let is_lost = |title: &usize| {
+                !contested.contains(&json!(title)) && versions.iter().all(|version| version["title"] != *title)
+            };
             lost.extend([2, 3].into_iter().filter(is_lost).map(|title| (case, returns, title)));
         }
     }
@@ -134,23 +155,71 @@ fn either_author_of_a_late_conflict_keeps_both_values_if_the_other_stays_away() 
 }
 
 #[test]
-fn the_loser_of_a_late_conflict_is_listed_until_its_author_lists_it() {
-    let mut cluster = with_late_conflict(|_| ());
-    let title = cluster.read(2, &page()).unwrap()["title"].clone();
-    assert_eq!(cluster.read(3, &page()).unwrap()["title"], title);
-    let (winner, loser) = if title == 2 { (2, 3) } else { (3, 2) };
-    let listed = |cluster: &Cluster, node: usize| -> Vec<_> {
-        let entries = cluster.nodes[node].engine.unplaced(0, 10).into_iter();
-        entries.map(|entry| (entry.value.unwrap()["title"].clone(), entry.fields, entry.awaits_author)).collect()
-    };
+fn the_old_log_stays_until_its_edits_are_replayed_or_dismissed() {
+    for (edit, is_listed) in [(Edit::MergePatch(json!({"title": "late"})), false), (Edit::Delete, true)] {
+        let mut cluster = with_late_node();
+        cluster.edit(LATE, &page(), edit).unwrap();
+        let pending = disk_before_replay(&mut cluster);
+        assert_eq!(kept_rows(&pending), 2);
+        assert_eq!(kept_rows(&replacement_from(&pending)), 2);
 
-    cluster.heal();
-    cluster.partition(&[loser]);
-    cluster.run(60_000);
-    assert_eq!(listed(&cluster, winner), [(json!(loser), vec!["/title".to_owned()], true)]);
+        cluster.converge();
+        assert_eq!(kept_rows(&cluster.nodes[LATE].disk) > 0, is_listed);
+        for entry in cluster.nodes[LATE].engine.unplaced(0, 10) {
+            cluster.nodes[LATE].engine.dismiss(entry.number, cluster.now);
+        }
+        cluster.run(1_000);
+        assert_eq!(kept_rows(&cluster.nodes[LATE].disk), 0);
+    }
+}
+
+#[test]
+fn the_edits_of_a_damaged_old_log_are_listed() {
+    let mut cluster = with_late_node();
+    cluster.patch(LATE, &page(), json!({"title": "late"}));
+    let mut disk = disk_before_replay(&mut cluster);
+    disk.retain(|(_, key), _| !(key.starts_with(b"was/") && key.ends_with(&[1])));
+
+    cluster.start(LATE, disk);
     cluster.converge();
-    assert!(listed(&cluster, loser).iter().any(|(title, ..)| *title == loser));
-    assert!(listed(&cluster, winner).is_empty());
+    assert_eq!(cluster.nodes[LATE].engine.unplaced(0, 10)[0].value, Some(json!({"visits": 0, "title": "late"})));
+}
+
+#[test]
+fn the_replay_of_an_older_disk_brings_no_overwritten_value_back() {
+    let mut cluster = with_late_node();
+    cluster.patch(LATE, &page(), json!({"title": "first", "draft": {"by": "ann"}}));
+    let older = cluster.nodes[LATE].disk.clone();
+    cluster.patch(LATE, &page(), json!({"title": "second", "draft": null}));
+    let newer = cluster.nodes[LATE].disk.clone();
+
+    meet(&mut cluster, newer, 0);
+    meet(&mut cluster, older, 1);
+    assert_eq!([0, 1].map(|node| cluster.read(node, &page()).unwrap()["title"].clone()), ["second", "first"]);
+    cluster.converge();
+    cluster.assert_all_read(&page(), &Ok(json!({"visits": 0, "count": 49, "title": "second"})));
+    assert_eq!(cluster.contested(0, &page()), [0; 0]);
+}
+
+#[test]
+fn a_late_value_of_a_system_record_loses_against_the_clusters() {
+    let mut cluster = Cluster::new(2);
+    let ann = DocumentId::new(Scope::Global, "knot.users", "ann").unwrap();
+    cluster.patch(0, &ann, json!({"password": "old"}));
+    cluster.partition(&[1]);
+    cluster.patch(1, &ann, json!({"password": "late", "name": "Ann"}));
+    cluster.patch(0, &ann, json!({"password": "reset"}));
+
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"password": "reset", "name": "Ann", "count": 49})));
+    assert_eq!(cluster.contested(0, &ann), ["reset", "late"]);
+}
+
+fn disk_before_replay(cluster: &mut Cluster) -> Disk {
+    cluster.heal();
+    cluster.run_until(60_000, |cluster| !listed(cluster).is_empty());
+    cluster.nodes[LATE].disk.clone()
 }
 
 /// Node 1 writes `loser` and node 0 `winner` at once. [`LATE`] gets the winner, or both, and is then force-left.
@@ -185,7 +254,6 @@ fn a_replay_resolves_only_the_conflicts_that_its_author_had_seen() {
         (set(field, "won"), field, set(field, "late")),
         (set(field, "won"), field, remove(field)),
         (set(field, "won"), field, remove("/meta")),
-        (set(field, "won"), field, Edit::Delete),
         (set("/meta", "won"), field, set("/meta", "late")),
         (remove("/meta"), field, set("/meta", "late")),
         (remove("/meta"), field, Edit::MergePatch(json!({"meta": {"by": "late"}}))),
@@ -195,7 +263,7 @@ fn a_replay_resolves_only_the_conflicts_that_its_author_had_seen() {
         for sees_both in [false, true] {
             let case = format!("{late:?} after {winner:?}, seeing both: {sees_both}");
             let mut cluster = with_conflict(&winner, &set(lost_at, "lost"), sees_both);
-            let (before, contested) = (cluster.read(0, &page()), cluster.contested(0, &page()));
+            let contested = cluster.contested(0, &page());
             assert!(contested[1].to_string().contains("lost"), "{case}");
             cluster.edit(LATE, &page(), late.clone()).unwrap();
             let edited = cluster.read(LATE, &page());
@@ -205,9 +273,12 @@ fn a_replay_resolves_only_the_conflicts_that_its_author_had_seen() {
             cluster.run_until(5_000, |cluster| !cluster.nodes[LATE].engine.unplaced(0, 1).is_empty());
             cluster.restart(LATE);
             cluster.converge();
-            let listed = cluster.nodes[LATE].engine.unplaced(0, 10).len();
-            let expected = if sees_both { (edited.ok(), Vec::new(), 0) } else { (before.ok(), contested, 1) };
-            assert_eq!((cluster.read(0, &page()).ok(), cluster.contested(0, &page()), listed), expected, "{case}");
+
+            let read = cluster.read(0, &page());
+            let shown = json!([read.as_ref().unwrap(), cluster.contested(0, &page())]).to_string();
+            assert_eq!(shown.contains("lost"), !sees_both, "{case}");
+            assert!(!sees_both || read == edited, "{case}");
+            assert_eq!(listed(&cluster), [], "{case}");
         }
     }
 }

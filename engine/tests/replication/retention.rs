@@ -225,16 +225,16 @@ fn edits_of_a_force_left_server_are_repeated_or_listed() {
     cluster.edit(1, &gone, Edit::Delete).unwrap();
     cluster.run(EXPIRY_MS);
     cluster.converge();
-    cluster.assert_all_read(&ann, &Ok(json!({"city": "Leeds", "role": "admin", "count": 49})));
+    cluster.assert_all_read(&ann, &Ok(json!({"city": "Leeds", "role": "editor", "count": 49})));
+    assert_eq!(cluster.contested(0, &ann), ["editor", "admin"]);
     cluster.assert_all_read(&gone, &Err(ReadError::NotFound));
     cluster.restart(2);
-    let (listed, ours) = (unplaced(&cluster, 2), json!({"city": "Leeds", "role": "editor", "old": true}));
-    assert!(listed.contains(&(UnplacedReason::Conflict, Some(ours), vec!["/role".to_owned()])), "{listed:?}");
-    assert!(listed.contains(&(UnplacedReason::Deleted, Some(json!({"state": "done"})), vec![])), "{listed:?}");
-    assert!(cluster.nodes[2].engine.dismiss(1, cluster.now));
+    assert_eq!(unplaced(&cluster, 2), [(UnplacedReason::Deleted, Some(json!({"state": "done"})), vec![])]);
+    let number = cluster.nodes[2].engine.unplaced(0, 1)[0].number;
+    assert!(cluster.nodes[2].engine.dismiss(number, cluster.now));
     cluster.run(0);
     cluster.restart(2);
-    assert_eq!(unplaced(&cluster, 2).len(), 1);
+    assert_eq!(unplaced(&cluster, 2), []);
 }
 
 #[test]
@@ -379,7 +379,7 @@ fn an_increment_that_two_late_authors_hold_counts_once() {
 }
 
 #[test]
-fn a_late_edit_that_has_lost_a_conflict_is_listed() {
+fn a_late_edit_that_has_lost_a_conflict_stays_in_it() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     cluster.patch(0, &ann, json!({"name": "Ann"}));
     cluster.partition(&[2]);
@@ -397,7 +397,6 @@ fn a_late_edit_that_has_lost_a_conflict_is_listed() {
     cluster.run(5_000);
     assert_eq!(cluster.read(2, &ann), Ok(json!({"name": "Anna", "count": 2})));
     cluster.converge();
-    cluster.assert_all_read(&ann, &Ok(json!({"name": "Anna", "count": 49})));
-    let listed = (UnplacedReason::Conflict, Some(json!({"name": "Annie"})), vec!["/name".to_owned()]);
-    assert_eq!(unplaced(&cluster, 2), [listed]);
+    assert_eq!(cluster.contested(0, &ann), ["Annie", "Anna"]);
+    assert_eq!(unplaced(&cluster, 2), []);
 }

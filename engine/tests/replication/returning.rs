@@ -1,7 +1,7 @@
 //! Servers that were away: newcomers, replacements, and the replay of late changes.
 
 use knot_engine::archive::{self, ArchiveEntry};
-use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, Editor, IdempotencyKey};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Editor, IdempotencyKey};
 use knot_engine::{
     EditOptions, EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall,
 };
@@ -11,7 +11,7 @@ use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, node};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, EXPIRY_MS, VERSIONS, number};
+use super::cluster::{Cluster, EXPIRY_MS, number};
 use super::late::{add, leave_behind, listed, named};
 
 /// Adds 1 to `/n`, always with the same key.
@@ -281,7 +281,7 @@ fn a_second_restore_replays_only_what_is_new() {
 }
 
 #[test]
-fn a_second_restore_lists_only_what_the_first_return_listed() {
+fn a_second_restore_does_not_repeat_a_resolved_conflict() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));
     cluster.patch(0, &ann, json!({"n": 10, "x": 0, "jobs": []}));
     cluster.converge();
@@ -293,35 +293,36 @@ fn a_second_restore_lists_only_what_the_first_return_listed() {
     cluster.patch(0, &ann, json!({"x": 2}));
     leave_behind(&mut cluster, &[1], &ann);
     cluster.converge();
-    assert_eq!(listed(&cluster), [(1, vec!["/x".to_owned()])]);
-    cluster.patch(0, &ann, json!({"jobs": []}));
+    assert_eq!(cluster.contested(0, &ann), [1, 2]);
+    cluster.patch(0, &ann, json!({"x": 2, "jobs": []}));
     cluster.start(1, copy);
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"n": 112, "x": 2, "jobs": [], "count": 49})));
-    assert_eq!(listed(&cluster), [(1, vec!["/x".to_owned()])]);
+    assert_eq!(cluster.contested(0, &ann), [0; 0]);
+    assert_eq!(listed(&cluster), []);
 }
 
 #[test]
-fn a_replayed_delete_does_not_delete_the_next_document() {
+fn a_late_delete_that_loses_is_listed_and_spares_the_next_document() {
     let (mut cluster, lock) = (Cluster::new(2), named("lock"));
-    cluster.count_to(0, &lock, 50);
+    cluster.patch(0, &lock, json!({"held": true}));
     cluster.partition(&[1]);
     cluster.edit(1, &lock, Edit::Delete).unwrap();
     let copy = cluster.nodes[1].disk.clone();
-    (0..VERSIONS).for_each(|_| {
-        cluster.patch(0, &lock, json!({"held": true}));
-        cluster.patch(0, &lock, json!({"held": null}));
-    });
-    cluster.force_leave(0, 1);
-    cluster.run(60_000);
-    cluster.heal();
-    while cluster.read(0, &lock).is_ok() {
-        cluster.run(50);
+    leave_behind(&mut cluster, &[1], &lock);
+
+    // A second restore has lost the first entry, and lists the delete again.
+    for _ in 0..2 {
+        cluster.start(1, copy.clone());
+        cluster.converge();
+        assert_eq!(listed(&cluster), [(1, Vec::new())]);
     }
-    cluster.edit(0, &lock, Edit::Put(json!({"count": 49}))).unwrap();
+
+    cluster.edit(0, &lock, Edit::Delete).unwrap();
+    cluster.edit(0, &lock, Edit::Put(json!({"next": true}))).unwrap();
     cluster.start(1, copy);
     cluster.converge();
-    cluster.assert_all_read(&lock, &Ok(json!({"count": 49})));
+    cluster.assert_all_read(&lock, &Ok(json!({"next": true})));
     assert_eq!(listed(&cluster), []);
 }
 
@@ -336,7 +337,8 @@ fn edits_of_a_deleted_document_stay_out_of_the_next_one() {
     leave_behind(&mut cluster, &[1], &ann);
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"name": "Ann", "count": 49})));
-    assert_eq!(listed(&cluster), [(1, Vec::new())]);
+    assert_eq!(cluster.contested(0, &ann), [Value::Null, json!(true)]);
+    assert_eq!(listed(&cluster), []);
 }
 
 #[test]
@@ -352,7 +354,8 @@ fn increments_stay_out_of_a_counter_that_was_reset_and_a_retry_counts_once() {
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"n": 0, "count": 49})));
     cluster.assert_all_read(&named("bob"), &Ok(json!({"n": 11, "count": 49})));
-    assert_eq!(listed(&cluster), [(1, vec!["/n".to_owned()])]);
+    assert_eq!(cluster.contested(0, &ann), [0, 15]);
+    assert_eq!(listed(&cluster), []);
 }
 
 #[test]
@@ -362,27 +365,25 @@ fn equal_values_do_not_pass_for_equal_histories() {
     let vote = || Edit::Increment { pointer: "/l/0/n".into(), by: 5 };
     let remove = |path: &str| patch(json!([{"op": "remove", "path": path}]));
     let add = |path: &str, value: Value| patch(json!([{"op": "add", "path": path, "value": value}]));
-    for (late, others, field) in [
-        (vec![append()], vec![append()], Some("/l")),
-        (vec![vote()], vec![vote()], Some("/l")),
-        (vec![remove("/f")], vec![remove("/f"), add("/f", json!("x"))], Some("/f")),
-        (vec![remove("/f"), add("/f", json!("x"))], vec![remove("/f")], Some("/f")),
-        (vec![remove("/l/0")], vec![remove("/l/0"), add("/l/0", json!({"n": 0}))], Some("/l")),
-        (vec![add("/o/y", json!(2))], vec![add("/o", json!({"other": 1}))], Some("/o")),
-        (vec![add("/o", json!({"other": 1}))], vec![add("/o/y", json!(2))], Some("/o")),
-        (vec![Edit::Delete], vec![remove("/f"), add("/f", json!("x"))], None),
+    for (late, others, field, expected) in [
+        (vec![append()], vec![append()], "l", json!([{"n": 0}, "milk", "milk"])),
+        (vec![vote()], vec![vote()], "l", json!([{"n": 10}])),
+        (vec![remove("/f")], vec![remove("/f"), add("/f", json!("x"))], "f", json!("x")),
+        (vec![remove("/f"), add("/f", json!("x"))], vec![remove("/f")], "f", json!("x")),
+        (vec![add("/f", json!("y")), remove("/f")], vec![add("/f", json!("y"))], "f", json!("y")),
+        (vec![remove("/l/0")], vec![remove("/l/0"), add("/l/0", json!({"n": 0}))], "l", json!([{"n": 0}])),
     ] {
         let (mut cluster, ann) = (Cluster::new(2), named("ann"));
-        cluster.patch(0, &ann, json!({"l": [{"n": 0}], "f": "x", "o": {}, "count": 49}));
+        cluster.patch(0, &ann, json!({"l": [{"n": 0}], "f": "x"}));
         cluster.partition(&[1]);
         for (node, edit) in late.iter().map(|edit| (1, edit)).chain(others.iter().map(|edit| (0, edit))) {
             cluster.edit(node, &ann, edit.clone()).unwrap();
         }
+
         leave_behind(&mut cluster, &[1], &ann);
-        let theirs = cluster.read(0, &ann);
         cluster.converge();
-        cluster.assert_all_read(&ann, &theirs);
-        assert_eq!(listed(&cluster), [(1, field.into_iter().map(str::to_owned).collect())], "{late:?} {others:?}");
+        assert_eq!(cluster.read(0, &ann).unwrap()[field], expected, "{late:?} {others:?}");
+        assert_eq!(listed(&cluster), []);
     }
 }
 
@@ -399,7 +400,7 @@ fn a_retry_after_the_replay_counts_once() {
 }
 
 #[test]
-fn a_retry_carries_out_a_listed_request_and_not_a_replayed_one_of_the_same_run() {
+fn a_retry_adds_nothing_to_a_replayed_request() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));
     let once = |cluster: &mut Cluster, node: usize, operation: &Value| {
         let request = EditRequest::new(ann.clone(), Edit::JsonPatch(json!([operation])));
@@ -417,40 +418,10 @@ fn a_retry_carries_out_a_listed_request_and_not_a_replayed_one_of_the_same_run()
     cluster.patch(0, &ann, json!({"f": 1}));
     leave_behind(&mut cluster, &[1], &ann);
     cluster.converge();
-    assert_eq!(listed(&cluster), [(1, vec!["/a/orders".to_owned(), "/f".to_owned()])]);
+    assert_eq!(listed(&cluster), []);
     late.iter().for_each(|operation| once(&mut cluster, 0, operation));
     cluster.converge();
-    cluster.assert_all_read(&ann, &Ok(json!({"a": {"orders": [0, {"n": 1}], "notes": [1]}, "count": 49})));
-}
-
-#[test]
-fn no_retry_succeeds_while_a_part_of_its_request_is_only_listed() {
-    let append = |path: &str| json!({"op": "add", "path": format!("{path}/-"), "value": 9});
-    let moves = json!([{"op": "move", "from": "/orders/0", "path": "/orders/1"}]);
-    let many = (0..17).map(|field| json!({"op": "add", "path": format!("/wide/{field}"), "value": 1})).collect();
-    for patch in [json!([append("/orders"), append("/notes")]), moves, many] {
-        let (mut cluster, ann) = (Cluster::new(2), named("ann"));
-        let send = |cluster: &mut Cluster, node: usize| {
-            let request = EditRequest::new(ann.clone(), Edit::JsonPatch(patch.clone()));
-            cluster.nodes[node].events.clear();
-            cluster.nodes[node].engine.edit_with(
-                request,
-                EditOptions::default().with_key(IdempotencyKey::new(b"key")),
-                Wall(1),
-                cluster.now,
-            );
-            cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None })
-        };
-        cluster.patch(0, &ann, json!({"orders": [1, 2], "notes": [], "wide": {}}));
-        cluster.partition(&[1]);
-        send(&mut cluster, 1).unwrap();
-        cluster.patch(1, &ann, json!({"replayed": true}));
-        cluster.edit(0, &ann, Edit::JsonPatch(json!([append("/orders"), {"op": "remove", "path": "/wide"}]))).unwrap();
-        leave_behind(&mut cluster, &[1], &ann);
-        cluster.converge();
-        assert_eq!(listed(&cluster).len(), 1);
-        assert_eq!(send(&mut cluster, 0), Err(EditRefused::PartlyReplayed.into()), "{patch}");
-    }
+    cluster.assert_all_read(&ann, &Ok(json!({"a": {"orders": [{"n": 1}, 0], "notes": [1]}, "f": 1, "count": 49})));
 }
 
 #[test]
@@ -492,7 +463,7 @@ fn late_increments_that_add_up_to_nothing_count_beside_a_retry() {
 }
 
 #[test]
-fn a_late_removal_of_a_retried_element_is_replayed_or_listed() {
+fn a_late_removal_of_a_retried_element_is_replayed() {
     let append = |cluster: &mut Cluster, node: usize, id: &DocumentId, job: u32| {
         let request =
             EditRequest::new(id.clone(), Edit::JsonPatch(json!([{"op": "add", "path": "/jobs/-", "value": job}])));
@@ -504,8 +475,7 @@ fn a_late_removal_of_a_retried_element_is_replayed_or_listed() {
         );
         cluster.run(0);
     };
-    // More removals than a replay can keep apart make the whole document a conflict.
-    for (jobs, left, entries) in [(1, json!([]), 0), (100, json!([0]), 1)] {
+    for jobs in [1, 100] {
         let (mut cluster, queue) = (Cluster::new(2), named("queue"));
         cluster.patch(0, &queue, json!({"jobs": []}));
         cluster.partition(&[1]);
@@ -516,8 +486,8 @@ fn a_late_removal_of_a_retried_element_is_replayed_or_listed() {
         append(&mut cluster, 0, &queue, 0);
         leave_behind(&mut cluster, &[1], &queue);
         cluster.converge();
-        cluster.assert_all_read(&queue, &Ok(json!({"jobs": left, "count": 49})));
-        assert_eq!(listed(&cluster), vec![(1, Vec::new()); entries]);
+        cluster.assert_all_read(&queue, &Ok(json!({"jobs": [], "count": 49})));
+        assert_eq!(listed(&cluster), []);
     }
 }
 
@@ -559,7 +529,7 @@ fn a_second_restore_does_not_repeat_a_recreation() {
 }
 
 #[test]
-fn a_server_leaves_unrelated_edits_to_their_author() {
+fn an_author_continues_where_another_server_has_replayed_its_edits() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     cluster.patch(0, &ann, json!({"theirs": 0}));
     cluster.converge();
@@ -571,17 +541,17 @@ fn a_server_leaves_unrelated_edits_to_their_author() {
     cluster.partition(&[2]);
     cluster.patch(2, &ann, json!({"theirs": 2}));
     cluster.run(120_000);
-    assert_eq!(cluster.read(0, &ann), Ok(json!({"theirs": 0, "mine": 1, "count": 49})));
-    assert_eq!(listed(&cluster), [(1, vec!["/theirs".to_owned()])]);
-    assert!(cluster.nodes[1].engine.unplaced(0, 1)[0].awaits_author);
+    assert_eq!(cluster.read(0, &ann), Ok(json!({"theirs": 1, "mine": 1, "count": 49})));
+    assert_eq!(listed(&cluster), []);
     cluster.converge();
     cluster.run(EXPIRY_MS);
     cluster.assert_all_read(&ann, &Ok(json!({"theirs": 2, "mine": 1, "count": 49})));
+    assert_eq!(cluster.contested(0, &ann), [0; 0]);
     assert_eq!(listed(&cluster), []);
 }
 
 #[test]
-fn the_entry_for_another_server_goes_once_that_server_has_replayed() {
+fn an_increment_that_another_server_has_replayed_counts_once() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     add(&mut cluster, 0, &ann, "/n", 10);
     cluster.partition(&[1, 2]);
@@ -591,37 +561,11 @@ fn the_entry_for_another_server_goes_once_that_server_has_replayed() {
     cluster.partition(&[2]);
     cluster.restart(1);
     cluster.run(60_000);
-    assert_eq!(listed(&cluster), [(1, vec!["/n".to_owned()])]);
+    assert_eq!(cluster.read(0, &ann).unwrap()["n"], 111);
     cluster.restart(1);
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"n": 111, "count": 49})));
     assert_eq!(listed(&cluster), []);
-}
-
-#[test]
-fn the_loser_of_two_late_edits_is_listed() {
-    let edits: [fn(usize) -> Value; 2] =
-        [|node| json!({"city": format!("of{node}")}), |node| json!({"rows": [{"id": 1, "by": node}]})];
-    for (edit, field) in edits.into_iter().zip(["/city", "/rows"]) {
-        let (mut cluster, ann) = (Cluster::new(3), named("ann"));
-        cluster.patch(0, &ann, json!({"city": "Perth", "rows": [{"id": 1}]}));
-        // No time passes, so the closed streams stay closed.
-        cluster.partition(&[1]);
-        cluster.partition(&[2]);
-        [1_usize, 2].into_iter().for_each(|node| cluster.patch(node, &ann, edit(node)));
-        cluster.partition(&[1, 2]);
-        leave_behind(&mut cluster, &[1, 2], &ann);
-        cluster.converge();
-        let shown = cluster.read(0, &ann).unwrap();
-        for node in [1, 2] {
-            let entries = cluster.nodes[node].engine.unplaced(0, 10);
-            let listed = entries.iter().filter(|entry| entry.fields == [field]).flat_map(|entry| &entry.value);
-            assert!(
-                listed.chain([&shown]).any(|value| value.pointer(field) == edit(node).pointer(field)),
-                "{entries:?}"
-            );
-        }
-    }
 }
 
 #[test]

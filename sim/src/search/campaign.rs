@@ -300,7 +300,7 @@ impl Totals {
     fn finish(mut self) -> Summary {
         self.summary.settled_s = [50, 100].map(|percent| percentile(&mut self.settled, percent).unwrap_or_default());
         // List the marks that no run reached too, with a count of zero.
-        for mark in marks::MARKS {
+        for mark in marks::MARKS.iter().filter(|mark| !marks::RECOVERY.contains(mark)) {
             self.summary.marks.entry(mark.name).or_default();
         }
         self.summary.failures.sort_by_key(|report| report.seed);

@@ -30,6 +30,8 @@ pub(crate) const JOBS: &str = "jobs";
 pub(crate) const BOARDS: &str = "boards";
 /// Documents that are renewed for a while, and then expire.
 pub(crate) const LEASES: &str = "leases";
+/// The key of the lease that a leaf edits beyond its deadline.
+pub(crate) const BUSY_LEASE: &str = "busy";
 /// The collections whose edits have marks.
 pub(crate) const COLLECTIONS: [&str; 4] = [LEDGERS, JOBS, BOARDS, LEASES];
 /// Documents that are written once, and that rights and grants protect.

@@ -71,12 +71,13 @@ impl Built {
         (&mut self.source, state)
     }
 
-    /// The state with every value that was overwritten since the snapshot.
-    pub(super) fn unpruned_state(&mut self) -> &mut DocumentState {
+    /// Restores every value that was overwritten since the snapshot, and keeps all from now on.
+    #[cfg(feature = "self-checks")]
+    pub(super) fn stop_pruning(&mut self) {
+        self.source.stop_pruning();
         if self.source.is_pruned() {
             self.roll_back(self.source.changes().len()).expect("the changes were applied here");
         }
-        self.state()
     }
 
     /// Adds a creation to an empty document, or an empty change to an unbuilt one.
@@ -222,15 +223,10 @@ impl Built {
 
     /// Builds an unpruned state of only the first `held` changes.
     fn roll_back(&mut self, held: usize) -> Result<(), Quarantine> {
-        let mut unkeyed = self.state.take().and_then(|state| state.unkeyed);
+        self.state = None;
         let rebuild = || self.source.rebuilt_unpruned(&self.source.changes()[..held]);
         let (source, state) = catch_unwind(AssertUnwindSafe(rebuild)).map_err(|_panic| Quarantine::Panic)??;
-
-        // A replay that watches the increments must go on doing so.
-        if let Some(increments) = &mut unkeyed {
-            increments.retain(|increment| state.trees.pool.serial(increment.id).is_some());
-        }
-        *self = Self::with_state(source, DocumentState { unkeyed, ..state });
+        *self = Self::with_state(source, state);
         Ok(())
     }
 }

@@ -23,7 +23,7 @@ use super::retries::Receipt;
 use super::rows::Literal;
 use super::view::{Array, Content, Element, ElementOrigin, Field, Item, Object, Piece, Rival, ViewReader};
 use crate::documents::json::{self, Size, pointer_tokens};
-use crate::documents::{Conflict, Edit, EditRefused};
+use crate::documents::{Conflict, Edit, EditRefused, Horizon};
 
 /// Bounds counters and increments. Exact as a double, and far from 64-bit overflow.
 const COUNTER_MAX: u64 = 1 << 53;
@@ -38,6 +38,10 @@ pub(super) struct Editing<'a> {
     pub(super) written: Size,
     /// False if the client's edit is a no-op.
     pub(super) is_changed: bool,
+    /// The edit treats the writes after this horizon as concurrent, and does not overwrite them.
+    pub(super) horizon: Option<&'a Horizon>,
+    /// Whether that has saved a value.
+    pub(super) has_spared_values: bool,
 }
 
 /// What a difference is computed for.
@@ -51,7 +55,14 @@ enum Body {
 
 impl<'a> Editing<'a> {
     pub(super) fn new(reader: ViewReader<'a>) -> Self {
-        Self { reader, overwritten: Vec::new(), written: Size::default(), is_changed: false }
+        Self {
+            reader,
+            overwritten: Vec::new(),
+            written: Size::default(),
+            is_changed: false,
+            horizon: None,
+            has_spared_values: false,
+        }
     }
 
     /// The caller checks the size of the result. After an error, the view must be discarded.
@@ -217,6 +228,7 @@ impl<'a> Editing<'a> {
         // Rebuild the array in the new order. The old elements that are left over are removed.
         let mut old: Vec<Option<Piece<'a>>> = array.take_elements().into_iter().map(Some).collect();
         for (source, value) in sources.into_iter().zip(values) {
+            let source = if self.replaces_later_element(array, source) { ElementSource::New } else { source };
             let piece = match (source, source.index().and_then(|index| old[index].take())) {
                 (ElementSource::Unchanged(_), Some(piece)) => piece,
                 (_, Some(piece)) => Piece::Open(self.differ_element(array.opened(piece), source, value, level + 1)?),
@@ -228,6 +240,16 @@ impl<'a> Editing<'a> {
         }
         old.into_iter().flatten().for_each(|piece| self.discard(array.opened(piece).item));
         Ok(())
+    }
+
+    /// An element from after the horizon merely stands where the new one goes, and both must stay.
+    fn replaces_later_element(&self, array: &Array<'a>, source: ElementSource) -> bool {
+        let (ElementSource::Replaces(index), Some(horizon)) = (source, self.horizon) else { return false };
+        if index >= array.layout.len() {
+            return false;
+        }
+        let Id { author, counter } = self.reader.state.trees.pool.id(array.layout.slots(index)[0]);
+        !horizon.includes(&author, counter)
     }
 
     fn differ_element(
@@ -337,8 +359,20 @@ impl<'a> Editing<'a> {
     /// Overwriting a value also covers what is inside it.
     fn discard(&mut self, item: Item<'_>) {
         self.is_changed = true;
-        self.overwritten.extend(item.stored);
+        for value in item.stored {
+            if self.holds_later_write(value) {
+                self.has_spared_values = true;
+            } else {
+                self.overwritten.push(value);
+            }
+        }
         self.discard_rivals(item.rivals);
+    }
+
+    fn holds_later_write(&self, value: Serial) -> bool {
+        let Some(horizon) = self.horizon else { return false };
+        let is_earlier = |id: Id| horizon.includes(&id.author, id.counter);
+        self.reader.state.trees.merged().uncovered_at(value, true, &is_earlier).is_some()
     }
 
     fn discard_rivals(&mut self, rivals: Vec<Rival<'_>>) {

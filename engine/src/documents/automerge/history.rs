@@ -315,7 +315,7 @@ impl History {
         self.stamps.len() * CHANGE_BYTES + self.authors.len() * AUTHOR_BYTES
     }
 
-    fn stamp(&self, hash: &ChangeHash) -> Option<&Arc<Stamp>> {
+    pub(super) fn stamp(&self, hash: &ChangeHash) -> Option<&Arc<Stamp>> {
         self.stamps.get(hash)?.as_ref()
     }
 
@@ -336,7 +336,7 @@ impl History {
         changes[..seen].last().map(|(_, progress)| *progress).unwrap_or_default()
     }
 
-    fn applied_prefix(&self, author: &Author) -> AuthorPrefix {
+    pub(super) fn applied_prefix(&self, author: &Author) -> AuthorPrefix {
         let latest = self.authors.get(author).and_then(|authorship| authorship.changes.last());
         latest.map(|(_, progress)| *progress).unwrap_or_default()
     }

@@ -23,6 +23,7 @@ use super::encode::Operations;
 use super::op::{self, Author, Id};
 use super::pool::Serial;
 use super::read::Shown;
+use super::replay::Drafted;
 use super::retries::Receipt;
 use super::state::DocumentState;
 use super::view::{Object, ViewReader};
@@ -37,7 +38,7 @@ use crate::faults::planted;
 use crate::identity::ChangeHash;
 
 /// Stands for the author in a [`Plan`].
-const ANY_AUTHOR: Author = [u8::MAX; ACTOR_BYTES];
+pub(super) const ANY_AUTHOR: Author = [u8::MAX; ACTOR_BYTES];
 /// Reading or comparing this many values takes about a quarter of a millisecond.
 const QUICK_NODES_MAX: usize = 2_000;
 /// Among this many values, choosing between concurrent writes can take some milliseconds, but usually takes far less.
@@ -64,6 +65,8 @@ enum PlannedOperations {
     Creation(Result<Operations, EditRefused>),
     /// The operations of any other edit. They are valid only while the document has these `heads`.
     Operations { heads: Vec<ChangeHash>, style: Style, written: Result<Written, EditRefused> },
+    /// The operations of a replay or a correction, which must be the next change.
+    Drafted(Drafted),
 }
 
 /// An edit with all that its operations depend on.
@@ -101,6 +104,14 @@ impl Style {
 impl Plan {
     pub(crate) const fn key(&self) -> Option<IdempotencyKey> {
         self.key
+    }
+
+    pub(super) const fn from_draft(drafted: Drafted) -> Self {
+        Self { key: None, found: PlannedOperations::Drafted(drafted) }
+    }
+
+    pub(super) const fn as_draft(&self) -> Option<&Drafted> {
+        if let PlannedOperations::Drafted(drafted) = &self.found { Some(drafted) } else { None }
     }
 }
 
@@ -250,6 +261,7 @@ impl AutomergeDocument {
             (root, editing)
         };
         let (mut root, mut editing) = start();
+        editing.horizon = by.horizon;
         editing.apply(&mut root, edit, receipt)?;
 
         // Only a document near a limit needs to be measured.
@@ -267,6 +279,9 @@ impl AutomergeDocument {
             style != Style::MergedOnly && (recreates || may_have_room_for_plain(state, &editing.overwritten));
         let mut written = write::document(state, root, &editing.overwritten, first, updates_plain);
         written.has_effect = (editing.is_changed && written.has_effect) || always_has_effect;
+        if editing.has_spared_values {
+            written.mark_as_late();
+        }
         Ok(written)
     }
 

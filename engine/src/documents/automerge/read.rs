@@ -9,7 +9,7 @@ mod groups;
 use serde_json::{Map, Number, Value};
 use smallvec::smallvec;
 
-pub(super) use self::groups::{are_interchangeable, groups, start};
+pub(super) use self::groups::{are_interchangeable, groups};
 use super::identity::Digest;
 use super::pool::{Serial, Serials};
 use super::rows::Literal;

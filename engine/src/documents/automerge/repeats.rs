@@ -19,8 +19,6 @@
 //! 2. `pop_unchecked` hands each new pair out for one search, which may yield a correction. Most yield none, so a job
 //!    that has applied many changes calls `rule_out_harmless` first.
 //! 3. `handle_removal` queues a pair again if a later removal may have changed the result of that search.
-//!
-//! Replays also ask what each request has done to the document. `undone` and `by_request` answer from the attempts.
 
 mod search;
 
@@ -32,7 +30,6 @@ use super::history::Stamp;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id};
 use super::state::DocumentState;
-use super::tree::TreeRef;
 use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
 use crate::time::Wall;
@@ -41,7 +38,7 @@ use crate::time::Wall;
 type RequestHashes = (KeyHash, EditHash);
 
 /// What a correction records as the hash of its edit.
-const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
+pub(super) const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 
 /// The attempts since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
 /// two concurrent attempts are both here when they meet.
@@ -80,8 +77,10 @@ struct KeyedChange {
     first: Id,
     /// When it was made, by its author's clock.
     wall: Wall,
-    /// Its insertions into arrays that existed.
-    inserted: Vec<Id>,
+    /// The number of its insertions into arrays that existed.
+    insertions: usize,
+    /// It replays one late change, and gives each element the identity that it had there.
+    is_exact_replay: bool,
     /// Whether the server derived the insertions by comparing the client's array with its own, as for a PUT. They may
     /// then be copies of elements that it had not received yet.
     is_difference: bool,
@@ -124,7 +123,7 @@ impl Repeats {
                 continue;
             }
             let attempts = self.attempts.entry((key, edit)).or_default();
-            let concurrent = attempts.iter().filter(|other| !seen(other.first));
+            let concurrent = attempts.iter().filter(|other| !seen(other.first) && attempt.may_double(other));
             concurrent_attempts.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
             attempts.push(Arc::clone(&attempt));
         }
@@ -171,46 +170,6 @@ impl Repeats {
         Some(Repeat { pair: self.pairs.get(index)?.clone() })
     }
 
-    /// The requests that have inserted an element which is now removed, each with its author and sequence number.
-    pub(super) fn undone(&self, tree: TreeRef<'_>) -> impl Iterator<Item = (KeyHash, (Author, u64))> {
-        let is_removed = move |id: &Id| tree.find(*id).is_some_and(|value| !tree.is_live(value));
-        self.attempts.iter().flat_map(move |((key, _), attempts)| {
-            let undone = attempts.iter().filter(move |attempt| attempt.inserted.iter().any(is_removed));
-            undone.map(|attempt| (*key, (attempt.stamp.author, attempt.stamp.progress.seq)))
-        })
-    }
-
-    /// Takes operations, each with an item such as the field that it wrote. Groups the items by the idempotency key of
-    /// the operation's request, and leaves out those without exactly one key.
-    pub(super) fn by_request<T: Ord>(&self, operations: Vec<(Id, T)>) -> BTreeMap<KeyHash, BTreeSet<T>> {
-        if operations.is_empty() {
-            return BTreeMap::new();
-        }
-
-        let mut by_attempt: BTreeMap<Id, BTreeSet<T>> = BTreeMap::new();
-        for (id, item) in operations {
-            if let Some(DatedAttempt { attempt, .. }) = self.attempt_of(id) {
-                by_attempt.entry(attempt.first).or_default().insert(item);
-            }
-        }
-
-        let mut keys: BTreeMap<Id, Vec<KeyHash>> = BTreeMap::new();
-        for ((key, _), attempts) in &self.attempts {
-            for attempt in attempts {
-                keys.entry(attempt.first).or_default().push(*key);
-            }
-        }
-
-        // A replay carries several keys, and does not say which of them has written what.
-        let mut by_key = BTreeMap::new();
-        for (first, items) in by_attempt {
-            if let Some([only_key]) = keys.get(&first).map(Vec::as_slice) {
-                by_key.insert(*only_key, items);
-            }
-        }
-        by_key
-    }
-
     fn attempt_of(&self, operation: Id) -> Option<&DatedAttempt> {
         let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
         found.attempt.wrote(operation).then_some(found)
@@ -221,7 +180,7 @@ impl Repeats {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
         Some(Precedence {
             copied_at: attempt.is_difference.then_some(*earliest),
-            insertions: attempt.inserted.len(),
+            insertions: attempt.insertions,
             tie_break: Reverse(attempt.first),
         })
     }
@@ -252,11 +211,16 @@ impl KeyedChange {
     fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
-        let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
+        let is_exact_replay = note.replays.is_some() && note.receipt.is_some();
 
         let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)));
         let is_difference = note.replays.is_none() && !has_explicit_insertion;
-        Self { stamp: Arc::clone(stamp), first, wall, inserted, is_difference }
+        Self { stamp: Arc::clone(stamp), first, wall, insertions: insertions.count(), is_exact_replay, is_difference }
+    }
+
+    /// The elements of two exact replays unite, so only other attempts can insert one twice.
+    const fn may_double(&self, other: &Self) -> bool {
+        !self.is_exact_replay || !other.is_exact_replay
     }
 
     fn wrote(&self, id: Id) -> bool {

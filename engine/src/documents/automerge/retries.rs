@@ -8,7 +8,7 @@
 //! - Of two concurrent increments, the one with the greater id is a *repeat*. It adds nothing if both went to one
 //!   counter. For example, A and B each add 5 to 10 under one key, and the merged value is 15.
 //!
-//! Replays of late edits use receipts too. If a late increment had no key, the replay gives it one. Such an attempt is
+//! Replays of late edits use receipts too. If a late change had no key, the replay gives it one. Such an attempt is
 //! *unkeyed*.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::Id;
-use crate::documents::lineage::{EditHash, KeyHash, UNKEYED_INCREMENT, partly_replayed};
+use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash, partly_replayed};
 use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 
 /// Hashes of a request's key and of its edit.
@@ -79,6 +79,10 @@ impl Receipt {
         }
     }
 
+    pub(super) const fn from_hashes(key: KeyHash, edit: EditHash) -> Self {
+        Self { key, edit }
+    }
+
     pub(super) const fn hashes(self) -> (KeyHash, EditHash) {
         (self.key, self.edit)
     }
@@ -91,7 +95,7 @@ impl Receipt {
 
 impl Attempt {
     fn is_unkeyed(&self) -> bool {
-        self.edit == UNKEYED_INCREMENT
+        self.edit == DERIVED_KEY
     }
 }
 
@@ -111,16 +115,15 @@ impl Receipts {
         }
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
-        self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.first()?.edit)))
+    /// How many changes have carried out a request.
+    pub(super) fn attempts_of(&self, receipt: &Receipt) -> usize {
+        self.attempts.get(&receipt.key).into_iter().flatten().filter(|attempt| attempt.edit == receipt.edit).count()
     }
 
-    /// For each key, the increment of its first attempt that has a known one.
-    pub(super) fn increments(&self) -> impl Iterator<Item = (KeyHash, Increment)> {
-        self.attempts.iter().filter_map(|(key, attempts)| {
-            let increment = attempts.iter().find_map(|attempt| attempt.increment)?;
-            Some((*key, increment))
-        })
+    pub(super) fn keys_with_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &KeyHash> {
+        let mut first = KeyHash::default();
+        first[..prefix.len()].copy_from_slice(prefix);
+        self.attempts.range(first..).map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
     }
 
     /// Whether a change has recorded the key, for whichever edit.

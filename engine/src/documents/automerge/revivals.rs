@@ -72,5 +72,5 @@ pub(super) fn repetition(
     if !may_correct(&header.actor) || editor.as_ref().is_some_and(Editor::is_expiry) {
         return None;
     }
-    Some(Correction { edit: Edit::Delete, key: None, editor, wall: header.wall })
+    Some(Correction { edit: Edit::Delete, plan: None, key: None, editor, wall: header.wall })
 }

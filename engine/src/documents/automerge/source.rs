@@ -206,12 +206,17 @@ impl Source {
         self.threshold = PruningThreshold { ops: 0, ops_per_value: 0 };
     }
 
+    #[cfg(feature = "self-checks")]
+    pub(super) const fn stop_pruning(&mut self) {
+        self.threshold.ops = u32::MAX;
+    }
+
     pub(super) fn is_pruning_due(&self, state: &DocumentState) -> bool {
         let PruningThreshold { ops, ops_per_value } = self.threshold;
         let ops_max = ops as usize + ops_per_value as usize * state.size_max().nodes;
 
-        // A replay, and the search for what a retry has revived, look at overwritten values.
-        let needs_history = state.unkeyed.is_some() || state.repeats.has_unchecked();
+        // The searches for what a retry or a second replay has revived look at overwritten values.
+        let needs_history = state.doubles.is_unchecked() || state.repeats.has_unchecked();
         state.trees.pool.next().index() > ops_max.max(self.next_pruning_ops) && !needs_history
     }
 

@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
+use super::doubles::Doubles;
 use super::history::{AuthorPrefix, History, Life, Stamp, all_lives, lives_left};
 use super::note::{self, Note};
 use super::op::{Author, Id, author};
@@ -28,7 +30,7 @@ use super::steps::{Step, Steps};
 use super::tree::{Flag, Seen};
 use super::trees::{MergeOutcome, Trees};
 use super::view::{Object, ViewReader};
-use crate::documents::json::Size;
+use crate::documents::json::{Size, pointer_tokens};
 use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
 
@@ -53,9 +55,9 @@ pub(super) struct DocumentState {
     pub(super) revivals: Revivals,
     /// How far the late changes of each author were replayed.
     pub(super) replayed: BTreeMap<Author, Replayed>,
-    /// The increments without an idempotency key, if a replay has asked to collect them. They are never stored.
+    /// The concurrent replays of one late change.
     #[serde(skip)]
-    pub(super) unkeyed: Option<Vec<Increment>>,
+    pub(super) doubles: Doubles,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -129,7 +131,7 @@ impl DocumentState {
             repeats: Repeats::default(),
             revivals: Revivals::default(),
             replayed: BTreeMap::new(),
-            unkeyed: None,
+            doubles: Doubles::default(),
             may_lack_notes: false,
         }
     }
@@ -146,6 +148,24 @@ impl DocumentState {
     /// The document as reads show it.
     pub(super) fn shown(&self) -> Shown<'_> {
         Shown::new(self.trees.merged(), &self.roots.shown)
+    }
+
+    pub(super) fn value_at(&self, pointer: &str) -> Option<Value> {
+        let tokens = pointer_tokens(pointer)?;
+        tokens.iter().try_fold(self.shown(), |parent, token| parent.child(token)).map(|found| found.value())
+    }
+
+    /// Whether the document was created, and is not deleted.
+    pub(super) fn exists(&self) -> bool {
+        !self.roots.lives.is_empty() && self.history.head_stamps().iter().any(|head| !head.is_delete)
+    }
+
+    /// How far the document has merged or replayed an author's changes.
+    pub(super) fn progress(&self, author: &Author) -> Replayed {
+        let merged = self.history.applied_prefix(author).seq;
+        let mut progress = self.replayed.get(author).copied().unwrap_or_default();
+        progress.merge(Replayed { fields: merged, increments: merged, conflicts: 0 });
+        progress
     }
 
     /// The size of the document if it is not contested, and otherwise an upper bound.
@@ -194,6 +214,7 @@ impl DocumentState {
             self.forget_drift();
         }
         self.track_corrections(&change);
+        self.track_doubles(&change);
         self.remember_request(&change);
 
         if is_valid { Ok(rules) } else { Err(Invalid::Operations(rules)) }
@@ -233,6 +254,11 @@ impl DocumentState {
             return false;
         }
 
+        // A replay leaves that to a later change.
+        if change.note.is_some_and(|note| note.replays.is_some()) {
+            return false;
+        }
+
         // A writer that leaves the plain tree alone has no operations, or ends by clearing the scratch field.
         let updates_plain = change.steps.last().is_some_and(|last| !last.is_in_scratch_field());
 
@@ -240,7 +266,8 @@ impl DocumentState {
         updates_plain && !self.may_lack_notes
     }
 
-    fn forget_drift(&mut self) {
+    /// Call once the plain tree reads like the merged one.
+    pub(super) fn forget_drift(&mut self) {
         self.may_drift_anywhere = false;
         self.trees.merged.forget_touched();
         self.trees.plain.forget_touched();
@@ -295,10 +322,21 @@ impl DocumentState {
         revivals.handle_change(stamp, is_by_engine);
     }
 
+    fn track_doubles(&mut self, change: &AppliedChange<'_>) {
+        let AppliedChange { stamp, first, note, .. } = *change;
+        if let Some(Note { receipt: Some(receipt), replays: Some(_), .. }) = note {
+            let (key, _) = receipt.hashes();
+            self.doubles.handle_replay(key, first, stamp.progress.last_op, &|id| self.history.sees(&stamp.clock, id));
+        }
+        if !stamp.clock.has_no_exceptions() {
+            self.doubles.handle_concurrent_change();
+        }
+    }
+
     /// Remembers the late edits that the change replays and the request that it carries out, so that each counts once.
     fn remember_request(&mut self, change: &AppliedChange<'_>) {
         let AppliedChange { stamp, note, increment, .. } = *change;
-        let Self { history, trees, receipts, replayed, unkeyed, .. } = self;
+        let Self { history, trees, receipts, replayed, .. } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
 
         if let Some(record) = note.and_then(|note| note.replays.as_ref()) {
@@ -311,8 +349,6 @@ impl DocumentState {
             for (repeated, original_counter) in receipts.record(receipt, increment, &seen) {
                 trees.merged.repeat(&trees.pool, repeated, original_counter);
             }
-        } else if let Some(unkeyed) = unkeyed {
-            unkeyed.extend(increment);
         }
     }
 
@@ -322,7 +358,7 @@ impl DocumentState {
         const EMPTY_BYTES: usize = 3_000;
         const REPLAYED_BYTES: usize = 120;
 
-        let requests = self.receipts.weight() + self.repeats.weight() + self.revivals.weight();
+        let requests = self.receipts.weight() + self.repeats.weight() + self.revivals.weight() + self.doubles.weight();
         EMPTY_BYTES + self.history.weight() + self.trees.weight() + requests + self.replayed.len() * REPLAYED_BYTES
     }
 }

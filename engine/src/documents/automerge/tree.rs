@@ -59,7 +59,7 @@ use self::entry::{Label, Links, TreeEntry};
 pub(super) use self::layout::Layout;
 use self::layout::Moves;
 use self::overwrites::Overwrites;
-pub(super) use self::overwrites::{IncrementTally, Overwrite, Seen, Writer};
+pub(super) use self::overwrites::{IncrementTally, Journal, Overwrite, Seen, Writer};
 pub(super) use self::sequence::{LivePositions, SlotIter};
 use self::sequence::{Members, Point, Sequence};
 use super::op::{Id, OpKey, Target};

@@ -26,11 +26,9 @@ mod drift;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
-
 use self::drift::Drift;
 use super::note::OpRole;
-use super::op::{Atom, Id, OpAction, OpKey, Target};
+use super::op::{Atom, Id, OpAction, Target};
 use super::pool::{Serial, Serials};
 use super::rows::Literal;
 use super::state::DocumentState;
@@ -38,7 +36,6 @@ use super::tree::TreeRef;
 use super::trees::Copies;
 use super::view::{Content, Item, Object};
 use super::written::Written;
-use crate::documents::json;
 
 /// Writes the operations, from the id `first` on. Without `updates_plain`, all values go into the scratch field.
 pub(super) fn document(
@@ -262,33 +259,12 @@ impl ViewWriter<'_> {
     /// `container` is the item's id in the merged tree.
     fn write_contents(&mut self, mut item: Item<'_>, container: Id, hosts: &Hosts, is_suspect: bool) {
         if let Content::New(value) = &item.content {
-            return self.fill(container, value);
+            return self.written.fill(container, value);
         }
         match item.open() {
             Content::Object(object) => self.write_object(object, container, hosts, is_suspect),
             Content::Array(array) => array::write(self, array, container, hosts, is_suspect),
             Content::Stored | Content::New(_) | Content::NewCounter(_) | Content::Incremented { .. } => {}
-        }
-    }
-
-    /// Writes the contents of a new value depth first. They are the same in both trees.
-    fn fill(&mut self, container: Id, value: &Value) {
-        let mut write = |key: OpKey, value: &Value| {
-            let id = self.written.next();
-            self.written.push(Target { container, key }, OpAction::Set(Literal::from_json(value).atom()), Vec::new());
-            self.fill(id, value);
-            id
-        };
-
-        if let Value::Object(fields) = value {
-            for (name, field) in json::sorted(fields) {
-                write(OpKey::Field(name.into()), field);
-            }
-        } else if let Value::Array(elements) = value {
-            let mut previous = None;
-            for element in elements {
-                previous = Some(write(OpKey::After(previous), element));
-            }
         }
     }
 

@@ -15,12 +15,16 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
+
 use super::encode::Operations;
 use super::identity::Digest;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id, Op, OpAction, OpKey, Target};
 use super::retries::Receipt;
+use super::rows::Literal;
 use super::view::ElementOrigin;
+use crate::documents::json;
 use crate::documents::lineage::ReplayRecord;
 
 /// With more operations than this, their order matters for the size of the change.
@@ -68,6 +72,32 @@ impl Written {
     pub(super) fn push_scratch(&mut self, action: OpAction) {
         self.scratch.push(self.next());
         self.push(Target::scratch(), action, Vec::new());
+    }
+
+    /// Writes the contents of a new value depth first. They are the same in both trees.
+    pub(super) fn fill(&mut self, container: Id, value: &Value) {
+        let mut write = |key: OpKey, value: &Value| {
+            let id = self.next();
+            self.push(Target { container, key }, OpAction::Set(Literal::from_json(value).atom()), Vec::new());
+            self.fill(id, value);
+            id
+        };
+
+        if let Value::Object(fields) = value {
+            for (name, field) in json::sorted(fields) {
+                write(OpKey::Field(name.into()), field);
+            }
+        } else if let Value::Array(elements) = value {
+            let mut previous = None;
+            for element in elements {
+                previous = Some(write(OpKey::After(previous), element));
+            }
+        }
+    }
+
+    /// Says that the change leaves values which it has seen, as a replay does. Replicas then look for conflicts.
+    pub(super) fn mark_as_late(&mut self) {
+        self.note.replays = Some(ReplayRecord::default());
     }
 
     /// Gives one of this change's operations a role in the note.
@@ -152,7 +182,7 @@ impl Written {
     ) -> Vec<Op> {
         let id = self.next();
         let Self { mut ops, note, scratch, .. } = self;
-        ops.extend(Note { recreates, receipt, replays: replays.cloned(), ..note }.ops(id, scratch));
+        ops.extend(Note { recreates, receipt, replays: replays.cloned().or(note.replays), ..note }.ops(id, scratch));
         ops
     }
 

@@ -137,6 +137,7 @@ impl Kept {
             hash: self.hash,
             seq: self.seq,
             last_op: self.last_op,
+            wall: super::UNKNOWN_TIME,
             deps_start: 0,
             deps_len: 0,
             author,

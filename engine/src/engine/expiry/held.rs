@@ -13,6 +13,8 @@ use crate::time::{Instant, take_due};
 
 /// The longest time that an edit waits. Without a limit, a stalled expiry would block writes.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(2);
+/// On a leaf, its last edit must first reach the cluster, and the delete must come back.
+pub(super) const LEAF_HOLD_MAX: Duration = Duration::from_secs(5);
 const EDITS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,9 +30,9 @@ impl HeldEdits {
         self.edits.len() < EDITS_MAX
     }
 
-    pub(super) fn push(&mut self, edit: QueuedEdit, now: Instant) {
+    pub(super) fn push(&mut self, edit: QueuedEdit, hold: Duration, now: Instant) {
         assert!(self.has_room(), "an edit without room is applied at once");
-        self.edits.push((now + HOLD_MAX, edit));
+        self.edits.push((now + hold, edit));
         self.poll_at.get_or_insert(now + POLL_INTERVAL);
     }
 
@@ -38,7 +40,7 @@ impl HeldEdits {
         self.poll_at
     }
 
-    /// Applies each held edit once its document has been deleted or renewed, or once it has waited for [`HOLD_MAX`].
+    /// Applies each held edit once its document has been deleted or renewed, or once its hold has ended.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if !take_due(&mut self.poll_at, now) {
             return;

@@ -19,7 +19,7 @@ use serde_json::Value;
 pub use self::check::Rejection;
 use super::Unsent;
 use crate::api::Etag;
-use crate::documents::{Actor, Document, DocumentId, Log};
+use crate::documents::{Actor, Document, DocumentId, Horizon, Log};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::store::base::Rank;
@@ -41,6 +41,9 @@ pub struct StoredDocument {
     pub(super) key: DocKey,
     pub(super) record: Option<DocumentRecord>,
     pub(super) may_have_snapshot: bool,
+    /// The log lacks changes, so the engine serves no reads of it.
+    #[doc(hidden)]
+    pub is_damaged: bool,
 }
 
 /// What a replica holds of a document.
@@ -118,6 +121,13 @@ impl StoredDocument {
         let lineage = catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()?;
         // A creation is named by its top-level map, and only the original map has the operation counter 0.
         Some(lineage.creations.iter().any(|creation| creation.counter != 0))
+    }
+
+    /// The writes of the stored log. `None` if it cannot be read.
+    #[doc(hidden)]
+    pub fn horizon<D: Document>(&self, scan: Scan<'_>) -> Option<Horizon> {
+        let mut document = self.content::<D>(scan)?;
+        catch_unwind(AssertUnwindSafe(|| document.lineage().horizon)).ok()
     }
 
     /// The value of the stored log, even if the engine hides the document as damaged. `None` if it cannot be read.

@@ -220,6 +220,9 @@ fn next_record(
     planted!(store.faults(), DeletedByArrival, let deleted = change.header.kind == ChangeKind::Delete);
     planted!(store.faults(), RevivedKept if before.is_some_and(|record| record.revived), let revived = true);
 
+    let modified = log.modified(before.map(DocumentRecord::modified).unwrap_or_default());
+    planted!(store.faults(), ModifiedByArrival, let modified = change.header.wall);
+
     let heads_before = before.map_or(0, |record| record.heads.len());
     sometimes!("heads split", heads.len() > heads_before.max(1));
     sometimes!("heads joined", heads.len() < heads_before);
@@ -235,7 +238,7 @@ fn next_record(
         deleted,
         revived,
         sequence: store.next_sequence(),
-        modified: change.header.wall.0,
+        modified: modified.0,
         changes,
         verified,
         quarantined: before.map_or(0, |record| record.quarantined) + newly_quarantined,

@@ -18,7 +18,9 @@ use super::renewal::Renewal;
 use crate::api::{EditError, Edited, Etag, EtagMatch, Precondition};
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
-use crate::documents::{Authored, ChangeHeader, Document, Edit, EditRefused, Editor, IdempotencyKey, Plan, Signature};
+use crate::documents::{
+    Authored, ChangeHeader, Document, Edit, EditRefused, Editor, Horizon, IdempotencyKey, Plan, Signature,
+};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::replication::store::Store;
@@ -42,6 +44,8 @@ pub(crate) struct Attribution<'a> {
     pub(crate) renewal: Renewal,
     /// The operations, if a job has computed them in advance.
     pub(crate) plan: Option<&'a Plan>,
+    /// The edit overwrites no later writes.
+    pub(crate) horizon: Option<&'a Horizon>,
 }
 
 /// The changes of a local edit.

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::document::OpenDocument;
 use super::queue::{QueuedEdit, Waiter};
 use crate::api::{EditId, EditRequest, ReadId, ReadOptions, ValueForm};
-use crate::documents::{Actor, Conflict, Document, Editor, IdempotencyKey, Plan, Signature};
+use crate::documents::{Actor, Conflict, Document, Editor, Horizon, IdempotencyKey, Plan, Signature};
 use crate::faults::Faults;
 use crate::replication::store::Store;
 use crate::time::Wall;
@@ -37,6 +37,7 @@ enum Requested {
         request: Arc<EditRequest>,
         editor: Option<Editor>,
         key: Option<IdempotencyKey>,
+        horizon: Option<Arc<Horizon>>,
         deleted: bool,
         faults: Faults,
     },
@@ -74,6 +75,7 @@ impl Preparation {
                 request: Arc::clone(request),
                 editor: store.author().editor_of(open.id(), options.editor.as_ref()).cloned(),
                 key: options.key,
+                horizon: options.horizon.clone(),
                 deleted,
                 faults: store.faults_of_edits(open.id()),
             },
@@ -108,10 +110,16 @@ impl Preparation {
         }
 
         Some(match self.request {
-            Requested::Edit { id, request, editor, key, deleted, faults } => {
+            Requested::Edit { id, request, editor, key, horizon, deleted, faults } => {
                 // A plan depends on neither the actor nor the time.
                 let placeholder = Actor(Bytes::new());
-                let by = Signature { editor: editor.as_ref(), key, faults, ..Signature::new(&placeholder, Wall(0)) };
+                let by = Signature {
+                    editor: editor.as_ref(),
+                    key,
+                    horizon: horizon.as_deref(),
+                    faults,
+                    ..Signature::new(&placeholder, Wall(0))
+                };
                 let plan = catch_unwind(AssertUnwindSafe(|| document.plan(by, &request.edit, deleted)));
                 Prepared::Edit(id, plan.ok().flatten().map(Box::new))
             }

@@ -16,6 +16,8 @@
 //! number of a document's latest update on this node.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +29,7 @@ use crate::replication::store::base::Base;
 use crate::replication::store::batch::Origin;
 use crate::replication::store::outbox::Ticket;
 use crate::replication::store::records::Snapshot;
+use crate::storage::Write;
 use crate::time::Wall;
 
 /// A request that needs the content.
@@ -108,6 +111,8 @@ pub(crate) enum Task {
     Recompute,
     /// Removes the document without a tombstone, if it still has this etag.
     Forget { ticket: Ticket, etag: Option<Etag> },
+    /// Like [`Task::Forget`] for any etag, and lists the unsent edits.
+    Discard { ticket: Ticket },
     /// Runs on a leaf where `creator` has created a deleted document again, while the cluster has purged it. Drops the
     /// old history, and replays that creation.
     Recreate { ticket: Ticket, creator: Actor },
@@ -120,9 +125,10 @@ impl Task {
     pub(crate) const fn ticket(&self) -> Option<Ticket> {
         match self {
             Self::Rebuild(cause) => cause.ticket(),
-            Self::Forget { ticket, .. } | Self::Recreate { ticket, .. } | Self::PurgeCreator { ticket, .. } => {
-                Some(*ticket)
-            }
+            Self::Forget { ticket, .. }
+            | Self::Discard { ticket }
+            | Self::Recreate { ticket, .. }
+            | Self::PurgeCreator { ticket, .. } => Some(*ticket),
             Self::Check
             | Self::Purge { .. }
             | Self::StartTrim { .. }
@@ -148,13 +154,26 @@ pub(crate) enum Cause {
     Purged(BTreeSet<Actor>, Option<Ticket>),
     /// Rows are damaged or missing. Without peers, the snapshot may replace damaged changes.
     Damage(Option<Box<Snapshot>>),
+    /// A leaf gives the document up.
+    Discard(Box<dyn EditLister>, Ticket),
+}
+
+/// Turns the rows of a log into the rows that list its unsent edits.
+pub(crate) trait EditLister: Debug + Send + Sync + RefUnwindSafe + UnwindSafe {
+    fn list(&self, rows: &[(Bytes, Bytes)]) -> Vec<Write>;
 }
 
 impl Cause {
     pub(crate) const fn ticket(&self) -> Option<Ticket> {
         match self {
             Self::Base(_, ticket) | Self::Purged(_, ticket) => *ticket,
+            Self::Discard(_, ticket) => Some(*ticket),
             Self::Damage(_) => None,
         }
+    }
+
+    /// Whether this node stops holding the document that the old log had.
+    pub(crate) const fn ends_document(&self) -> bool {
+        matches!(self, Self::Purged(..) | Self::Discard(..))
     }
 }

@@ -114,7 +114,7 @@ impl<D: Document> Documents<D> {
         if open.is_live() { open.named_content() } else { None }
     }
 
-    /// What a replay must know about the operations behind the value. `None` if the content is unusable.
+    /// Which changes the document has merged or replayed. `None` if the content is unusable.
     pub(crate) fn lineage(&mut self, key: &DocKey) -> Option<Lineage> {
         let document = self.content(key)?;
         catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()

@@ -1,4 +1,4 @@
-//! Remembers which late changes of a document were [replayed](crate::replication::recovery::replay).
+//! Remembers which late changes of a document were [replayed](crate::documents::replay).
 //!
 //! A replay writes a late edit again as a new change, so the original never enters the log. Two callers still need to
 //! know of it: a causal token that waits for the original, and a purge, which must also cover the original's actor.
@@ -57,11 +57,6 @@ impl<D: Document> Documents<D> {
             let changes = record.changes as usize;
             self.want_replays(key, changes);
         }
-    }
-
-    /// The last replayed sequence number of each actor. The list is empty if the content is not in memory.
-    pub(crate) fn replayed_in_content(&mut self, key: &DocKey) -> Vec<(Actor, u64)> {
-        self.content(key).map(|document| document.replayed()).unwrap_or_default()
     }
 
     /// The replayed actors that have no change in the log. The list is empty unless the document is deleted.

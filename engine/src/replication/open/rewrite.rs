@@ -24,6 +24,23 @@ use crate::replication::store::Store;
 use crate::replication::store::base::Base;
 use crate::replication::store::batch::{Completion, RecordRemoval};
 use crate::replication::store::records::{DocKey, DocumentRecord, Image};
+use crate::storage::Write;
+
+/// Why a log may be removed. No other way removes changes that are not stable.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Clearance {
+    /// The new log has all its writes.
+    Covered,
+    /// These rows keep it verbatim, beside an unplaced edit.
+    Kept(Vec<Write>),
+    /// A delete has seen what the new log lacks, and the cluster has purged the document.
+    Purged,
+    /// It is damaged. The new log and the damage report have what can still be read.
+    Salvaged,
+    /// A leaf may no longer hold the document. These rows list its unsent edits.
+    Discarded(Vec<Write>),
+}
 
 impl<D: Document> Documents<D> {
     /// Whether no write, load or job of the document is in flight, so that a task may start.
@@ -42,6 +59,7 @@ impl<D: Document> Documents<D> {
             | Task::Rebuild(_)
             | Task::RewriteRecord
             | Task::Recompute
+            | Task::Discard { .. }
             | Task::Forget { .. } => true,
         })
     }
@@ -65,7 +83,12 @@ impl<D: Document> Documents<D> {
     }
 
     /// Removes the document's changes, snapshots and image. The caller must then stage or remove the record.
-    pub(crate) fn clear(&mut self, store: &mut Store, key: DocKey) {
+    pub(crate) fn clear(&mut self, store: &mut Store, key: DocKey, clearance: Clearance) {
+        // The copy and the removal share a batch.
+        if let Clearance::Kept(rows) | Clearance::Discarded(rows) = clearance {
+            store.extend(rows);
+        }
+
         let record = store.index().record(&key);
         if let Some(record) = &record {
             store.remove_rows(&key, record.base.rows().start..record.changes);

@@ -306,7 +306,7 @@ impl Healing {
         let Some(mut damage) = self.damaged.get(&key).cloned() else { return };
         let record = cx.store.index().record(&key);
         damage.heads.extend(record.iter().flat_map(|record| &record.heads));
-        damage.heads.extend(new.left_out.last().map(|(_, header)| header.hash));
+        damage.heads.extend(new.excluded.last().map(|(_, header)| header.hash));
         damage.heads.retain(|head| !new.log.contains(head));
         if let Some(record) = &record {
             if new.log.start() > record.base.changes as usize {
@@ -319,7 +319,7 @@ impl Healing {
             }
         }
         let mut bytes = 0;
-        let detached = new.left_out.iter().map(|(chunk, _)| chunk).chain(&damage.detached).rev().take_while(|chunk| {
+        let detached = new.excluded.iter().map(|(chunk, _)| chunk).chain(&damage.detached).rev().take_while(|chunk| {
             bytes += chunk.len();
             bytes <= DETACHED_BYTES_MAX
         });

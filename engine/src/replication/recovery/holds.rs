@@ -5,7 +5,7 @@
 //!
 //! The replay normally follows a full sync. That can take long, or never end in a partition. So after [`WAIT_MAX`] a
 //! request makes the server replay on what it holds. The result merges with the rest like any concurrent write.
-//! Once a replay has begun, requests wait until its last [slice](super::replay).
+//! Once a replay has begun, requests wait until its last [slice](crate::documents::replay).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::replication::open::queue::Waiter;
 use crate::replication::store::records::DocKey;
 use crate::time::Instant;
 
-/// From the moment at which the late changes are dropped. The rest of the document arrives well within it.
+/// It counts from the rebuild. The rest of the document usually arrives well within it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The documents with pending unplaced edits of this server.
@@ -32,7 +32,7 @@ pub(super) struct Holds {
 struct Hold {
     until: Instant,
     entries: BTreeSet<u64>,
-    /// One of the `entries`, if a slice of its replay awaits storage.
+    /// One of the `entries`, if its replay waits for its kept log, or for a slice to be stored.
     paused: Option<u64>,
 }
 
@@ -58,9 +58,18 @@ impl Holds {
         }
     }
 
-    pub(super) fn set_paused(&mut self, document: &DocumentId, entry: Option<u64>) {
+    /// Holds everything that waits for the document, other replays included, until [`Holds::resume`].
+    pub(super) fn pause(&mut self, document: &DocumentId, entry: u64) {
+        self.add(document, entry, Instant::ZERO);
         if let Some(hold) = self.documents.get_mut(document) {
-            hold.paused = entry;
+            hold.until = Instant::ZERO;
+            hold.paused = Some(entry);
+        }
+    }
+
+    pub(super) fn resume(&mut self, document: &DocumentId) {
+        if let Some(hold) = self.documents.get_mut(document) {
+            hold.paused = None;
         }
     }
 
@@ -74,7 +83,9 @@ impl Holds {
 
     /// A document whose hold has ended while requests wait for it.
     pub(super) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
-        self.poll_timeout().filter(|until| *until <= now)?;
+        if self.poll_timeout()? > now {
+            return None;
+        }
         self.awaited.pop_first().map(|(_, key)| key)
     }
 
@@ -88,8 +99,11 @@ impl Holds {
     ) -> bool {
         planted!(cx.store.faults(), ReplayUnawaited, return false);
         let Some(open) = cx.open.get(&key) else { return false };
-        let may_replay = |_: &&Hold| !cx.store.is_failed() && !cx.store.index().is_hidden(&key);
-        let Some(hold) = self.documents.get(open.id()).filter(may_replay) else { return false };
+        let Some(hold) = self.documents.get(open.id()) else { return false };
+        if cx.store.is_failed() || cx.store.index().is_hidden(&key) {
+            return false;
+        }
+
         match open.first_waiter() {
             Some(_) if hold.paused.is_some() => return true,
             // A full disk refuses the replay, and must not refuse reads.
@@ -105,6 +119,7 @@ impl Holds {
             )
             | None => return false,
         }
+
         if now < hold.until {
             self.awaited.insert((hold.until, key));
             return true;

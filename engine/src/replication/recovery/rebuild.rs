@@ -1,42 +1,36 @@
 //! Replaces a document's log with the part of it that the cluster can still accept.
 //!
-//! | cause | the new log has | the other changes |
+//! | Cause | The new log has | The other changes |
 //! |---|---|---|
 //! | a peer's base | that base, and the changes that follow it | become [unplaced](super::unplaced) edits |
 //! | purged actors | the changes that do not depend on them | become unplaced edits |
 //! | damage | the changes whose ancestors are intact | are admitted again once peers have filled the [gap](super::damage) |
+//! | a leaf's discard | nothing | become a refused change, as far as they are the leaf's own |
 //!
-//! One batch holds the new log and what was left out, so a crash loses neither.
+//! The document is blocked while a job builds the new log. One batch then holds that log and what was left out, so a
+//! crash loses neither.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use serde_json::Value;
 
 use super::RecoveryContext;
-use super::dropped::dots_of;
-use super::replay::{EditRun, LateChanges, WHOLE, may_hide_edits, rank_as_shown, show_losers};
-use super::unplaced::{Authors, Edits};
-use crate::api::{Etag, LoadId};
-use crate::causal::Dot;
-use crate::documents::{
-    Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId, Judgement, Lifetime, Log, judge,
-};
+use super::left_out::{LeftOut, LogComparison};
+use crate::api::LoadId;
+use crate::documents::{Actor, ChangeHeader, Conflict, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
-use crate::replication::retention::actors::number_of;
 use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::countdowns::{Countdown, Countdowns};
-use crate::replication::store::index::etag;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
-use crate::replication::store::stored::{Chunks, StoredLog, content_at, extend_log, log_at};
+use crate::replication::store::stored::{StoredLog, content_at, extend_log, log_at};
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
 
+/// The job that builds the new log.
 #[derive(Debug)]
 pub(crate) struct Rebuild {
     key: DocKey,
@@ -47,29 +41,22 @@ pub(crate) struct Rebuild {
     cause: Cause,
     /// The start of any countdown that the record does not know.
     uptime_ms: u64,
-    faults: Faults,
 }
 
 #[derive(Debug)]
 pub(crate) struct Rebuilt {
     pub(super) log: Log,
     base: Rank,
+    /// They remove the old rows, and add the new ones.
     pub(super) writes: Vec<Write>,
     modified: Wall,
     countdowns: Option<Box<Countdowns>>,
-    pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
-    /// With the fields to list whatever the replay finds, such as those in which this node had lost a conflict.
-    pub(super) edits: Option<(Edits, Vec<String>)>,
-    /// The conflicting late writes of other authors that `edits` does not show, by author.
-    pub(super) losers: Vec<Edits>,
-    /// Whole versions with the losing values of this node's dropped base, by author.
-    pub(super) trimmed_losers: Vec<Edits>,
-    /// This node's actors that have lost changes or the record of their replay, other than by damage.
-    pub(super) late_actors: Vec<u128>,
-    /// The actors that only the record of a replay has named, and that the new log no longer records.
-    pub(super) lost_replays: Vec<Actor>,
-    /// The heads of the old log, if it has lost one other than by damage.
-    pub(super) old_state: Option<(Etag, Vec<Dot>)>,
+    /// The old changes that the new log lacks.
+    pub(super) excluded: Vec<(Bytes, ChangeHeader)>,
+    /// What they mean, after a trim or a purge.
+    pub(super) left_out: LeftOut,
+    /// The rows of the refused change, after a discard.
+    pub(super) refused: Vec<Write>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,21 +69,30 @@ pub(crate) enum NotRebuilt {
 
 impl Rebuild {
     pub(crate) fn run<D: Document>(self) -> (Cause, Result<Rebuilt, NotRebuilt>) {
-        let root = D::genesis_hash(&self.genesis);
-        let work = || match &self.cause {
-            Cause::Damage(snapshot) => Ok(self.salvage::<D>(&root, snapshot.as_deref())),
-            Cause::Purged(actors, _) => self.rebase::<D>(&root, None, actors).ok_or(NotRebuilt::Damaged),
-            Cause::Base(base, _) => {
-                let mut document =
-                    content_at::<D>(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?;
-                document.value();
-                self.rebase(&root, Some((base, document)), &BTreeSet::new()).ok_or(NotRebuilt::Damaged)
-            }
-        };
-        let rebuilt = catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(NotRebuilt::Unusable));
+        let rebuilt = catch_unwind(AssertUnwindSafe(|| self.build::<D>())).unwrap_or(Err(NotRebuilt::Unusable));
         (self.cause, rebuilt)
     }
 
+    fn build<D: Document>(&self) -> Result<Rebuilt, NotRebuilt> {
+        let root = &D::genesis_hash(&self.genesis);
+        let nobody = &BTreeSet::new();
+        match &self.cause {
+            Cause::Damage(snapshot) => Ok(self.salvage::<D>(root, snapshot.as_deref())),
+            Cause::Purged(actors, _) => self.rebase::<D>(root, None, &[], actors).ok_or(NotRebuilt::Damaged),
+            Cause::Base(base, _) => {
+                // A base that cannot be read must not replace anything.
+                let mut document: D =
+                    content_at(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?;
+                document.value();
+                self.rebase::<D>(root, Some(base), &document.conflicts(), nobody).ok_or(NotRebuilt::Damaged)
+            }
+            Cause::Discard(listing, _) => {
+                Ok(Rebuilt { refused: listing.list(&self.rows), ..self.admit::<D>(root, None, &[], &[], nobody) })
+            }
+        }
+    }
+
+    /// Keeps the intact changes. If a snapshot bridges the damaged ones and so saves more, it becomes the base.
     fn salvage<D: Document>(&self, root: &ChangeHash, snapshot: Option<&Snapshot>) -> Rebuilt {
         let (base, rows) = Base::split(&self.rows, root);
         let read = |(key, value): &(Bytes, Bytes)| {
@@ -105,183 +101,49 @@ impl Rebuild {
         };
         let (changes, headers): (Vec<_>, Vec<_>) = rows.iter().filter_map(read).unzip();
         let intact = self.admit::<D>(root, base.as_ref(), &changes, &headers, &BTreeSet::new());
-        let from_snapshot = |snapshot: &Snapshot| {
-            let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
-            let log = extend_log::<D>(
-                log_at(root, Some(snapshot)),
-                changes.get(first..)?,
-                headers.get(first..)?,
-                Faults::default(),
-            )?;
-            Base::new(snapshot.clone(), &log).filter(|_| log.len() > intact.log.len())
-        };
-        match snapshot.and_then(from_snapshot) {
-            Some(base) => self.admit::<D>(root, Some(&base), &changes, &headers, &BTreeSet::new()),
-            None => intact,
+
+        let Some(snapshot) = snapshot else { return intact };
+        let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
+        let at_snapshot = log_at(root, Some(snapshot));
+        if let Some(log) = extend_log::<D>(at_snapshot, &changes[first..], &headers[first..], Faults::default())
+            && log.len() > intact.log.len()
+            && let Some(base) = Base::new(snapshot.clone(), &log)
+        {
+            return self.admit::<D>(root, Some(&base), &changes, &headers, &BTreeSet::new());
         }
+        intact
     }
 
+    /// `known` are the conflicts of `base`. Returns `None` if the old log is damaged.
     fn rebase<D: Document>(
         &self,
         root: &ChangeHash,
-        base: Option<(&Base, D)>,
+        base: Option<&Base>,
+        known: &[Conflict],
         purged: &BTreeSet<Actor>,
     ) -> Option<Rebuilt> {
-        let (base, mut base_document) = base.unzip();
-        let old = StoredLog::read::<D>(&self.rows, None, root, Faults::default())?;
+        let stored = StoredLog::read::<D>(&self.rows, None, root, Faults::default())?;
         let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
-        let log = old.log.as_ref().filter(|log| log.len() == changes)?;
-        let mut new = self.admit::<D>(root, base, &old.changes, &old.headers, purged);
-        let left_out = || new.left_out.iter().map(|(_, header)| header);
-        let is_own_actor = |actor: &Actor| actor.is_of(self.node, &self.genesis);
-        let is_own = |header: &ChangeHeader| is_own_actor(&header.actor);
-        // An actor is also late if the dropped changes are inside this node's own base.
-        let is_late = |actor: &&Actor| is_own_actor(actor) && new.log.greatest_seq(actor) < log.greatest_seq(actor);
-        new.late_actors = log.actors().filter(is_late).filter_map(number_of).collect();
-        let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
-        if dropped_heads.is_empty() {
-            return Some(new);
-        }
-        let heads = log.heads();
-        new.old_state = dots_of(log, &heads).map(|dots| (etag(&heads), dots));
-        let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
-        let keeps_base = old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
-        let lost_replays = self.lost_replays::<D>(&old, keeps_base.then_some(&late));
-        new.late_actors.extend(lost_replays.iter().filter(|actor| is_own_actor(actor)).filter_map(number_of));
-        new.lost_replays = lost_replays.into_iter().filter(|actor| log.greatest_seq(actor) == 0).collect();
-        let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
-        // The cluster purges the actor of a late delete once the document is deleted there too.
-        let is_done = |head: &ChangeHash| log.author_of(head).is_some_and(|(actor, _)| purged.contains(actor));
-        let are_deletes_redundant = new.log.is_deleted() || !log.is_deleted() || dropped_heads.iter().all(is_done);
-        if base.is_none() && only_deletes && are_deletes_redundant {
-            return Some(new);
-        }
-        let can_merge = base.is_some() && keeps_base;
-        // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
-        let seen = with_ancestors(late.clone(), &old.headers);
-        let is_seen = |hash: &ChangeHash| !can_merge || seen.contains(hash);
-        let mut document = self.content::<D>(&old, is_seen)?;
-        // No client has asked for an expiry, so it is not the edit to list.
-        let is_shown = !log.is_deleted() || base.is_some() && log.is_expired();
-        let mut value = is_shown.then(|| document.value());
-        let own = left_out().filter(|header| is_own(header)).filter_map(|header| header.actor.node());
-        let own = own.map(|node| node.to_string()).collect();
-        let earlier = LazyCell::new(|| {
-            let document = self.content::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash));
-            document.map(|mut document| document.conflicts()).unwrap_or_default()
-        });
-        let mut conflicts = if is_shown { document.conflicts() } else { Vec::new() };
-        let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
-        let (mut fields, mut of_others, mut of_base) = (Vec::new(), Vec::new(), Vec::new());
-        if let Some(value) = value.as_mut().filter(|_| !conflicts.is_empty()) {
-            let merged = value.clone();
-            fields = show_losers(value, &conflicts, &own, || earlier.clone());
-            rank_as_shown(&mut conflicts, value, &own);
-            // A purge has seen the changes of the actors that it names.
-            let others = left_out().filter(|header| !is_own(header) && !purged.contains(&header.actor));
-            of_others = losers_of(others, &merged, &conflicts, || earlier.clone());
-            // Dropping this node's base also drops the losing values in it. List those that the new base lacks.
-            if !keeps_base {
-                let authors = dropped_authors(&log_at(root, old.base_snapshot()), &new.log, purged);
-                let kept = base_document.as_mut().map(D::conflicts).unwrap_or_default();
-                let entry = |author| losing_version(author, modified, &merged, &conflicts, || kept.clone());
-                of_base.extend(authors.into_iter().filter_map(entry).map(|(edits, _)| edits));
-            }
-        }
-        // Two partitions that each add 1 to a counter end with equal values, and only one increment is kept.
-        if base.is_some() && !keeps_base && value.as_ref().is_some_and(|it| may_hide_edits(it, &document.lineage())) {
-            fields.push(WHOLE.to_owned());
-        }
-        let mut edits = Edits::new(value, modified);
-        (edits.ttl_ms, edits.keeps_deadline) = self.late_deadline::<D>(root, &old, is_seen, &new.left_out);
-        edits.late_actors.clone_from(&new.late_actors);
-        let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        let changes = LateChanges {
+        let old = stored.log.as_ref().filter(|log| log.len() == changes)?;
+
+        let new = self.admit::<D>(root, base, &stored.changes, &stored.headers, purged);
+        let Some(record) = &self.record else { return Some(new) };
+        let comparison = LogComparison {
             genesis: &self.genesis,
-            stored: &old,
-            verified,
-            late: &late,
-            is_own: &is_own,
-            faults: self.faults,
+            node: self.node,
+            record,
+            rows: &self.rows,
+            stored: &stored,
+            old,
+            new: &new.log,
+            late: &new.excluded,
+            purged,
+            uptime_ms: self.uptime_ms,
         };
-        if base.is_none() {
-            let recreates = |header: &ChangeHeader| {
-                let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
-                is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
-            };
-            // What the last recreation has seen was deleted. Concurrent edits were not.
-            let last = left_out().rfind(|header| recreates(header));
-            let deleted = last.map(|last| with_ancestors(last.deps.iter().copied().collect(), &old.headers));
-            let is_live = |header: &ChangeHeader| deleted.as_ref().is_some_and(|all| !all.contains(&header.hash));
-            let begins =
-                |header: &&ChangeHeader| is_live(header) && (recreates(header) || is_own(header) && header.ops > 0);
-            let since = || left_out().skip_while(|header| !begins(header));
-            if let Some(first) = since().next() {
-                edits.set_runs(changes.runs::<D>(&first.hash), Authors::of(since().map(is_own)));
-                edits.created_by = number_of(&first.actor).filter(|_| recreates(first));
-            }
-        } else if can_merge {
-            let authors = Authors::of(left_out().map(is_own));
-            let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
-            let first = left_out().map(|header| header.hash).find(is_applied);
-            edits.set_runs(first.and_then(|first| changes.runs::<D>(&first)), authors);
-            let creation = left_out().find(|header| header.deps == [*root] && is_own(header));
-            edits.created_by = creation.and_then(|header| number_of(&header.actor));
-            edits.actors = log.actors().filter_map(number_of).collect();
-        }
-        of_others.iter_mut().chain(&mut of_base).for_each(|losers| losers.ttl_ms = edits.ttl_ms);
-        (new.edits, new.losers, new.trimmed_losers) = (Some((edits, fields)), of_others, of_base);
-        Some(new)
+        Some(Rebuilt { left_out: comparison.left_out::<D>(known)?, ..new })
     }
 
-    /// The time to live after the `late` changes and those they have seen, and whether no late change has mentioned it.
-    fn late_deadline<D: Document>(
-        &self,
-        root: &ChangeHash,
-        old: &StoredLog,
-        is_seen: impl Fn(&ChangeHash) -> bool,
-        late: &[(Bytes, ChangeHeader)],
-    ) -> (Option<u64>, bool) {
-        let written = || late.iter().rev().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
-        if written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps) {
-            return (None, true);
-        }
-        let ttl_of = |chunk| D::lifetime(chunk).map(|lifetime| lifetime.full_ms);
-        let seen = old.changes.iter().zip(&old.headers).filter(|(_, header)| is_seen(&header.hash));
-        let (changes, headers): (Vec<_>, Vec<_>) =
-            seen.map(|(change, header)| (change.clone(), header.clone())).unzip();
-        let Rebuilt { log, countdowns, .. } =
-            self.admit::<D>(root, old.base.as_ref(), &changes, &headers, &BTreeSet::new());
-        let merged = countdowns.and_then(|countdowns| countdowns.deadline()).map(|deadline| deadline.ttl_ms);
-        // Among concurrent changes, the last to arrive need not be the one that decides the deadline.
-        let ttl_ms = if log.is_expired() || merged == Some(Lifetime::ENDED.full_ms) {
-            written().find_map(ttl_of)
-        } else if log.live_heads().len() > 1 && !log.is_deleted() {
-            merged
-        } else {
-            written().next().and_then(ttl_of)
-        };
-        (ttl_ms, false)
-    }
-
-    /// The actors whose replays are recorded only in the `late` changes. `None` means that all changes are dropped.
-    fn lost_replays<D: Document>(&self, old: &StoredLog, late: Option<&BTreeSet<ChangeHash>>) -> Vec<Actor> {
-        let replayed = |content: Option<D>| content.map(|document| document.replayed()).unwrap_or_default();
-        let all = replayed(self.content(old, |_| true));
-        let kept =
-            replayed(late.filter(|_| !all.is_empty()).and_then(|late| self.content(old, |it| !late.contains(it))));
-        all.into_iter().filter(|replay| !kept.contains(replay)).map(|(actor, _)| actor).collect()
-    }
-
-    fn content<D: Document>(&self, stored: &StoredLog, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
-        let log = stored.log.as_ref()?;
-        let changes = stored.changes.iter().zip(&stored.headers).filter_map(|(change, header)| {
-            (log.quarantined(change.order as usize).is_none() && is_applied(&header.hash)).then_some(change)
-        });
-        let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        Some(Chunks::new(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
-    }
-
+    /// Passes the old changes through the gate again, on a log that begins at `base`.
     fn admit<D: Document>(
         &self,
         root: &ChangeHash,
@@ -290,71 +152,50 @@ impl Rebuild {
         headers: &[ChangeHeader],
         purged: &BTreeSet<Actor>,
     ) -> Rebuilt {
-        let mut log = log_at(root, base.map(|base| &base.snapshot));
-        let removal = |(key, _): &(Bytes, Bytes)| Write { table: Table::Changes, key: key.clone(), value: None };
-        let mut writes: Vec<Write> = self.rows.iter().map(removal).collect();
-        writes.extend(base.into_iter().flat_map(|base| base.writes(&self.key)));
-        let mut modified = self.record.as_ref().map(DocumentRecord::modified).unwrap_or_default();
-        let (mut left_out, mut countdowns) = (Vec::new(), Vec::new());
+        let mut new = self.begin(root, base);
+        let mut countdowns = Vec::new();
         for (change, header) in changes.iter().zip(headers) {
-            let fit = base.map_or(Fit::Follows, |base| base.fit(&log, header));
+            let fit = base.map_or(Fit::Follows, |base| base.fit(&new.log, header));
             let is_accepted = fit == Fit::Follows && !purged.contains(&header.actor);
-            let quarantine = match judge(&log, header) {
+            let quarantine = match judge(&new.log, header) {
                 _ if fit == Fit::Trimmed => continue,
                 Judgement::Known => continue,
                 Judgement::Admit if is_accepted => None,
                 Judgement::Quarantine(why) if is_accepted => Some(why),
                 Judgement::Admit | Judgement::Quarantine(_) | Judgement::Orphan { .. } => {
-                    left_out.push((change.chunk.clone(), header.clone()));
+                    new.excluded.push((change.chunk.clone(), header.clone()));
                     continue;
                 }
             };
-            let order = u32::try_from(log.len()).unwrap_or(u32::MAX);
-            writes.push(change_write(&self.key, order, quarantine, &change.chunk));
-            log.push(header, quarantine);
-            log.record_effect(D::deadline_effect(&change.chunk));
-            modified = header.wall;
-            countdowns.extend(
-                D::lifetime(&change.chunk).map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)),
-            );
+
+            let order = u32::try_from(new.log.len()).unwrap_or(u32::MAX);
+            new.writes.push(change_write(&self.key, order, quarantine, &change.chunk));
+            new.log.push(header, quarantine);
+            new.log.record_effect(D::deadline_effect(&change.chunk));
+            let lifetime = D::lifetime(&change.chunk);
+            countdowns.extend(lifetime.map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)));
         }
-        let countdowns = Countdowns::from_log(
-            &log,
-            self.record.as_ref().and_then(|record| record.countdowns.as_deref()),
-            &countdowns,
-            Some(self.uptime_ms),
-        );
+
+        let known = self.record.as_ref().and_then(|record| record.countdowns.as_deref());
+        new.countdowns = Countdowns::from_log(&new.log, known, &countdowns, Some(self.uptime_ms));
+        new.modified = new.log.modified(new.modified);
+        new
+    }
+
+    /// The log that has only the base.
+    fn begin(&self, root: &ChangeHash, base: Option<&Base>) -> Rebuilt {
+        let removals = self.rows.iter().map(|(key, _)| Write { table: Table::Changes, key: key.clone(), value: None });
         Rebuilt {
-            log,
+            log: log_at(root, base.map(|base| &base.snapshot)),
             base: base.map(|base| base.rank).unwrap_or_default(),
-            writes,
-            modified,
-            countdowns,
-            left_out,
-            edits: None,
-            losers: Vec::new(),
-            trimmed_losers: Vec::new(),
-            late_actors: Vec::new(),
-            lost_replays: Vec::new(),
-            old_state: None,
+            writes: removals.chain(base.into_iter().flat_map(|base| base.writes(&self.key))).collect(),
+            modified: self.record.as_ref().map(DocumentRecord::modified).unwrap_or_default(),
+            countdowns: None,
+            excluded: Vec::new(),
+            left_out: LeftOut::default(),
+            refused: Vec::new(),
         }
     }
-}
-
-/// The nodes with changes in `old` that `new` lacks, apart from the changes of `purged` actors.
-fn dropped_authors(old: &Log, new: &Log, purged: &BTreeSet<Actor>) -> BTreeSet<NodeId> {
-    let is_dropped = |actor: &&Actor| new.greatest_seq(actor) < old.greatest_seq(actor) && !purged.contains(actor);
-    old.actors().filter(is_dropped).filter_map(Actor::node).collect()
-}
-
-/// `headers` are in causal order.
-fn with_ancestors(mut hashes: BTreeSet<ChangeHash>, headers: &[ChangeHeader]) -> BTreeSet<ChangeHash> {
-    for header in headers.iter().rev() {
-        if hashes.contains(&header.hash) {
-            hashes.extend(&header.deps);
-        }
-    }
-    hashes
 }
 
 impl Rebuilt {
@@ -364,6 +205,7 @@ impl Rebuilt {
         if base.changes > 0 {
             cx.store.note_removal(0);
         }
+
         let record = DocumentRecord {
             id,
             heads: log.heads(),
@@ -397,59 +239,24 @@ impl Rebuilds {
     pub(crate) fn on_loaded(
         &mut self,
         cx: &RecoveryContext<'_, impl Document>,
-        (key, load): (DocKey, LoadId),
+        key: DocKey,
+        load: LoadId,
         rows: Vec<(Bytes, Bytes)>,
         now: Instant,
     ) -> Option<Rebuild> {
         let cause = self.end_load(load);
-        let (genesis, record) = (cx.store.genesis(cx.open.get(&key)?.id()), cx.store.index().record(&key));
         Some(Rebuild {
             key,
-            genesis,
+            genesis: cx.store.genesis(cx.open.get(&key)?.id()),
             node: cx.store.author().node(),
-            record,
+            record: cx.store.index().record(&key),
             rows,
             cause,
             uptime_ms: cx.retained.uptime_ms(now),
-            faults: cx.store.faults(),
         })
     }
 
     pub(crate) fn end_load(&mut self, load: LoadId) -> Cause {
         self.0.remove(&load).expect("each load is answered once")
     }
-}
-
-/// An entry for each author of the `late` changes that has lost one of the conflicts.
-fn losers_of<'a>(
-    late: impl Iterator<Item = &'a ChangeHeader> + Clone,
-    value: &Value,
-    conflicts: &[Conflict],
-    earlier: impl Fn() -> Vec<Conflict>,
-) -> Vec<Edits> {
-    let authors: BTreeSet<NodeId> = late.clone().filter_map(|header| header.actor.node()).collect();
-    let entry = |author: NodeId| {
-        let headers = late.clone().filter(|header| header.actor.node() == Some(author));
-        let (mut edits, fields) = losing_version(author, headers.clone().last()?.wall, value, conflicts, &earlier)?;
-        edits.set_runs(Some(vec![EditRun::of_losers(headers, fields)?]), Authors::Peers);
-        Some(edits)
-    };
-    authors.into_iter().filter_map(entry).collect()
-}
-
-/// `value` with the author's losing values in place of the winners, and their fields. Ignores the `earlier` conflicts.
-fn losing_version(
-    author: NodeId,
-    modified: Wall,
-    value: &Value,
-    conflicts: &[Conflict],
-    earlier: impl Fn() -> Vec<Conflict>,
-) -> Option<(Edits, Vec<String>)> {
-    let mut value = value.clone();
-    let fields = show_losers(&mut value, conflicts, &BTreeSet::from([author.to_string()]), earlier);
-    (!fields.is_empty()).then(|| {
-        let mut edits = Edits::new(Some(value), modified);
-        edits.keeps_deadline = true;
-        (edits, fields)
-    })
 }

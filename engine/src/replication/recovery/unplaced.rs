@@ -1,186 +1,48 @@
-//! Edits that build on trimmed or purged history.
+//! The edits that build on trimmed or purged history, from their rebuild until each is replayed or dismissed.
 //!
-//! The node stores an entry in the batch that drops such edits. After a full sync it [replays](super::replay) them.
-//! Whatever it cannot replay stays listed until an operator dismisses it.
+//! ```text
+//!  rebuild --> pending --full sync--> load the kept log --> replay a slice --> removed
+//!               |  ^                                          |     ^    |        ^
+//!               '--' wait for the author                      '-----'    '---> listed
+//!                                                          once it is durable
+//! ```
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`entry`] | one entry and its row |
+//! | [`placement`] | decides an entry's next step, and what this node may write |
+//! | [`runs`] | finishes the replays that earlier releases have left pending |
+//!
+//! A new state of an entry takes effect once it is durable. Meanwhile, requests for its document
+//! [wait](super::holds) if the entry has edits of this node.
 
-use std::collections::{BTreeMap, VecDeque};
+pub(super) mod entry;
+mod placement;
+mod runs;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::Arc;
-use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use bytes::Bytes;
 
+use self::entry::{Edits, UnplacedEntry};
+use self::placement::{Placement, PlacingStep, ReplaySource};
 use super::RecoveryContext;
 use super::holds::Holds;
-use super::replay::{Details, EditRun, KEEP, Outcome, Pause, Replay, ReplayDestination, ReplayProgress, WHOLE};
-use crate::documents::{Document, DocumentId, exact};
-use crate::faults::{Faults, planted};
+use super::kept::OpenKept;
+use crate::documents::replay::{Outcome, Replay, ReplayProgress};
+use crate::documents::{Document, DocumentId, Lineage};
+use crate::faults::planted;
 use crate::replication::open::queue::Waiter;
-use crate::replication::open::renewal::Renewal;
-use crate::replication::retention::actors::number_of;
+use crate::replication::open::rewrite::Clearance;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::index::Index;
-use crate::replication::store::meta::{PAUSED, UNPLACED, meta_removal, meta_write};
-use crate::replication::store::outbox::Effect;
-use crate::replication::store::records::{Corrupt, DocKey, decode, decode_start};
-use crate::retention::{Notice, Unplaced, UnplacedReason};
-use crate::storage::{Table, Write};
-use crate::time::{Instant, Wall};
-
-/// Syncs to wait for the author before reporting its edits.
-const CHECKS: u8 = 4;
-
-/// Values are JSON text.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Edits {
-    /// None if the edits deleted the document.
-    value: Option<String>,
-    /// Release 4847fd2 replays from this value. It is `None` in new entries, so that release only lists them.
-    before: Option<String>,
-    authors: Authors,
-    /// The actor of a late change that created the document, or created it again during a purge.
-    pub(super) created_by: Option<u128>,
-    /// If one of these actors is purged, the edits belong to an earlier document of the same name.
-    pub(super) actors: Vec<u128>,
-    modified: Wall,
-    /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
-    #[serde(skip)]
-    runs: Option<Arc<Vec<EditRun>>>,
-    /// The time to live after the edits. Stored after the runs, like the following fields.
-    #[serde(skip)]
-    pub(super) ttl_ms: Option<u64>,
-    /// No edit said anything about the deadline.
-    #[serde(skip)]
-    pub(super) keeps_deadline: bool,
-    /// This node's actors that have lost changes, or the record of a replay.
-    #[serde(skip)]
-    pub(super) late_actors: Vec<u128>,
-}
-
-/// Only an author repeats edits. Stored: only append variants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Authors {
-    #[default]
-    Peers,
-    Mixed,
-    ThisNode,
-}
-
-impl Authors {
-    /// Takes for each late change whether this node has made it.
-    pub(super) fn of(are_own: impl Iterator<Item = bool>) -> Self {
-        let authors = are_own.map(|is_own| if is_own { Self::ThisNode } else { Self::Peers });
-        authors.reduce(|all, next| if all == next { all } else { Self::Mixed }).unwrap_or_default()
-    }
-}
-
-impl Edits {
-    pub(super) fn new(value: Option<Value>, modified: Wall) -> Self {
-        let value = value.map(|value| value.to_string());
-        Self {
-            value,
-            before: None,
-            authors: Authors::Peers,
-            created_by: None,
-            actors: Vec::new(),
-            modified,
-            runs: None,
-            ttl_ms: None,
-            keeps_deadline: false,
-            late_actors: Vec::new(),
-        }
-    }
-
-    pub(super) fn set_runs(&mut self, runs: Option<Vec<EditRun>>, authors: Authors) {
-        (self.runs, self.authors) = (runs.map(Arc::new), authors);
-    }
-
-    fn runs(&self) -> &[EditRun] {
-        self.runs.as_deref().map_or(&[], Vec::as_slice)
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct UnplacedEntry {
-    number: u64,
-    document: DocumentId,
-    edits: Edits,
-    checks_left: u8,
-    reason: UnplacedReason,
-    fields: Vec<String>,
-    /// Once listed: the `fields` that stay when other servers have replayed their part. Stored after the entry.
-    #[serde(skip)]
-    own_fields: Option<Vec<String>>,
-    /// The document's index position at the last comparison.
-    #[serde(skip)]
-    compared: u64,
-    /// A newer state awaits storage.
-    #[serde(skip)]
-    is_outdated: bool,
-}
-
-impl UnplacedEntry {
-    /// The rows of earlier releases lack some or all of the trailing fields.
-    fn read(row: &[u8]) -> Result<Self, Corrupt> {
-        let (mut entry, mut rest) = decode_start::<Self>(Table::Meta, row)?;
-        let (mut runs, own_fields): (Option<Vec<EditRun>>, _) = take_or_default(&mut rest);
-        entry.edits.ttl_ms = take_or_default(&mut rest);
-        let details: Vec<Details>;
-        (entry.edits.keeps_deadline, entry.edits.late_actors, details) = take_or_default(&mut rest);
-        runs.iter_mut().flatten().zip(details).for_each(|(run, it)| run.details = it);
-        let losers: Vec<_> = take_or_default(&mut rest);
-        runs.iter_mut().flatten().zip(losers).for_each(|(run, it)| run.details.seen_losers = it);
-        (entry.edits.runs, entry.own_fields) = (runs.map(Arc::new), own_fields);
-        Ok(entry)
-    }
-
-    /// `None` removes the row.
-    fn write(number: u64, entry: Option<&Self>) -> Write {
-        let row = entry.map(|entry @ Self { edits, own_fields, .. }| {
-            let details: Vec<&Details> = edits.runs().iter().map(|run| &run.details).collect();
-            let losers: Vec<_> = details.iter().map(|details| &details.seen_losers).collect();
-            let last = (edits.keeps_deadline, &edits.late_actors, details);
-            (entry, (&edits.runs, own_fields), edits.ttl_ms, last, losers)
-        });
-        meta_write(UNPLACED, &number.to_be_bytes(), row.as_ref())
-    }
-
-    fn awaits_own_replay(&self) -> bool {
-        self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.runs.is_some()
-    }
-
-    /// Whether the document can lack these edits although it has their value.
-    fn may_hide_edits(&self) -> bool {
-        let mut runs = self.edits.runs().iter();
-        self.fields.iter().any(|field| field == WHOLE) || runs.any(|it| it.is_own && it.has_increments())
-    }
-
-    /// What is left of a pending entry. It is listed once no other server's replay is worth waiting for.
-    fn after_replay(mut self, outcome: &Outcome, document_exists: bool) -> Self {
-        let is_author = std::mem::take(&mut self.edits.authors) != Authors::Peers;
-        let is_final = is_author && (outcome.awaited.is_empty() || outcome.is_whole_conflict());
-        self.checks_left = if is_final { 0 } else { self.checks_left.saturating_sub(1) };
-        if is_author {
-            self.fields.extend(outcome.conflicts.iter().cloned());
-        }
-        if let Some(runs) = &mut self.edits.runs {
-            *runs = Arc::new(runs.iter().filter(|run| !run.is_own).cloned().collect());
-        }
-        if self.checks_left == 0 {
-            self.reason = if document_exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
-            self.own_fields = (!is_final && self.edits.runs.is_some()).then(|| self.fields.clone());
-            self.fields.extend(outcome.conflicts.iter().chain(&outcome.awaited).cloned());
-            self.fields.retain(|_| !outcome.is_whole_conflict());
-            self.fields.sort_unstable();
-            self.fields.dedup();
-            self.edits.before = None;
-            self.edits.runs.take_if(|_| is_final);
-        }
-        self
-    }
-}
+use crate::replication::store::meta::{KEPT, PAUSED, UNPLACED, meta_removal};
+use crate::replication::store::outbox::{Effect, LoadPurpose};
+use crate::replication::store::records::{Corrupt, DocKey};
+use crate::retention::{Notice, Unplaced};
+use crate::time::Instant;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnplacedEdits {
@@ -188,56 +50,36 @@ pub(crate) struct UnplacedEdits {
     entries: BTreeMap<u64, UnplacedEntry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
     saving: VecDeque<Option<UnplacedEntry>>,
-    /// Where the replays of entries continue, as far as that is durable.
-    pauses: BTreeMap<u64, Pause>,
-    /// The pauses that await storage, in the order of their completions.
-    pausing: VecDeque<Pause>,
+    /// The entries that have such a state.
+    outdated: BTreeSet<u64>,
+    /// The dismissed entries whose removal awaits storage. They return if the disk refuses it.
+    dismissed: BTreeMap<u64, UnplacedEntry>,
+    /// The replays that wait for their next slice. `None` if the kept log is unusable.
+    replays: BTreeMap<u64, Option<Box<Replay>>>,
+    /// For each entry that awaits an author, the document's index position at the last comparison.
+    compared: BTreeMap<u64, u64>,
     /// When an entry last ceased to be pending.
     replayed_at: Option<Instant>,
 }
 
-/// An entry between [`UnplacedEdits::begin_placing`] and [`UnplacedEdits::end_placing`].
-#[derive(Debug)]
-pub(crate) struct Placement {
-    entry: UnplacedEntry,
-    pause: Option<Pause>,
-    may_write: bool,
-    may_create: bool,
-    faults: Faults,
-}
-
-impl Placement {
-    pub(crate) const fn document(&self) -> &DocumentId {
-        &self.entry.document
-    }
-
-    pub(crate) fn replay(&self, target: &mut impl ReplayDestination) -> ReplayProgress {
-        let Self { may_write, may_create, faults, .. } = *self;
-        let Some(runs) = &self.entry.edits.runs else { return ReplayProgress::Done(Outcome::whole_conflict()) };
-        let Edits { keeps_deadline, ttl_ms, .. } = self.entry.edits;
-        let renewal = if keeps_deadline { KEEP } else { Renewal::AtLeast(ttl_ms) };
-        Replay { runs, pause: self.pause.as_ref(), may_write, may_create, renewal, faults }.run(target)
-    }
-}
-
+/// The list.
 impl UnplacedEdits {
-    /// Ignores unrelated keys.
+    /// Reads a stored row. Ignores unrelated keys.
     pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key.starts_with(UNPLACED) {
             let entry = UnplacedEntry::read(value)?;
             self.entries.insert(entry.number, entry);
-        } else if let Some(number) = number_in(key, PAUSED) {
-            self.pauses.insert(number, decode(Table::Meta, value)?);
         }
         Ok(())
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(super) fn rewrite(&self, store: &mut Store, key: &[u8]) {
-        if let Some(number) = number_in(key, UNPLACED) {
+        if let Some(number) = key.strip_prefix(UNPLACED).and_then(<[u8]>::last_chunk).copied().map(u64::from_be_bytes) {
             store.write(UnplacedEntry::write(number, self.entries.get(&number)));
-        } else if let Some(number) = number_in(key, PAUSED) {
-            store.write(meta_write(key, &[], self.pauses.get(&number)));
+        } else if key.starts_with(KEPT) || key.starts_with(PAUSED) {
+            // No copy of a kept row exists. Its entry still has the value, and is listed instead of replayed.
+            store.write(meta_removal(key, &[]));
         }
     }
 
@@ -249,54 +91,64 @@ impl UnplacedEdits {
         self.entries.keys().next_back().copied()
     }
 
-    /// `fields` are listed whatever the replay finds.
+    pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Unplaced> {
+        let entries = self.entries.range((Bound::Excluded(after), Bound::Unbounded));
+        entries.take(limit).map(|(_, entry)| entry.shown()).collect()
+    }
+
+    /// The entries that have yet to be replayed or listed.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (u64, &DocumentId)> {
+        self.entries.values().filter(|entry| entry.is_pending()).map(|entry| (entry.number, &entry.document))
+    }
+
+    /// Whether an entry has been pending at this time or later.
+    pub(crate) fn was_pending_since(&self, at: Instant) -> bool {
+        self.replayed_at.is_some_and(|replayed_at| at <= replayed_at) || self.pending().next().is_some()
+    }
+
+    /// Adds an entry for the old log with these `rows`. The result allows that log to be cleared in the same batch.
     pub(super) fn add(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
         document: DocumentId,
-        edits: Edits,
-        fields: Vec<String>,
-    ) {
-        planted!(cx.store.faults(), UnplacedDropped, return);
-        let (number, reason) = (cx.retained.next_report_number(), UnplacedReason::Pending);
-        let entry = UnplacedEntry {
-            number,
-            document,
-            edits,
-            checks_left: CHECKS,
-            reason,
-            fields,
-            own_fields: None,
-            compared: 0,
-            is_outdated: false,
-        };
-        self.save(cx.store, number, Some(entry));
+        mut edits: Edits,
+        rows: Vec<Bytes>,
+    ) -> Clearance {
+        planted!(cx.store.faults(), UnplacedDropped, return Clearance::Covered);
+        let number = cx.retained.next_report_number();
+        let mut writes = Vec::new();
+        if let Some(log) = &mut edits.extension.log {
+            log.number = number;
+            writes = log.writes(rows);
+        }
+
+        self.save(cx.store, number, Some(UnplacedEntry::new(number, document, edits)));
+        Clearance::Kept(writes)
     }
 
-    /// Takes effect once durable.
-    fn save(&mut self, store: &mut Store, number: u64, entry: Option<UnplacedEntry>) {
-        if let Some(known) = self.entries.get_mut(&number) {
-            known.is_outdated = true;
-        }
-        store.write(UnplacedEntry::write(number, entry.as_ref()));
-        if self.pauses.contains_key(&number) || !self.pausing.is_empty() {
-            store.write(meta_removal(PAUSED, &number.to_be_bytes()));
-        }
-        store.then(Completion::Unplaced { number });
-        self.saving.push_back(entry);
+    /// Returns whether the entry existed.
+    pub(crate) fn dismiss(&mut self, store: &mut Store, number: u64) -> bool {
+        let Some(entry) = self.entries.remove(&number) else { return false };
+        self.holds.remove(&entry.document, number);
+        self.release(store, &entry);
+        self.dismissed.insert(number, entry);
+        true
     }
 
     pub(crate) fn on_saved(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64, now: Instant) {
-        self.pauses.remove(&number);
-        if self.entries.remove(&number).is_some_and(|entry| entry.reason == UnplacedReason::Pending) {
+        self.outdated.remove(&number);
+        self.compared.remove(&number);
+        self.dismissed.remove(&number);
+        if self.entries.remove(&number).is_some_and(|entry| entry.is_pending()) {
             self.replayed_at = Some(now);
         }
+
         let Some(entry) = self.saving.pop_front().expect("completions return in order") else { return };
         assert_eq!(entry.number, number, "completions return in order");
         if entry.awaits_own_replay() {
             self.holds.add(&entry.document, number, now);
         }
-        if entry.reason == UnplacedReason::Pending {
+        if entry.is_pending() {
             cx.retained.want_sync(entry.document.scope());
         } else {
             cx.store.outbox.notify(Notice::Unplaced { number, document: entry.document.clone() });
@@ -307,46 +159,33 @@ impl UnplacedEdits {
 
     pub(crate) fn on_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
         self.saving.pop_front();
+        self.outdated.remove(&number);
+        self.compared.remove(&number);
+        self.entries.extend(self.dismissed.remove_entry(&number));
         self.retry(cx, number);
     }
 
-    /// Places the entry after the next full sync, or before the next request for its document.
-    pub(crate) fn retry(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
-        entry.is_outdated = false;
-        if entry.awaits_own_replay() {
-            self.holds.add(&entry.document, number, Instant::ZERO);
-            self.holds.expire(&entry.document);
+    /// Removes an entry with its kept log. Each of its writes must be present, replayed or dismissed.
+    fn release(&mut self, store: &mut Store, entry: &UnplacedEntry) {
+        store.extend(entry.edits.extension.log.iter().flat_map(|log| log.removals()));
+        self.save(store, entry.number, None);
+    }
+
+    fn save(&mut self, store: &mut Store, number: u64, entry: Option<UnplacedEntry>) {
+        self.outdated.insert(number);
+        self.replays.remove(&number);
+        if self.entries.get(&number).is_some_and(|known| known.edits.runs.is_some()) {
+            store.write(meta_removal(PAUSED, &number.to_be_bytes()));
         }
-        cx.retained.want_sync(entry.document.scope());
-    }
 
-    /// Call once, when the node starts.
-    pub(crate) fn hold_recovered(&mut self, now: Instant) {
-        for entry in self.entries.values().filter(|entry| entry.awaits_own_replay()) {
-            self.holds.add(&entry.document, entry.number, now);
-        }
+        store.write(UnplacedEntry::write(number, entry.as_ref()));
+        store.then(Completion::Unplaced { number });
+        self.saving.push_back(entry);
     }
+}
 
-    /// Returns whether the entry existed.
-    pub(crate) fn dismiss(&mut self, store: &mut Store, number: u64) -> bool {
-        let Some(entry) = self.entries.remove(&number) else { return false };
-        self.holds.remove(&entry.document, number);
-        self.save(store, number, None);
-        true
-    }
-
-    /// The entries that have yet to be replayed or listed.
-    pub(crate) fn pending(&self) -> impl Iterator<Item = (u64, &DocumentId)> {
-        let pending = self.entries.values().filter(|entry| entry.reason == UnplacedReason::Pending);
-        pending.map(|entry| (entry.number, &entry.document))
-    }
-
-    /// Whether an entry has been pending at this time or later.
-    pub(crate) fn was_pending_since(&self, at: Instant) -> bool {
-        self.replayed_at.is_some_and(|replayed_at| at <= replayed_at) || self.pending().next().is_some()
-    }
-
+/// Replays.
+impl UnplacedEdits {
     /// Queues a pending entry on its document.
     pub(crate) fn queue(
         &mut self,
@@ -360,61 +199,113 @@ impl UnplacedEdits {
         key
     }
 
-    /// Up to `room` of other servers' listed edits whose documents have changed, since their authors may have returned.
+    /// Places the entry after the next full sync, or before the next request for its document.
+    pub(crate) fn retry(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
+        self.replays.remove(&number);
+        let Some(entry) = self.entries.get(&number) else { return };
+        if entry.awaits_own_replay() {
+            self.holds.add(&entry.document, number, Instant::ZERO);
+            self.holds.expire(&entry.document);
+        }
+        cx.retained.want_sync(entry.document.scope());
+    }
+
+    /// Up to `room` of the entries that await an author, if their documents have changed since the last call.
     pub(crate) fn take_changed(&mut self, index: &Index, room: usize) -> Vec<(DocKey, DocumentId, u64)> {
         let mut due = Vec::new();
-        for entry in self.entries.values_mut().filter(|entry| entry.own_fields.is_some()) {
+        for entry in self.entries.values().filter(|entry| entry.awaits_author()) {
             let key = index.key(&entry.document);
             let position = index.record(&key).map_or(0, |record| record.sequence);
-            if position != entry.compared && due.len() < room {
-                entry.compared = position;
+            if due.len() < room && self.compared.insert(entry.number, position) != Some(position) {
                 due.push((key, entry.document.clone(), entry.number));
             }
         }
         due
     }
 
-    /// Serves [`Waiter::Unplaced`]. `None` if nothing is left to replay or compare.
+    /// Serves [`Waiter::Unplaced`]. Returns a slice for the replica to run, if that is the entry's next step.
     pub(crate) fn begin_placing(
         &mut self,
-        cx: &RecoveryContext<'_, impl Document>,
+        cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
         number: u64,
+        are_members_current: bool,
     ) -> Option<Placement> {
-        let entry = self.entries.get(&number).filter(|entry| !entry.is_outdated)?.clone();
-        let UnplacedEntry { document, edits, .. } = &entry;
-        if entry.reason == UnplacedReason::Pending {
-            self.holds.remove(document, number);
-        } else if entry.own_fields.is_none() {
+        let entry = self.entries.get(&number).filter(|entry| !self.outdated.contains(&entry.number))?.clone();
+        self.holds.remove(&entry.document, number);
+        let present = cx.open.lineage(&key)?;
+        if !entry.is_pending() {
+            self.review(cx, key, &entry, &present);
             return None;
         }
-        let is_purged = |actor: &u128| cx.retained.is_number_purged(document.scope(), *actor) != Some(false);
-        let is_obsolete = edits.actors.iter().chain(&edits.created_by).any(is_purged);
-        let may_write = edits.authors != Authors::Peers && !is_obsolete;
-        let may_create = edits.created_by.is_some() && cx.open.get(&key).is_some_and(|open| open.record().is_none());
-        // An earlier release ends a replay without removing its pause.
-        let pause = self.pauses.get(&number).filter(|_| entry.awaits_own_replay()).cloned();
-        let may_create = may_create && pause.is_none();
-        Some(Placement { entry, pause, may_write, may_create, faults: cx.store.faults() })
+
+        let permit = placement::permit(cx, key, &entry, are_members_current);
+        match (placement::next_step(cx, &entry, &present, &permit), self.replays.remove(&number)) {
+            (PlacingStep::ReplayLog, Some(Some(replay))) => {
+                return Some(Placement::new(&entry, ReplaySource::Log(replay), permit));
+            }
+            (PlacingStep::ReplayLog, Some(None)) => self.conclude(cx, key, &entry, Outcome::whole()),
+            (PlacingStep::ReplayLog, None) => {
+                cx.store.outbox.load(entry.edits.extension.log.as_ref()?.query(), LoadPurpose::Kept(key, number));
+                self.holds.pause(&entry.document, number);
+            }
+            (PlacingStep::ReplayRuns(runs), _) => {
+                let may_create = entry.edits.created_by.is_some() && present.creations.is_empty();
+                return Some(Placement::new(&entry, ReplaySource::Runs { runs, may_create }, permit));
+            }
+            (PlacingStep::Conclude(outcome), _) => self.conclude(cx, key, &entry, outcome),
+            (PlacingStep::Wait, _) => self.wait(cx, key, entry, &present),
+        }
+        None
     }
 
-    /// Holds all requests for the document until the slice is durable.
-    pub(crate) fn pause(&mut self, store: &mut Store, key: DocKey, placement: &Placement, pause: Pause) {
-        let UnplacedEntry { number, ref document, .. } = placement.entry;
-        self.holds.add(document, number, Instant::ZERO);
-        self.holds.expire(document);
-        self.holds.set_paused(document, Some(number));
-        store.write(meta_write(PAUSED, &number.to_be_bytes(), Some(&pause)));
-        store.then(Completion::Slice { key, number });
-        self.pausing.push_back(pause);
+    /// Returns the job that prepares the replay, unless the entry is gone.
+    pub(crate) fn on_log_loaded(&self, store: &Store, number: u64, rows: Vec<(Bytes, Bytes)>) -> Option<OpenKept> {
+        let UnplacedEntry { document, edits, .. } = self.entries.get(&number)?;
+        let log = edits.extension.log.clone()?;
+        Some(OpenKept { key: store.index().key(document), genesis: store.genesis(document), log, rows })
+    }
+
+    pub(crate) fn on_log_opened(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        number: u64,
+        replay: Option<Box<Replay>>,
+    ) {
+        if self.entries.get(&number).is_some_and(UnplacedEntry::is_pending) {
+            self.replays.insert(number, replay);
+        }
+        self.resume(cx, key, number);
+    }
+
+    pub(crate) fn end_placing(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        placement: Placement,
+        progress: ReplayProgress,
+    ) {
+        let Placement { number, document, source, .. } = placement;
+        if let ReplayProgress::Done(outcome) = progress {
+            let entry = self.entries[&number].clone();
+            return self.conclude(cx, key, &entry, outcome);
+        }
+
+        if let ReplaySource::Log(replay) = source {
+            self.replays.insert(number, Some(replay));
+        }
+        self.holds.pause(&document, number);
+
+        // A completion needs a write, and a slice may have had none. An earlier release's pause is obsolete anyway.
+        cx.store.write(meta_removal(PAUSED, &number.to_be_bytes()));
+        cx.store.then(Completion::Slice { key, number });
     }
 
     /// Queues the next slice before all requests for the document.
-    pub(crate) fn on_slice_saved(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, number: u64) {
-        let pause = self.pausing.pop_front().expect("completions return in order");
+    pub(crate) fn resume(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, number: u64) {
         let Some(UnplacedEntry { document, .. }) = self.entries.get(&number) else { return };
-        self.pauses.insert(number, pause);
-        self.holds.set_paused(document, None);
+        self.holds.resume(document);
         if cx.open.get(&key).is_some() {
             cx.open.push_first_waiter(&key, Waiter::Unplaced(number));
         } else {
@@ -423,73 +314,87 @@ impl UnplacedEdits {
     }
 
     pub(crate) fn on_slice_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
-        self.pausing.pop_front();
         if let Some(entry) = self.entries.get(&number) {
-            self.holds.set_paused(&entry.document, None);
+            self.holds.remove(&entry.document, number);
         }
         self.retry(cx, number);
     }
 
-    /// Removes the entry, lists its unresolved fields, or keeps it for a retry.
-    pub(crate) fn end_placing(
+    /// Leaves an entry pending for one more sync.
+    fn wait(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
-        Placement { mut entry, may_write, .. }: Placement,
-        outcome: &Outcome,
+        mut entry: UnplacedEntry,
+        present: &Lineage,
     ) {
-        let UnplacedEntry { number, document, edits, .. } = &entry;
-        if outcome.has_written {
-            cx.store.outbox.notify(Notice::Repeated { document: document.clone() });
-        }
-        // A restored disk must not create the document again. The record of a replay prevents that, and the actors that it
-        // names are purged with the document. An earlier purge could overtake the replay, and release a causal token.
-        let recorded = cx.open.replayed_in_content(&key);
-        let is_recorded = |actor: &u128| recorded.iter().any(|(it, _)| number_of(it) == Some(*actor));
-        let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
-        planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
-        let creators = edits.runs().iter().filter_map(EditRun::creator);
-        let creators: Vec<u128> = creators.chain(edits.created_by).filter(|it| !is_recorded(it)).collect();
-        if is_replayed && !creators.is_empty() {
-            cx.retained.purge_actors(cx.store, document.scope(), creators, None);
-        }
-        let (number, is_settled) = (*number, outcome.conflicts.is_empty() && outcome.awaited.is_empty());
-        if entry.reason != UnplacedReason::Pending {
-            if let Some(own_fields) = entry.own_fields.take().filter(|_| is_settled) {
-                (entry.fields, entry.edits.runs) = (own_fields, None);
-                self.save(cx.store, number, Some(entry).filter(|entry| !entry.fields.is_empty()));
+        if !entry.edits.is_mergeable() {
+            placement::end_own_actors(cx, &entry, present);
+            if cx.open.value(&key).is_some_and(|value| entry.is_shown_by(value.as_ref())) {
+                return self.release(cx.store, &entry);
             }
-        } else if let Some(present) = cx.open.value(&key) {
-            let is_done = |actor: &u128| recorded.iter().any(|(it, last)| number_of(it) == Some(*actor) && *last > 0);
-            let unrecorded = entry.edits.late_actors.iter().copied().filter(|actor| !is_done(actor));
-            cx.retained.end_actors(cx.store, entry.document.scope(), unrecorded);
-            let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
-            let is_done = is_equal && !entry.may_hide_edits() || is_settled && entry.fields.is_empty();
-            // A leaf cannot end its own actors, and a deleted document cannot record their replay.
-            let runs = if present.is_none() { entry.edits.runs() } else { &[] };
-            let (scope, void) = (entry.document.scope().clone(), EditRun::actors_unless_creating(runs));
-            let left = (!is_done).then(|| entry.after_replay(outcome, present.is_some()));
-            if left.as_ref().is_none_or(|entry| entry.reason != UnplacedReason::Pending) {
-                cx.retained.end_actors(cx.store, &scope, void.into_iter());
-            }
-            self.save(cx.store, number, left);
         }
+        entry.checks_left -= 1;
+        self.save(cx.store, entry.number, Some(entry));
     }
 
-    pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Unplaced> {
-        let entries = self.entries.range((Bound::Excluded(after), Bound::Unbounded));
-        let shown = |(number, entry): (&u64, &UnplacedEntry)| Unplaced {
-            number: *number,
-            document: entry.document.clone(),
-            reason: entry.reason,
-            value: parsed(entry.edits.value.as_ref()),
-            fields: entry.fields.iter().filter(|field| *field != WHOLE).cloned().collect(),
-            awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
-            modified: entry.edits.modified,
-            ttl: entry.edits.ttl_ms.map(Duration::from_millis),
-            keeps_deadline: entry.edits.keeps_deadline,
+    /// Removes a pending entry, or lists what its replay has left.
+    fn conclude(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        entry: &UnplacedEntry,
+        outcome: Outcome,
+    ) {
+        let Some((value, present)) = cx.open.value(&key).zip(cx.open.lineage(&key)) else { return };
+        if outcome.has_written {
+            cx.store.outbox.notify(Notice::Repeated { document: entry.document.clone() });
+        }
+        if value.is_none() {
+            placement::end_actors_of_deleted(cx, entry, &present, &outcome);
+        }
+        placement::end_own_actors(cx, entry, &present);
+
+        let Some(mut listed) = entry.clone().listed(outcome, value.as_ref(), present.horizon) else {
+            return self.release(cx.store, entry);
         };
-        entries.take(limit).map(shown).collect()
+
+        // `apply --all` goes by number, and must not end with a losing version.
+        for mut loser in listed.take_losing_versions() {
+            loser.number = std::mem::replace(&mut listed.number, cx.retained.next_report_number());
+            self.save(cx.store, loser.number, Some(loser));
+        }
+        self.save(cx.store, listed.number, Some(listed));
+    }
+
+    /// Removes the part of other authors from a listed entry, once they have replayed it.
+    fn review(
+        &mut self,
+        cx: &mut RecoveryContext<'_, impl Document>,
+        key: DocKey,
+        entry: &UnplacedEntry,
+        present: &Lineage,
+    ) {
+        // A deleted document cannot record the replay of its delete.
+        let is_deleted_too = entry.is_shown_by(None) && cx.open.live_content(&key).is_none();
+        if !entry.awaits_author() || !(entry.have_authors_replayed(present) || is_deleted_too) {
+            return;
+        }
+
+        match entry.clone().without_awaited() {
+            Some(rest) => self.save(cx.store, entry.number, Some(rest)),
+            None => self.release(cx.store, entry),
+        }
+    }
+}
+
+/// The requests that wait for a replay.
+impl UnplacedEdits {
+    /// Call once, when the node starts.
+    pub(crate) fn hold_recovered(&mut self, now: Instant) {
+        for entry in self.entries.values().filter(|entry| entry.awaits_own_replay()) {
+            self.holds.add(&entry.document, entry.number, now);
+        }
     }
 
     /// Whether requests for the document wait for a replay.
@@ -515,19 +420,4 @@ impl UnplacedEdits {
     pub(crate) fn pop_ended_hold(&mut self, now: Instant) -> Option<DocKey> {
         self.holds.pop_ended(now)
     }
-}
-
-/// Decodes the next field. If that fails, it empties `rest`, so that all later fields have their defaults too.
-fn take_or_default<'a, T: Deserialize<'a> + Default>(rest: &mut &'a [u8]) -> T {
-    let field;
-    (field, *rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-    field
-}
-
-fn number_in(key: &[u8], prefix: &[u8]) -> Option<u64> {
-    key.strip_prefix(prefix)?.last_chunk().copied().map(u64::from_be_bytes)
-}
-
-fn parsed(json: Option<&String>) -> Option<Value> {
-    exact::value(json?)
 }

@@ -20,8 +20,9 @@ use super::job::Work;
 use super::values::ValueSource;
 use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
 use crate::config::RECENT;
+use crate::documents::replay::{ReplayDestination, ReplayWrite};
 use crate::documents::{
-    Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Plan, Signature,
+    Actor, Authored, AutomergeDocument, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Plan, Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::replication::leaf;
@@ -31,14 +32,13 @@ use crate::replication::open::edit::{Attribution, LocalEdit};
 use crate::replication::open::queue::{Incoming, QueuedEdit, Task};
 use crate::replication::open::renewal::{Renewal, ResolvedRenewal};
 use crate::replication::recovery::late;
-use crate::replication::recovery::replay::{ReplayDestination, ReplayProgress};
 use crate::replication::store::author::is_system;
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::outbox::{DurableEdit, Ticket};
-use crate::replication::store::records::DocKey;
+use crate::replication::store::records::{DocKey, DocumentRecord};
 use crate::stats::Stats;
-use crate::time::Instant;
+use crate::time::{Instant, Wall};
 
 /// An edit that this node is to write: a client's, a correction, or a step of a replay.
 #[derive(Clone, Copy)]
@@ -134,6 +134,7 @@ impl<D: Document> Replica<D> {
             replays: None,
             renewal: Renewal::Requested(options.ttl, clock),
             plan: plan.as_ref(),
+            horizon: options.horizon.as_deref(),
         };
         // A new document cannot be recent, which spares an import the search among all that it has just written.
         let exists = self.open.get(&key).is_some_and(|open| open.record().is_some());
@@ -222,6 +223,7 @@ impl<D: Document> Replica<D> {
             renews,
             keeps_deadline: self.records_deadline_as_kept(document, by.renewal),
             plan: by.plan,
+            horizon: by.horizon,
             faults: self.store.faults_of_edits(document),
         };
         let LocalEdit { mut edited, changes, is_applied } = self.open.edit(&key, signature, edit, stats)?;
@@ -267,17 +269,26 @@ impl<D: Document> Replica<D> {
         peers_understand && leaves_deadline_alone && !is_system(document.collection())
     }
 
-    /// Replays an unplaced edit, or compares it with the document.
+    /// Takes the next step of an unplaced edit, which may be a slice of its replay.
     pub(super) fn replay_unplaced(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
-        let (recovery, cx) = self.recovery();
-        let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
-        let progress = placement.replay(&mut ReplayTarget { replica: self, key, id: placement.document(), now, stats });
+        // The releases that record kept deadlines are also those that replay increments with keys.
+        let are_members_current = self.records_kept_deadlines;
+        let (recovery, mut cx) = self.recovery();
+        let Some(mut placement) = recovery.unplaced.begin_placing(&mut cx, key, number, are_members_current) else {
+            return;
+        };
+
+        let id = placement.document.clone();
+        let renewal = placement.renewal;
+        let progress = placement.replay(&mut ReplayTarget { replica: self, key, id, renewal, now, stats });
 
         let (recovery, mut cx) = self.recovery();
-        match progress {
-            ReplayProgress::Paused(pause) => recovery.unplaced.pause(cx.store, key, &placement, pause),
-            ReplayProgress::Done(outcome) => recovery.unplaced.end_placing(&mut cx, key, placement, &outcome),
-        }
+        recovery.unplaced.end_placing(&mut cx, key, placement, progress);
+    }
+
+    /// The time of the document's latest change, which may not be durable yet.
+    pub(super) fn modified(&self, key: &DocKey) -> Wall {
+        self.open.get(key).and_then(|open| open.record()).map(DocumentRecord::modified).unwrap_or_default()
     }
 
     /// Appends a change, tells every part that must know of it, and stages the record. Returns the new etag.
@@ -314,18 +325,28 @@ impl<D: Document> Replica<D> {
 struct ReplayTarget<'a, D> {
     replica: &'a mut Replica<D>,
     key: DocKey,
-    id: &'a DocumentId,
+    id: DocumentId,
+    /// What the late edits have done to the deadline.
+    renewal: Renewal,
     now: Instant,
     stats: &'a mut Stats,
 }
 
 impl<D: Document> ReplayDestination for ReplayTarget<'_, D> {
-    fn read(&mut self) -> Option<(Option<Value>, Lineage)> {
-        self.replica.open.value(&self.key).zip(self.replica.open.lineage(&self.key))
+    fn document(&mut self) -> Option<&mut AutomergeDocument> {
+        self.replica.open.content(&self.key)?.as_automerge()
     }
 
-    fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool {
-        let Self { replica, key, id, now, stats } = self;
+    fn modified(&self) -> Wall {
+        self.replica.modified(&self.key)
+    }
+
+    fn write(&mut self, edit: &Edit, by: ReplayWrite<'_>) -> bool {
+        let ReplayWrite { wall, editor, key, record, plan, renews } = by;
+        let renewal = if renews { self.renewal } else { Renewal::Requested(Ttl::Keep, None) };
+        let by = Attribution { wall, editor, key, replays: record, renewal, plan, horizon: None };
+
+        let Self { replica, key, id, now, stats, .. } = self;
         match replica.open.answer_to_retry(&replica.store, key, edit, by) {
             // The document holds this edit already.
             Ok(Some(_)) => true,

@@ -20,13 +20,22 @@ impl<D: Document> Replica<D> {
     pub(super) fn correct(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
         planted!(self.store.faults(), RepeatsKept, return false);
         let mut is_due = false;
-        while let Some(Correction { edit, key: idempotency_key, editor, wall }) = self.next_correction(&key) {
+        while let Some(Correction { edit, plan, key: idempotency_key, editor, wall }) = self.next_correction(&key) {
             let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { break };
             is_due = true;
 
+            // A correction must not move the document back in a list by `modified`.
+            let wall = wall.max(self.modified(&key));
             let renewal = Renewal::Requested(Ttl::Keep, None);
-            let by =
-                Attribution { wall, editor: editor.as_ref(), key: idempotency_key, replays: None, renewal, plan: None };
+            let by = Attribution {
+                wall,
+                editor: editor.as_ref(),
+                key: idempotency_key,
+                replays: None,
+                renewal,
+                plan: plan.as_ref(),
+                horizon: None,
+            };
             let input = EditInput { key, document: &id, edit: &edit, by, source: ValueSource::Nowhere };
             if self.make_edit(input, now, stats).is_err() {
                 stats.dropped("correction refused");

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 
 use crate::api::{HistoryEntry, ReadError, VersionView};
+use crate::documents::replay::Replay;
 use crate::documents::{Document, Edit, Plan};
 use crate::replication::open::queue::Cause;
 use crate::replication::open::update::{ContentUpdate, DecodeLog, DecodedLog, Updated};
 use crate::replication::readers::history::HistoryListing;
 use crate::replication::readers::version::VersionRead;
+use crate::replication::recovery::kept::OpenKept;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuild, Rebuilt};
 use crate::replication::recovery::scrub::Reading;
 use crate::replication::retention::trim::Trimmer;
@@ -35,6 +37,8 @@ pub(super) enum Work<D> {
     Trim(u64, Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
     /// Builds the log that replaces a document's rows.
     Rebuild(Box<Rebuild>),
+    /// Prepares the replay of the unplaced edit with this number.
+    OpenKept(u64, Box<OpenKept>),
     /// Compares what a read has returned with these stored rows.
     Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
     /// Frees a large request, which takes as long as comparing it with the document.
@@ -57,6 +61,7 @@ pub(super) enum JobOutput<D> {
     Version(Box<VersionRead>, Option<Result<VersionView, ReadError>>),
     Trimmed(u64, Option<Box<Trimmer<D>>>),
     Rebuilt(Box<(Cause, Result<Rebuilt, NotRebuilt>)>),
+    KeptOpened(u64, Option<Box<Replay>>),
     Scrubbed { differs: bool },
     Dropped,
 }
@@ -83,6 +88,7 @@ impl<D: Document> Job<D> {
                 drop((edit, plan));
                 JobOutput::Dropped
             }
+            Work::OpenKept(number, kept) => JobOutput::KeptOpened(number, kept.run::<D>()),
             Work::Rebuild(rebuild) => JobOutput::Rebuilt(Box::new(rebuild.run::<D>())),
         };
         Verdict { key: self.key, output }
@@ -97,7 +103,7 @@ impl<D: Document> Work<D> {
             Self::DecodeLog(decode) => decode.is_small(),
             Self::History(listing) => listing.is_small(),
             Self::Version(version) => version.is_small(),
-            Self::Trim(..) | Self::Rebuild(_) | Self::Scrub(..) | Self::Drop(..) => false,
+            Self::Trim(..) | Self::Rebuild(_) | Self::OpenKept(..) | Self::Scrub(..) | Self::Drop(..) => false,
         }
     }
 }

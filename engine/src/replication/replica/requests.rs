@@ -270,6 +270,11 @@ impl<D: Document> Replica<D> {
                 (Origin::Repair, changes)
             }
             Transfer::Forget(etag) => return self.queue_task(&document, Task::Forget { ticket, etag }, now, stats),
+            Transfer::Discard(discard) => {
+                self.leaf.queue_discard(ticket, discard);
+                return self.queue_task(&document, Task::Discard { ticket }, now, stats);
+            }
+            Transfer::Relist(number, rows) => return self.relist(ticket, number, rows, now, stats),
             Transfer::Recreate(creator) => {
                 return self.queue_task(&document, Task::Recreate { ticket, creator }, now, stats);
             }

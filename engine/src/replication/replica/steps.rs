@@ -247,6 +247,7 @@ impl<D: Document> Replica<D> {
             Task::RewriteRecord => cx.open.rewrite_record(cx.store, key),
             Task::Recompute => recovery.scrub.recompute(cx, key),
             Task::Forget { ticket, etag } => leaf.forget(cx, recovery, key, ticket, etag),
+            Task::Discard { ticket } => leaf.discard(cx, recovery, key, ticket),
             Task::Recreate { ticket, creator } => leaf::recreate(cx, recovery, key, ticket, &creator),
             Task::PurgeCreator { ticket, creator } => leaf::purge_creator(cx, key, ticket, &creator),
         }
@@ -261,6 +262,7 @@ impl<D: Document> Replica<D> {
                     // Tell the transfer or repair that waits for this task.
                     self.store.outbox.fail_part(task.ticket());
                 }
+                Task::Discard { ticket } => self.leaf.cancel_discard(&mut self.store, ticket),
                 Task::CommitTrim => self.retained.abandon_trim(),
                 Task::EndHealing => self.retained.want_sync(&scope),
                 Task::Check | Task::Purge { .. } | Task::StartTrim { .. } | Task::RewriteRecord | Task::Recompute => {}

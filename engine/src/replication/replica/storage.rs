@@ -157,7 +157,7 @@ impl<D: Document> Replica<D> {
             Completion::Unsent => self.leaf.on_saved(),
             Completion::Unplaced { number } => recovery.unplaced.on_saved(&mut cx, number, now),
             Completion::Slice { key, number } => {
-                recovery.unplaced.on_slice_saved(&mut cx, key, number);
+                recovery.unplaced.resume(&mut cx, key, number);
                 follow_ups.woken.push(key);
             }
             Completion::Damage { key } => {
@@ -358,10 +358,14 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Rebuild(key) => {
                 let (recovery, cx) = self.recovery();
-                if let Some(rebuild) = recovery.on_rebuild_loaded(&cx, (key, load), rows, now) {
+                if let Some(rebuild) = recovery.on_rebuild_loaded(&cx, key, load, rows, now) {
                     self.hand_off(key, Work::Rebuild(Box::new(rebuild)));
                 }
             }
+            LoadPurpose::Kept(key, number) => match self.recovery.unplaced.on_log_loaded(&self.store, number, rows) {
+                Some(kept) => self.hand_off(key, Work::OpenKept(number, Box::new(kept))),
+                None => self.advance(key, now, stats),
+            },
             LoadPurpose::Scrub => {
                 if let Some((key, reading)) = self.recovery.scrub.on_loaded((&rows, complete), now, stats) {
                     self.hand_off(key, Work::Scrub(reading, rows));
@@ -386,6 +390,12 @@ impl<D: Document> Replica<D> {
             LoadPurpose::Rebuild(key) => {
                 let cause = self.recovery.end_rebuild_load(load);
                 self.on_rebuilt(key, cause, Err(NotRebuilt::Unusable), stats);
+            }
+            // Without its rows, the job finds the log unusable, and the entry is listed.
+            LoadPurpose::Kept(key, number) => {
+                if let Some(kept) = self.recovery.unplaced.on_log_loaded(&self.store, number, Vec::new()) {
+                    self.hand_off(key, Work::OpenKept(number, Box::new(kept)));
+                }
             }
             LoadPurpose::Scrub => self.recovery.scrub.skip(),
         }
@@ -447,6 +457,10 @@ impl<D: Document> Replica<D> {
                 let (cause, result) = *rebuilt;
                 self.on_rebuilt(key, cause, result, stats);
             }
+            JobOutput::KeptOpened(number, replay) => {
+                let (recovery, mut cx) = self.recovery();
+                recovery.unplaced.on_log_opened(&mut cx, key, number, replay);
+            }
             JobOutput::Scrubbed { differs } => {
                 let (recovery, mut cx) = self.recovery();
                 recovery.scrub.on_compared(&mut cx, key, differs);
@@ -462,11 +476,11 @@ impl<D: Document> Replica<D> {
         let result = if result.is_ok() && self.store.is_failed() { Err(NotRebuilt::Unusable) } else { result };
         match result {
             Ok(new) => {
-                if matches!(cause, Cause::Purged(..)) {
+                if cause.ends_document() {
                     self.leaf.forget_unsent(&mut self.store, key, &id);
                 }
                 let (recovery, mut cx) = self.recovery();
-                recovery.commit_rebuild(&mut cx, (key, id), &cause, new);
+                recovery.commit_rebuild(&mut cx, key, id, &cause, new);
             }
             Err(why) => {
                 self.store.outbox.fail_part(cause.ticket());

@@ -26,10 +26,12 @@ use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::first_sync::Newcomer;
 use crate::replication::retention::rounds::Report;
 use crate::replication::retention::{ScopeState, Synced};
-use crate::replication::store::outbox::ActorRange;
+use crate::replication::store::batch::Completion;
+use crate::replication::store::outbox::{ActorRange, Ticket};
 use crate::replication::store::records::DocKey;
 use crate::retention::{Damaged, HistoryStatus, Retention, Unplaced};
 use crate::stats::Stats;
+use crate::storage::Write;
 use crate::time::Instant;
 
 /// Rounds, trimming and purging.
@@ -326,6 +328,15 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn damaged(&self, after: u64, limit: usize) -> Vec<Damaged> {
         self.recovery.healing.list(after, limit)
+    }
+
+    /// Replaces an unplaced edit with a leaf's own rows, in one batch.
+    pub(super) fn relist(&mut self, ticket: Ticket, number: u64, rows: Vec<Write>, now: Instant, stats: &mut Stats) {
+        if !self.dismiss(number, now, stats) {
+            return self.store.outbox.fail_part(Some(ticket));
+        }
+        self.store.extend(rows);
+        self.store.then(Completion::Ticket(ticket));
     }
 
     /// Removes an unplaced edit or damage report. Returns whether it existed.

@@ -32,6 +32,7 @@ use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Waiter;
+use crate::replication::open::rewrite::Clearance;
 use crate::replication::store::Store;
 use crate::replication::store::batch::{Completion, RecordRemoval};
 use crate::replication::store::meta::{PURGED, meta_write};
@@ -117,7 +118,7 @@ impl<D: Document> Retained<D> {
     }
 
     fn remove_purged(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
-        self.clear(store, open, key);
+        self.clear(store, open, key, Clearance::Purged);
         open.remove_record(store, key, RecordRemoval::Purged);
     }
 

@@ -67,7 +67,7 @@ pub(crate) enum Completion {
     Purged { scope: Scope, firsts: Vec<u128> },
     /// The batch updates an unplaced edit.
     Unplaced { number: u64 },
-    /// The batch saves the progress of a long replay of the unplaced edit `number`. The replay resumes afterwards.
+    /// The batch holds a slice of a long replay of the unplaced edit `number`. The replay resumes afterwards.
     Slice { key: DocKey, number: u64 },
     /// The batch updates the row that lists a document as damaged.
     Damage { key: DocKey },

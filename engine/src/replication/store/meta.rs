@@ -28,7 +28,9 @@ pub(crate) const PURGED: &[u8] = b"purged/";
 pub(crate) const MARKS: &[u8] = b"marks/";
 /// One row for each unplaced edit.
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
-/// For each unplaced edit whose replay is partly done, where it continues.
+/// The rows of the old log of each unplaced edit. The prefix sorts after all that a start reads.
+pub(crate) const KEPT: &[u8] = b"was/";
+/// Where release 0.1.2 would continue a replay. This release only removes such rows.
 pub(crate) const PAUSED: &[u8] = b"paused/";
 /// One row for each document that was found damaged on this disk.
 pub(crate) const DAMAGED: &[u8] = b"damaged/";

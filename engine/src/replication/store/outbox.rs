@@ -115,6 +115,8 @@ pub(crate) enum LoadPurpose {
     Salvage(DocKey),
     /// The rows of a log that is being rebuilt.
     Rebuild(DocKey),
+    /// The old log of the unplaced edit with this number.
+    Kept(DocKey, u64),
     /// Changes for the repair response of this number.
     Serve(u64),
     /// A piece of a log in which to search for a peer's heads.

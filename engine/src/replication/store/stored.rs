@@ -45,6 +45,20 @@ impl StoredLog {
     pub(crate) fn base_snapshot(&self) -> Option<&Snapshot> {
         self.base.as_ref().map(|base| &base.snapshot)
     }
+
+    /// The content of a whole log, with only the selected changes. Those must include their ancestors.
+    pub(crate) fn content<D: Document>(
+        &self,
+        id: &DocumentId,
+        verified: u32,
+        is_selected: impl Fn(&ChangeHash) -> bool,
+    ) -> Option<D> {
+        let log = self.log.as_ref()?;
+        let changes = self.changes.iter().zip(&self.headers);
+        let selected = changes.filter(|(_, header)| is_selected(&header.hash)).map(|(change, _)| change);
+        let applied = selected.filter(|change| log.quarantined(change.order as usize).is_none());
+        Some(Chunks::new(applied, verified).build::<D>(id, self.base_snapshot()).ok()?.document)
+    }
 }
 
 /// Decodes consecutive changes from the log index `first` on. Returns `None` if a row is corrupt or missing.

@@ -5,6 +5,8 @@
 //!
 //! An entry leaves its list only after its write is durable. Applying it again after a crash adds nothing twice.
 //!
+//! Applying is a merge: the write carries the entry's *horizon*, and overwrites nothing that came after the listing.
+//!
 //! An entry's *additions* are its increments and appends. Applying repeats them as such, because writing their results
 //! would erase what other writers have added since.
 //!
@@ -13,9 +15,11 @@
 
 mod additions;
 
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::documents::{DocumentId, Edit, Ttl, apply_merge_patch};
+use knot_engine::documents::{DocumentId, Edit, Horizon, Ttl, apply_merge_patch};
 use knot_engine::transfer::Additions;
 use knot_engine::{EditError, ReadError, UnplacedReason};
 use knot_formats::pointer::unescape;
@@ -74,6 +78,8 @@ pub struct ListedEdit {
     pub(crate) keeps_deadline: bool,
     /// Some of the edits are another author's, whose server or leaf may still deliver them.
     pub(crate) awaits_author: bool,
+    /// The writes that the document held at the listing. Entries of earlier releases have none.
+    pub(crate) horizon: Option<Arc<Horizon>>,
     /// The server may yet replay it.
     pub(crate) is_pending: bool,
 }
@@ -81,8 +87,13 @@ pub struct ListedEdit {
 /// What the value of an entry means.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// The value is a whole document. Applying copies the fields at these JSON pointers, or all if there are none.
-    Fields(Vec<String>),
+    /// The value is a whole document.
+    Version {
+        /// Applying copies the fields at these JSON pointers, or all if there are none.
+        fields: Vec<String>,
+        /// The document at the listing. Applying writes only what has differed from it.
+        listed_against: Option<Value>,
+    },
     /// The value is a merge patch.
     Patch {
         /// The fields to set to null, which a merge patch cannot express.
@@ -186,7 +197,8 @@ impl EditList for UnplacedEdits<'_> {
             name: entry.document.to_string(),
             document: Ok(entry.document),
             value: entry.value,
-            content: Content::Fields(entry.fields),
+            content: Content::Version { fields: entry.fields, listed_against: entry.listed_against },
+            horizon: entry.horizon.map(Arc::new),
             ttl: entry.ttl,
             keeps_deadline: entry.keeps_deadline,
             awaits_author: entry.awaits_author,
@@ -204,8 +216,13 @@ impl ListedEdit {
     fn wanted(&self, current: Option<Value>) -> Option<Value> {
         let listed = self.value.as_ref()?;
         Some(match (&self.content, current) {
-            (Content::Fields(fields), Some(current)) if !fields.is_empty() => overlay(current, listed, fields),
-            (Content::Fields(_), _) => listed.clone(),
+            (Content::Version { .. }, None) => listed.clone(),
+            (Content::Version { fields, listed_against }, Some(mut current)) => {
+                let base = listed_against.clone().unwrap_or_else(|| current.clone());
+                let edited = if fields.is_empty() { listed.clone() } else { overlay(base.clone(), listed, fields) };
+                apply_difference(&mut current, &base, &edited);
+                current
+            }
             (Content::Patch { nulls, additions, .. }, current) => {
                 let current = current.unwrap_or_else(|| json!({}));
                 let mut value = current.clone();
@@ -288,13 +305,37 @@ async fn rewrite(
         let time_left = handle.query(move |engine, now| engine.expires_in(&queried_id, now)).await?;
         let ttl = entry.wanted_ttl(is_new, time_left);
 
-        let options = WriteOptions { mode: Mode::Restore, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+        let options = WriteOptions {
+            mode: Mode::Restore,
+            deadline: Deadline::Given(ttl),
+            horizon: entry.horizon.clone(),
+            ..WriteOptions::default()
+        };
         match writer.write(by, large::conditional(id, edit, etag), options).await {
             Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
             written => return written.map(drop),
         }
     }
     Err(EditError::Busy.into())
+}
+
+/// Changes `current` where `edited` differs from `base`. What was removed since `base` does not return.
+fn apply_difference(current: &mut Value, base: &Value, edited: &Value) {
+    match (current, base, edited) {
+        (Value::Object(current), Value::Object(base), Value::Object(edited)) => {
+            current.retain(|name, _| edited.contains_key(name) || !base.contains_key(name));
+            for (name, field) in edited.iter().filter(|(name, field)| base.get(*name) != Some(field)) {
+                let present = current.entry(name).or_insert(Value::Null);
+                apply_difference(present, base.get(name).unwrap_or(&Value::Null), field);
+            }
+        }
+        (Value::Array(current), Value::Array(base), Value::Array(edited)) => {
+            let [kept, known] = [&*current, base].map(|all| all.iter().collect::<HashSet<_>>());
+            let elements = edited.iter().filter(|element| kept.contains(element) || !known.contains(element));
+            *current = elements.cloned().collect();
+        }
+        (current, _, _) => current.clone_from(edited),
+    }
 }
 
 /// Gives `current` the values that `listed` has at `pointers`, and removes the fields that `listed` lacks.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, IdempotencyKey, Scope, Ttl};
+use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Horizon, IdempotencyKey, Scope, Ttl};
 use knot_engine::transfer::{StoredDocument, Transfer};
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use knot_formats::import::Counts;
@@ -38,6 +38,8 @@ pub struct WriteOptions<'a> {
     pub key: Option<IdempotencyKey>,
     /// See [`EditOptions::recreates`].
     pub recreates: bool,
+    /// The edits leave the writes after this horizon in place, as concurrent edits would.
+    pub horizon: Option<Arc<Horizon>>,
 }
 
 /// How the edits reach the engine, and who audits them.
@@ -97,7 +99,13 @@ impl WriteOptions<'_> {
             Mode::Bulk { bytes } => Mode::Bulk { bytes: *bytes },
             Mode::DryRun(run) => Mode::DryRun(run),
         };
-        WriteOptions { mode, deadline: self.deadline, key: self.key, recreates: self.recreates }
+        WriteOptions {
+            mode,
+            deadline: self.deadline,
+            key: self.key,
+            recreates: self.recreates,
+            horizon: self.horizon.clone(),
+        }
     }
 
     /// Whether the write depends on the collection's schema or on its default time to live.
@@ -212,11 +220,12 @@ impl DocumentWriter {
         &self,
         by: &Caller,
         mut requests: Vec<EditRequest>,
-        WriteOptions { mode, deadline, key, recreates }: WriteOptions<'_>,
+        WriteOptions { mode, deadline, key, recreates, horizon }: WriteOptions<'_>,
     ) -> Result<Performed, Stopped> {
         let mut options = EditOptions::by(by.editor());
         options.key = key;
         options.recreates = recreates;
+        options.horizon = horizon;
         options.ttl = match (deadline, requests.first().map(|request| request.document.collection())) {
             (Deadline::Given(ttl), _) => ttl,
             (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await?,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use knot_api::ExactValue;
+use knot_engine::documents::Horizon;
 use knot_engine::transfer::Additions;
 use knot_node::handle::Stopped;
 use schemars::JsonSchema;
@@ -297,6 +298,9 @@ pub struct RefusedEdit {
     /// No edit said anything about the deadline. Otherwise, edits without a `ttl` have removed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_deadline: bool,
+    /// The writes that the leaf held of the document. Applying the edits overwrites no others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) horizon: Option<Horizon>,
 }
 
 impl RefusedEdit {

@@ -277,11 +277,9 @@ impl Uplink {
         Ok(self.store.refused.list(after, limit).await?.into_iter().map(|entry| entry.change).collect())
     }
 
-    /// The first entry numbered above `after`. If the leaf is still removing the entry's document, this waits for that:
-    /// an edit that is applied to the old version would write nothing.
+    /// The first entry numbered above `after`.
     pub async fn next_refused(&self, after: u64) -> Result<Option<RefusedEdit>, AccountError> {
         self.ready().await;
-        let _turn = self.store.removal.pause_discards().await;
         Ok(self.store.refused.list(after, 1).await?.pop())
     }
 
@@ -533,11 +531,13 @@ impl Uplink {
 
         let began = Instant::now();
         let mut session = UplinkSession::new(&self.store, connection, selection).await?;
+        self.store.handle().look(|engine, now| engine.note_uplink(true, now)).await?;
         let Err(ended) = tokio::select! {
             biased;
             ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,
             () = self.can_return_to_origin(), if server != self.origin.server => Err(Stopped.into()),
         };
+        self.store.handle().look(|engine, now| engine.note_uplink(false, now)).await?;
 
         let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > HEALTHY_SESSION);
         let backoff = if has_worked { Backoff::Reset { leaves: session.leaves } } else { Backoff::Grow };

@@ -58,7 +58,7 @@ impl EditList for RefusedEdits<'_> {
     async fn next(&self, after: u64) -> Result<Option<ListedEdit>, DocumentError> {
         let Some(entry) = self.uplink.next_refused(after).await? else { return Ok(None) };
         let is_certain = self.uplink.is_certain(&entry).await;
-        let RefusedEdit { change, nulls, additions, awaits_author, ttl, keeps_deadline, .. } = entry;
+        let RefusedEdit { change, nulls, additions, awaits_author, ttl, keeps_deadline, horizon, .. } = entry;
 
         let document = match DocumentId::new(Scope::Global, &change.collection, &change.key) {
             Ok(id) if self.collections.matches(id.collection()) => Ok(id),
@@ -76,6 +76,7 @@ impl EditList for RefusedEdits<'_> {
             ttl,
             keeps_deadline,
             awaits_author,
+            horizon: horizon.map(Arc::new),
             is_pending: false,
         }))
     }

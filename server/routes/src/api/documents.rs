@@ -168,7 +168,7 @@ async fn edit(
 
     let request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
-    let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate };
+    let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate, horizon: None };
     Ok(write_response(api.documents.write(access, request, options).await?))
 }
 

@@ -66,7 +66,7 @@ fn describe(entry: &Unplaced, by: &Access) -> UnplacedEntry {
     let (reason, explanation) = match entry.reason {
         UnplacedReason::Pending => ("pending", "the server will retry the edit once it has the current document"),
         UnplacedReason::Deleted => ("deleted", "the cluster has deleted the document"),
-        UnplacedReason::Conflict => ("conflict", "the cluster has other values in the edited fields"),
+        UnplacedReason::Conflict => ("conflict", "the edits cannot be merged with the cluster's version"),
         _ => ("other", "see the server's log"),
     };
 

@@ -13,7 +13,7 @@ use knot_engine::Instant;
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, name};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{FinalState, History, MemberView, Read, Write};
-use crate::swarm::scenario::{LEASES, LEDGERS, Swarm, Verb};
+use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, Swarm, Verb};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
 /// The members' views are sampled, so they count for this long before and after.
@@ -45,6 +45,12 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 /// revive the lease for a moment, or create it again after the purge.
 fn may_prolong(swarm: &Swarm, patch: &Write, renewals: &[&Write]) -> bool {
     let Some(reply) = patch.acknowledged() else { return true };
+
+    // The leaf knows this lease's only deadline, so its edits wait for the delete.
+    if patch.step.key == BUSY_LEASE && swarm.is_leaf(patch.step.node) && !swarm.has_earlier_release() {
+        return patch.may_have_created();
+    }
+
     renewals.iter().any(|renewal| reply.at >= renewal.sent + ttl(renewal))
         || swarm.is_leaf(patch.step.node)
         || swarm.has_earlier_release()

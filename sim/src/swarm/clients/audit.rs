@@ -216,6 +216,7 @@ async fn etags(client: &Client, node: usize, zone: Option<&str>, collections: &[
 /// Reads the final state. Fails if a lease is still running, or if the documents no longer have these etags afterwards.
 async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) -> Result<FinalState, NotInSync> {
     compare_deleted(client, etags).await?;
+    compare_times(client).await?;
     Box::pin(logins::compare(client)).await?;
 
     let at = client.now();
@@ -270,6 +271,32 @@ async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), NotInSync>
             if etag != *known {
                 let why = format!("the deleted {} has the etag {etag:?}, and {known:?} on n{other}", target.id());
                 return Err(NotInSync { node, why });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that all servers give one version of a document the same `modified`.
+async fn compare_times(client: &Client) -> Result<(), NotInSync> {
+    // Earlier releases take it from the change that has arrived last.
+    if client.swarm.has_earlier_release() {
+        return Ok(());
+    }
+
+    let mut by_etag = BTreeMap::new();
+    for collection in [BOARDS, LEDGERS] {
+        for node in client.swarm.holders(&Target { zone: None, collection: collection.to_owned(), key: String::new() })
+        {
+            let rows = client.pages(node, &format!("{}?values=false", collection_path(None, collection))).await;
+            for row in rows.map_err(|why| NotInSync { node, why })? {
+                let modified = text(&row["modified"]);
+                let (other, known) = by_etag.entry(text(&row["etag"])).or_insert_with(|| (node, modified.clone()));
+                if modified != *known {
+                    let why =
+                        format!("{collection}/{} was modified at {modified}, and at {known} on n{other}", row["key"]);
+                    return Err(NotInSync { node, why });
+                }
             }
         }
     }

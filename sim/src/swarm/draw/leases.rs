@@ -10,7 +10,7 @@
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
-use crate::swarm::scenario::{LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
+use crate::swarm::scenario::{BUSY_LEASE, LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
 
 /// The mean time between two new leases.
 const LEASE_EVERY_MS: u64 = 2_500;
@@ -24,6 +24,9 @@ const REQUESTS_AFTER_MS: u64 = 500;
 const FIRST_PATCH_WITHIN_MS: u64 = 20;
 /// Reads go on for this long after the latest possible deadline.
 const EXPIRY_MARGIN_MS: u64 = 2_000;
+/// A leaf's edits of a busy lease follow each other so closely that one is usually on its way.
+const BUSY_EDIT_EVERY_MS: usize = 50;
+const BUSY_PER_MILLE: u64 = 500;
 const RENEWALS_MAX: u64 = 7;
 const PATCHED_RENEWALS_MAX: u64 = 2;
 /// The share of registrations whose renewals go to random machines instead of their home.
@@ -43,6 +46,14 @@ pub(super) fn add_leases(requests: &mut Requests<'_>) {
             2 | 3 => lease.add_patched_registration(requests),
             _ => lease.add_registration(requests),
         }
+    }
+
+    let leaf = requests.swarm.machines().find(|node| requests.swarm.is_leaf(*node));
+    if let Some(leaf) = leaf
+        && requests.draw.chance(BUSY_PER_MILLE)
+    {
+        let target = Target { key: BUSY_LEASE.to_owned(), ..global(LEASES, 0) };
+        Lease { target, begins_ms: SET_UP_MS, ttl_s: 2 }.add_busy(requests, leaf);
     }
 }
 
@@ -110,6 +121,19 @@ impl Lease {
         // Half of the requests are reads. `Title` overwrites one field that all clients share.
         let verbs = [Verb::Set, Verb::Increment, Verb::Title, Verb::Read, Verb::Read, Verb::Read];
         requests.add_mix(&verbs, std::slice::from_ref(&self.target), times);
+    }
+
+    /// Nobody renews the lease, but a leaf keeps editing it beyond its deadline.
+    fn add_busy(&self, requests: &mut Requests<'_>, leaf: usize) {
+        let server = requests.server();
+        requests.add(self.step(self.begins_ms, server, Verb::Renew, self.ttl_s));
+
+        let deadline_ms = self.begins_ms + self.ttl_s * 1_000;
+        let ends_ms = deadline_ms + EXPIRY_MARGIN_MS + REQUESTS_AFTER_MS;
+        for at_ms in (deadline_ms..ends_ms).step_by(BUSY_EDIT_EVERY_MS) {
+            requests.add(Step::new(at_ms, leaf, Verb::Set).on(&self.target));
+        }
+        requests.add(Step::new(ends_ms, server, Verb::Read).on(&self.target));
     }
 
     /// Clients count in the lease for three times its time to live, so that it expires and starts again.

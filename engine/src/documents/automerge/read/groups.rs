@@ -92,7 +92,7 @@ pub(super) fn counter_total(tree: TreeRef<'_>, group: &[Serial]) -> i64 {
 }
 
 /// The integer that was set, before any increments.
-pub(in crate::documents::automerge) fn start(tree: TreeRef<'_>, number: Serial) -> Option<i64> {
+fn start(tree: TreeRef<'_>, number: Serial) -> Option<i64> {
     if let Literal::Integer(start) = tree.literal(number) { Some(start) } else { None }
 }
 

@@ -20,6 +20,15 @@ pub(super) struct Overwrites {
     /// The same value as other attempts of one request wrote it. They are overwritten and covered together.
     twins: BTreeMap<Serial, Vec<Serial>>,
     tallies: BTreeMap<Serial, IncrementTally>,
+    #[serde(skip)]
+    journal: Option<Box<Journal>>,
+}
+
+/// What some operations have done to existing values. The tree itself keeps only the sum of a counter's increments.
+#[derive(Clone, Debug, Default)]
+pub(in crate::documents::automerge) struct Journal {
+    pub(in crate::documents::automerge) overwritten: Vec<Serial>,
+    pub(in crate::documents::automerge) increments: Vec<(Serial, i64)>,
 }
 
 /// An operation that overwrote or incremented a value.
@@ -79,8 +88,20 @@ impl Overwrites {
 }
 
 impl Tree {
+    pub(in crate::documents::automerge) fn begin_journal(&mut self) {
+        self.overwrites.journal = Some(Box::default());
+    }
+
+    pub(in crate::documents::automerge) fn end_journal(&mut self) -> Journal {
+        *self.overwrites.journal.take().unwrap_or_default()
+    }
+
     /// Overwrites a value as Automerge does, without regard to its contents. That suffices for the plain tree.
     pub(in crate::documents::automerge) fn overwrite(&mut self, pool: &Pool, value: Serial, overwrite: Overwrite) {
+        if let Some(journal) = &mut self.overwrites.journal {
+            journal.overwritten.push(value);
+        }
+
         let earlier = self.links(value).overwrite;
         self.overwrites.chains.push((overwrite, earlier));
         self.links_mut(value).overwrite = narrow(self.overwrites.chains.len());
@@ -160,6 +181,10 @@ impl Tree {
         by: Option<Writer>,
     ) -> Option<()> {
         let (Datum::Integer(_) | Datum::Counter(_)) = self.datum(number) else { return None };
+        if let Some(journal) = &mut self.overwrites.journal {
+            journal.increments.push((number, amount));
+        }
+
         let tally = self.tally_mut(number);
         tally.sum = tally.sum.wrapping_add(amount);
         tally.uncovered.extend(by.map(|by| (by.id.author, by)));
@@ -207,6 +232,11 @@ impl Tree {
         let at = |link: u32| link.checked_sub(1).map(|index| self.overwrites.chains[index as usize]);
         std::iter::successors(at(self.links(value).overwrite), move |(_, earlier)| at(*earlier))
             .map(|(overwrite, _)| overwrite)
+    }
+
+    /// Whether a value was written only to be listed as a conflict. Such a value overwrites itself.
+    pub(in crate::documents::automerge) fn is_loser(&self, value: Serial) -> bool {
+        self.overwrites_of(value).any(|overwrite| overwrite.by == value)
     }
 
     /// Call it after a write into a value. If that or a container around it is overwritten, the write is stranded.
@@ -319,6 +349,16 @@ impl TreeRef<'_> {
         // here either, or the result would depend on which release has trimmed.
         let counts_legacy = self.overwrites_of(value).any(|overwrite| !overwrite.is_legacy);
         self.uncovered_in(value, counts_legacy, ignored)
+    }
+
+    /// Whether an overwritten value holds a stranded write, so that reads list it and snapshots keep it.
+    pub(in crate::documents::automerge) fn is_stranded(self, value: Serial) -> bool {
+        self.stranded_in(value, &|_| false).is_some()
+    }
+
+    pub(in crate::documents::automerge) fn stranded_values(self, slots: &[Serial]) -> impl Iterator<Item = Serial> {
+        let slots = slots.iter().filter(move |slot| self.has(**slot, Flag::HoldsStranded));
+        slots.flat_map(move |slot| self.tree.values(*slot)).filter(move |value| self.is_stranded(*value))
     }
 
     /// Like [`TreeRef::uncovered_at`], without the value itself.

@@ -5,12 +5,24 @@
 
 use serde_json::{Map, Value};
 
-use super::{Content, Item, Object, Rival};
+use super::{Content, Item, Object, Rival, ViewReader};
 use crate::documents::automerge::pool::Serial;
 use crate::documents::automerge::read;
 use crate::documents::automerge::tree::{Flag, TreeRef};
 use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
+
+impl ViewReader<'_> {
+    /// What a conflict would list for values that read as one: their JSON, and then the losers inside them.
+    pub(in crate::documents::automerge) fn as_conflict(self, group: &[Serial]) -> Vec<Value> {
+        let mut rival = self.rival(group, self.tree().id(group[0]), None);
+        rival.item.open_contested();
+
+        let mut listed = Vec::new();
+        list_rival(&rival, &[], &mut listed);
+        listed.into_iter().map(|side| side.value).collect()
+    }
+}
 
 impl Object<'_> {
     pub(in crate::documents::automerge) fn conflicts(&self) -> Vec<Conflict> {

@@ -7,15 +7,16 @@
 //! A `Scan` reads rows from the store. `verified` is the number of leading changes that are known to apply. The
 //! *deadline* is the end of the document's time to live.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::Value;
 
 use super::{Scan, ScannedLog, StoredDocument};
+use crate::documents::replay::{Additions, OldLog};
 use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document};
-use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
-use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
+use crate::replication::recovery::losers::Losers;
 use crate::replication::store::stored::Chunks;
 
 impl StoredDocument {
@@ -77,22 +78,25 @@ impl StoredDocument {
         let own = stored.changes.iter().zip(&stored.headers).filter(|(change, header)| {
             is_own(header) && since_sync.as_ref().is_none_or(|orders| orders.binary_search(&change.order).is_ok())
         });
-        let latest_first: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
-        let first = latest_first.last()?;
+        let late: BTreeSet<ChangeHash> =
+            own.rev().take(unsent.changes as usize).map(|(_, header)| header.hash).collect();
 
-        // The replay of late edits already computes what a series of changes has done, so present these as late.
-        let late = latest_first.iter().map(|header| header.hash).collect();
+        // The replay of late edits already finds what a series of changes has done, so present these as late.
+        let mut document: D = stored.content(&self.id, verified, |_| true)?;
+        let find =
+            || Additions::from_log(&OldLog::new(document.as_automerge()?, &|header| late.contains(&header.hash))?);
+        catch_unwind(AssertUnwindSafe(find)).ok()?
+    }
 
-        let changes = LateChanges {
-            genesis: &self.id,
-            stored: &stored,
-            verified,
-            late: &late,
-            is_own: &is_own,
-            faults: Faults::NONE,
-        };
-        let runs = catch_unwind(AssertUnwindSafe(|| changes.runs::<D>(&first.hash))).ok()??;
-        Additions::of(first, &runs)
+    /// The value at `heads`, which is null if the document was deleted there. `None` if that version cannot be built.
+    #[doc(hidden)]
+    pub fn value_at<D: Document>(&self, scan: Scan<'_>, heads: &[ChangeHash]) -> Option<Value> {
+        let whole = self.whole_log::<D>(scan)?;
+        let mut document = self.content_at::<D>(&whole, heads)?;
+        if heads.iter().all(|head| whole.log.is_delete(head)) {
+            return Some(Value::Null);
+        }
+        catch_unwind(AssertUnwindSafe(|| document.value())).ok()
     }
 
     /// Puts a leaf's values that have lost a conflict into `value`, the document at `heads`. Skips those that had lost
@@ -105,25 +109,27 @@ impl StoredDocument {
         [earlier, heads]: [&[ChangeHash]; 2],
         value: &mut Value,
     ) {
-        let Some(record) = &self.record else { return };
         let Some(whole) = self.whole_log::<D>(scan) else { return };
-
         let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
-        let authors = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
-        let conflicts = self.conflicts_at::<D>(&whole, heads, record.verified).unwrap_or_default();
-        show_losers(value, &conflicts, &authors, || {
-            self.conflicts_at::<D>(&whole, earlier, record.verified).unwrap_or_default()
-        });
+        let authors: BTreeSet<String> = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
+
+        let [known, conflicts] =
+            [earlier, heads].map(|heads| self.conflicts_at::<D>(&whole, heads).unwrap_or_default());
+        let losers = Losers::new(&conflicts, &known, |node| authors.contains(node));
+        let with_losers = losers.versions(value).next();
+        if let Some(version) = with_losers {
+            *value = version;
+        }
     }
 
-    /// The conflicts that the document had at `heads`. `None` if that version cannot be built.
-    fn conflicts_at<D: Document>(
-        &self,
-        whole: &ScannedLog,
-        heads: &[ChangeHash],
-        verified: u32,
-    ) -> Option<Vec<Conflict>> {
-        if heads.is_empty() {
+    fn conflicts_at<D: Document>(&self, whole: &ScannedLog, heads: &[ChangeHash]) -> Option<Vec<Conflict>> {
+        let mut document = self.content_at::<D>(whole, heads)?;
+        catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
+    }
+
+    /// The content that the document had at `heads`. `None` if that version cannot be built.
+    fn content_at<D: Document>(&self, whole: &ScannedLog, heads: &[ChangeHash]) -> Option<D> {
+        if heads.is_empty() || !whole.log.knows_all(heads) {
             return None;
         }
 
@@ -131,8 +137,7 @@ impl StoredDocument {
         let applied = whole.stored.changes.iter().filter(|change| {
             whole.log.quarantined(change.order as usize).is_none() && after_heads.binary_search(&change.order).is_err()
         });
-        let mut document =
-            Chunks::new(applied, verified).build::<D>(&self.id, whole.stored.base_snapshot()).ok()?.document;
-        catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
+        let chunks = Chunks::new(applied, self.record.as_ref()?.verified);
+        Some(chunks.build::<D>(&self.id, whole.stored.base_snapshot()).ok()?.document)
     }
 }

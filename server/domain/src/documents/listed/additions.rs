@@ -99,7 +99,7 @@ pub(super) async fn write(
             mode: Mode::Restore,
             deadline: Deadline::Given(Ttl::Keep),
             key: Some(key),
-            recreates: false,
+            ..WriteOptions::default()
         };
         writer.write(by, EditRequest::new(id.clone(), edit), options).await?;
     }

@@ -5,7 +5,7 @@
 //! | [`rows`] | reads and writes the storage |
 //! | [`saved`] | the state that survives a restart |
 //! | [`monitor`] | the status and the warnings |
-//! | [`edits`] | extracts a user's edits from a document |
+//! | [`edits`] | decides, without I/O, what to list of a document |
 //! | [`kept`] | holds changes that the leaf may send again |
 //! | [`refused`] | the list of refused changes |
 //! | [`removal`] | removes the cluster's documents, after listing their edits as refused |
@@ -24,7 +24,6 @@ use knot_node::handle::Handle;
 use knot_node::storage::{LEAF_STATE_KEY, Storage, read_meta};
 use tokio::sync::Notify;
 
-use self::edits::EditReader;
 pub(super) use self::edits::Preserve;
 use self::monitor::Monitor;
 use self::refused::RefusedList;
@@ -57,7 +56,7 @@ impl Store {
         let status = Status { server, offline_since: Some(clock.now()), ..Status::default() };
         let monitor = Arc::new(Monitor::new(records.handle(), &state, status));
         let refused = Arc::new(RefusedList::new(&rows, clock, &state, &monitor));
-        let removal = Removal::new(&rows, EditReader::new(records), &state, &monitor, &refused);
+        let removal = Removal::new(&rows, &state, &monitor, &refused);
         Self {
             records: records.clone(),
             clock: clock.clone(),
@@ -109,8 +108,8 @@ impl Store {
         });
         self.state.restore(saved);
 
-        // A crash may have left edits both in their document and in the list of refused changes. This removes that
-        // entry. Adding the next entry tries it again, so a full disk need not stop the leaf.
+        // An earlier release may have crashed between listing edits and removing them. This withdraws that entry.
+        // Adding the next entry tries it again, so a full disk need not stop the leaf.
         self.refused.withdraw_interrupted().await.ok();
         self.state.configure_engine().await?;
         Ok(self.monitor.count_waiting().await?)

@@ -64,6 +64,10 @@ fn edit_refused(refused: &EditRefused) -> ErrorParts {
         EditRefused::KeyReused => {
             (StatusCode::UNPROCESSABLE_ENTITY, "the document is unchanged; use a new key for each edit".into())
         }
+        EditRefused::EditedSince => (
+ StatusCode::CONFLICT,
+ "read the document, delete it if you still want to, and dismiss the entry".into(),
+ ),
         EditRefused::PartlyReplayed => (
             StatusCode::CONFLICT,
             "do not repeat it with a new key; `knot cluster unplaced list` on the first server shows what is missing".into(),

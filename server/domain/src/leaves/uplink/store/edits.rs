@@ -1,22 +1,17 @@
-//! Extracts what a leaf's user has edited in a document, so that the leaf can list it as a refused change before it
-//! removes the document.
+//! Decides what a leaf lists of a document that it gives up. It only reads the log that it is given.
 //!
 //! A change is *unsent* until the cluster has confirmed it. *Additions* are increments and appends, which must be
 //! repeated as such when the user applies the refused change.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use knot_engine::documents::AutomergeDocument;
 use knot_engine::transfer::{Additions, Scan, StoredDocument};
-use knot_engine::{ChangeHash, Unplaced};
+use knot_engine::{NodeId, Unplaced};
 use knot_formats::pointer::unescape;
-use knot_node::handle::{Handle, Stopped};
 use serde_json::{Map, Value, json};
 
-use crate::accounts::AccountError;
+use crate::leaves::status::{RefusedChange, RefusedEdit};
+use crate::leaves::uplink::reason::Reason;
 use crate::records::difference;
-use crate::records::store::RecordStore;
 
 /// How much of a document the leaf lists as refused before it removes the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,113 +26,111 @@ impl Preserve {
     pub(crate) const fn whole_if(may_be_last_copy: bool) -> Self {
         if may_be_last_copy { Self::WholeValue } else { Self::UnsentEdits }
     }
-}
 
-/// What edits have done to a document's deadline.
-pub(super) struct DeadlineEdit {
-    pub(super) ttl: Option<Duration>,
-    /// Whether no edit has said anything about the deadline.
-    pub(super) keeps_deadline: bool,
+    /// Whether the document has anything to list.
+    pub(super) fn has_any(self, stored: &StoredDocument) -> bool {
+        stored.etag().is_some() && (self == Self::WholeValue || stored.unsent.is_some())
+    }
 }
 
 /// The edited fields of a document that still exists.
-pub(super) struct Edits {
+struct Edits {
     /// A merge patch.
-    pub(super) patch: Value,
+    patch: Value,
     /// The fields that the edits set to `null`. `patch` alone would remove them, as a merge patch does for any `null`.
-    pub(super) nulls: Option<Value>,
-    pub(super) additions: Option<Additions>,
+    nulls: Option<Value>,
+    additions: Option<Additions>,
 }
 
-/// Reads edits from the logs of documents. It writes nothing.
-pub(super) struct EditReader {
-    records: Arc<RecordStore>,
+/// A document that the leaf `node` is about to forget.
+#[derive(Clone, Copy)]
+pub(super) struct Discarded<'a> {
+    pub(super) stored: &'a StoredDocument,
+    pub(super) scan: Scan<'a>,
+    pub(super) node: NodeId,
 }
 
-impl EditReader {
-    pub(super) fn new(records: &Arc<RecordStore>) -> Self {
-        Self { records: records.clone() }
-    }
-
-    /// The edits to list. Returns `None` if they have deleted the document.
-    pub(super) async fn edits(
-        &self,
-        stored: &StoredDocument,
-        preserve: Preserve,
-    ) -> Result<Option<Edits>, AccountError> {
-        let version = |heads| self.handle().version(stored.id.clone(), heads);
-        if preserve == Preserve::UnsentEdits
-            && let Some(unsent) = &stored.unsent
-            && let Ok(after) = version(vec![unsent.last]).await?
-        {
-            let before = version(unsent.before.clone()).await?.ok().filter(|before| !before.deleted);
-            let value = self.with_losers(stored.clone(), unsent.before.clone(), vec![unsent.last], after.value).await?;
-            let additions = self.additions(stored.clone()).await?;
-            if after.deleted {
-                return Ok(None);
-            }
-
-            let patch = difference(before.as_ref().map(|before| &before.value), value.clone());
-            return Ok(Some(Edits { additions, ..Edits::new(patch, &value) }));
+impl Discarded<'_> {
+    /// Fills a blank entry. Returns `None` if the document has nothing to list.
+    pub(super) fn entry(self, blank: RefusedChange, reason: &Reason, preserve: Preserve) -> Option<RefusedEdit> {
+        let Self { stored, scan, node } = self;
+        if !preserve.has_any(stored) {
+            return None;
         }
 
-        // The whole value is also the fallback if the version after the unsent changes cannot be read.
-        let Some(value) = self.records.read(stored.id.collection(), stored.id.key()).await? else { return Ok(None) };
-        let value = self.with_losers(stored.clone(), Vec::new(), stored.heads().to_vec(), value).await?;
-        Ok(Some(Edits::new(value.clone(), &value)))
-    }
+        // If the cluster's document has expired, no user chose to delete it. The entry then keeps the whole value.
+        let is_last_copy = matches!(reason, Reason::Deleted | Reason::NameReused)
+            && stored.may_have_expired::<AutomergeDocument>(scan);
+        let is_whole = is_last_copy || stored.is_damaged || preserve == Preserve::WholeValue;
+        let edits = if is_whole { self.whole_value() } else { self.unsent_edits() };
 
-    /// The engine does not serve a damaged document, so this lists all that its log still holds.
-    pub(super) async fn intact_edits(&self, stored: StoredDocument) -> Result<Option<Edits>, Stopped> {
-        let read = move |scan: Scan<'_>| {
-            if !stored.is_live() {
-                return None;
-            }
-            let value = stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
-            Some(Edits::new(value.clone(), &value))
-        };
-        self.handle().with_scan(read).await
-    }
-
-    pub(super) async fn may_have_expired(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
-        let stored = stored.clone();
-        self.handle().with_scan(move |scan: Scan<'_>| stored.may_have_expired::<AutomergeDocument>(scan)).await
-    }
-
-    pub(super) async fn deadline_of(&self, stored: StoredDocument) -> Result<DeadlineEdit, Stopped> {
-        let node = self.handle().node_id().await?;
-        let find = move |scan: Scan<'_>| DeadlineEdit {
+        let reason = if stored.is_damaged { &Reason::Damaged(Box::new(reason.clone())) } else { reason };
+        Some(RefusedEdit {
             ttl: stored.ttl(),
             keeps_deadline: stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node),
+            horizon: stored.horizon::<AutomergeDocument>(scan),
+            ..fill(blank, reason, edits)
+        })
+    }
+
+    /// Returns `None` if the edits have deleted the document.
+    fn unsent_edits(self) -> Option<Edits> {
+        let Self { stored, scan, node } = self;
+        let Some(unsent) = &stored.unsent else { return self.whole_value() };
+        let Some(mut after) = stored.value_at::<AutomergeDocument>(scan, &[unsent.last]) else {
+            return self.whole_value();
         };
-        self.handle().with_scan(find).await
+        if after.is_null() {
+            return None;
+        }
+
+        // The entry will be the last copy of the leaf's values that have lost a conflict.
+        stored.show_losers::<AutomergeDocument>(scan, node, [&unsent.before, &[unsent.last]], &mut after);
+        let before = stored.value_at::<AutomergeDocument>(scan, &unsent.before).filter(|before| !before.is_null());
+        let patch = difference(before.as_ref(), after.clone());
+        Some(Edits { additions: stored.unsent_additions::<AutomergeDocument>(scan, node), ..Edits::new(patch, &after) })
     }
 
-    /// Puts the leaf's values that have lost a conflict since the `earlier` heads into `value`, the document at
-    /// `heads`. The refused change will be their last copy.
-    async fn with_losers(
-        &self,
-        stored: StoredDocument,
-        earlier: Vec<ChangeHash>,
-        heads: Vec<ChangeHash>,
-        mut value: Value,
-    ) -> Result<Value, Stopped> {
-        let node = self.handle().node_id().await?;
-        let show = move |scan: Scan<'_>| {
-            stored.show_losers::<AutomergeDocument>(scan, node, [&earlier, &heads], &mut value);
-            value
-        };
-        self.handle().with_scan(show).await
-    }
+    /// All that the log still holds. Returns `None` if the document is deleted.
+    fn whole_value(self) -> Option<Edits> {
+        let Self { stored, scan, node } = self;
+        if !stored.is_live() {
+            return None;
+        }
 
-    async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {
-        let node = self.handle().node_id().await?;
-        let find = move |scan: Scan<'_>| stored.unsent_additions::<AutomergeDocument>(scan, node);
-        self.handle().with_scan(find).await
+        let mut value = stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
+        stored.show_losers::<AutomergeDocument>(scan, node, [&[], stored.heads()], &mut value);
+        Some(Edits::new(value.clone(), &value))
     }
+}
 
-    fn handle(&self) -> &Handle {
-        self.records.handle()
+/// Fills a blank entry with one of the engine's unplaced edits.
+pub(super) fn from_unplaced(blank: RefusedChange, reason: &Reason, unplaced: &Unplaced) -> RefusedEdit {
+    RefusedEdit {
+        ttl: unplaced.ttl,
+        keeps_deadline: unplaced.keeps_deadline,
+        // An edit that was still pending has seen nothing of the cluster's version.
+        horizon: Some(unplaced.horizon.clone().unwrap_or_default()),
+        ..fill(blank, reason, unplaced_fields(unplaced))
+    }
+}
+
+/// `edits` is `None` for a delete.
+fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedEdit {
+    let (value, nulls, additions) = match edits {
+        Some(edits) => (Some(edits.patch), edits.nulls, edits.additions),
+        None => (None, None, None),
+    };
+    RefusedEdit {
+        change: RefusedChange { reason: reason.to_string(), value, ..blank },
+        nulls,
+        additions,
+        // If the cluster has received the document before, it may hold the additions already.
+        certain_until: (*reason == Reason::ReceivedBefore).then_some(0),
+        awaits_author: *reason == Reason::OfAnotherAuthor,
+        ttl: None,
+        keeps_deadline: false,
+        horizon: None,
     }
 }
 
@@ -164,7 +157,7 @@ fn shared_nulls(patch: &Value, edited: &Value) -> Option<Value> {
 }
 
 /// The edits in one of the engine's unplaced entries. Returns `None` if they have deleted the document.
-pub(super) fn unplaced_fields(entry: &Unplaced) -> Option<Edits> {
+fn unplaced_fields(entry: &Unplaced) -> Option<Edits> {
     let value = entry.value.as_ref()?;
     let mut patch = if entry.fields.is_empty() { value.clone() } else { Value::Null };
     for pointer in &entry.fields {

@@ -8,9 +8,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId};
 use knot_engine::transfer::{Holding, Scan, StoredDocument};
-use knot_engine::{NodeId, Query, Table};
+use knot_engine::{NodeId, Query, Table, Write};
 use serde::{Deserialize, Serialize};
 
+use super::edits::Discarded;
 use super::rows::{Rows, to_account_error};
 use crate::accounts::AccountError;
 
@@ -29,29 +30,12 @@ pub(crate) struct Kept {
     pub(crate) origin: Option<Bytes>,
 }
 
-/// Stores the unsent changes of a document beside the refused change `number`.
-pub(super) async fn keep(
-    rows: &Rows,
-    number: u64,
-    user: Option<String>,
-    stored: &StoredDocument,
-) -> Result<(), AccountError> {
-    let stored = stored.clone();
-    let node = rows.handle().node_id().await?;
-    let export = move |scan: Scan<'_>| {
-        let changes = unsent_changes(scan, &stored, node)?;
-        let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
-        if changes.is_empty() {
-            return None;
-        }
-        let kept = Kept { user, id: stored.id, changes, origin };
-        postcard::to_extend(&kept, Vec::new()).ok()
-    };
-
-    match rows.handle().with_scan(export).await? {
-        Some(bytes) => rows.write_bytes(key(number), Some(bytes.into())).await,
-        None => Ok(()),
-    }
+/// The row that keeps the unsent changes of a document beside the refused change `number`.
+pub(super) fn row(number: u64, user: Option<String>, Discarded { stored, scan, node }: Discarded<'_>) -> Option<Write> {
+    let changes = unsent_changes(scan, stored, node).filter(|changes| !changes.is_empty())?;
+    let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
+    let bytes = postcard::to_extend(&Kept { user, id: stored.id.clone(), changes, origin }, Vec::new()).ok()?;
+    Some(Write { table: Table::Meta, key: key(number), value: Some(bytes.into()) })
 }
 
 /// The leaf's own unsent changes of a document. Returns `None` if they are too large, or cannot be read.

@@ -1,22 +1,24 @@
 //! The list of refused changes: edits that the cluster will not store, and that wait for the user.
 //!
-//! Each *entry* is a row in the leaf's local storage. Its edits come from a [`Source`]: a document that the leaf is
-//! about to remove, or one of the engine's unplaced edits. An entry can have its original changes [`kept`] beside it,
+//! Each *entry* is a row in the leaf's local storage. Its edits come from a document that the leaf gives up, or from
+//! one of the engine's unplaced edits. The engine stores the row in the batch that removes them there.
+//!
+//! An entry can have its original changes [`kept`] beside it,
 //! for resending. Its *additions* are its increments and appends, which must not be applied twice.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
-use knot_engine::{ReadError, Table, UnplacedReason};
+use knot_engine::transfer::Transfer;
+use knot_engine::{EditError, ReadError, Table, UnplacedReason, Write};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row};
 use serde_json::json;
 
-use super::edits::{DeadlineEdit, Edits, unplaced_fields};
-use super::kept;
 use super::monitor::Monitor;
 use super::rows::{Rows, to_account_error};
 use super::saved::{SavedState, Source};
+use super::{edits, kept};
 use crate::accounts::AccountError;
 use crate::clock::Clock;
 use crate::leaves::status::{RefusedChange, RefusedEdit};
@@ -32,7 +34,7 @@ pub(crate) struct RefusedList {
     clock: Arc<Clock>,
     state: Arc<SavedState>,
     monitor: Arc<Monitor>,
-    /// Keeps an amendment from restoring an entry that is being dismissed.
+    /// Keeps an entry from being dismissed while it is amended or counted.
     dismissing: tokio::sync::Mutex<()>,
 }
 
@@ -70,7 +72,11 @@ impl RefusedList {
     }
 
     pub(crate) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {
-        Ok(self.list(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.change.number == number))
+        Ok(self.find(number).await?.is_some())
+    }
+
+    async fn find(&self, number: u64) -> Result<Option<RefusedEdit>, AccountError> {
+        Ok(self.list(number.saturating_sub(1), 1).await?.pop().filter(|entry| entry.change.number == number))
     }
 
     /// Deletes an entry, and the changes that are kept beside it. Returns whether it existed.
@@ -94,8 +100,7 @@ impl RefusedList {
     /// Changes an entry, unless it was dismissed.
     pub(crate) async fn amend(&self, number: u64, change: impl FnOnce(&mut RefusedEdit)) -> Result<(), AccountError> {
         let _turn = self.dismissing.lock().await;
-        let entry = self.list(number.saturating_sub(1), 1).await?.pop();
-        let Some(mut entry) = entry.filter(|entry| entry.change.number == number) else { return Ok(()) };
+        let Some(mut entry) = self.find(number).await? else { return Ok(()) };
         change(&mut entry);
         self.rows.write(refused_key(number), Some(json!(entry))).await
     }
@@ -106,8 +111,6 @@ impl RefusedList {
         &self,
         reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
     ) -> Result<Vec<DocumentId>, AccountError> {
-        self.withdraw_interrupted().await?;
-
         let mut pending = Vec::new();
         let mut after = 0;
         while let Some(entry) = self.rows.handle().next_unplaced(after).await? {
@@ -123,56 +126,46 @@ impl RefusedList {
                 }
             };
 
-            // The engine drops the edit only once its entry here is durable.
-            let deadline = DeadlineEdit { ttl: entry.ttl, keeps_deadline: entry.keeps_deadline };
-            self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), deadline).await?;
-            self.rows.handle().dismiss(after).await?;
+            let refused = edits::from_unplaced(self.blank_entry(&entry.document).await?, why, &entry);
+            self.add(&entry.document, refused.change.number, Transfer::Relist(after, vec![row(&refused)])).await?;
         }
         Ok(pending)
     }
 
-    /// Adds an entry. `edits` is `None` for a delete. The caller must then remove the edits from their `source`.
-    pub(super) async fn refuse(
-        &self,
-        id: &DocumentId,
-        source: Source,
-        reason: &Reason,
-        edits: Option<Edits>,
-        DeadlineEdit { ttl, keeps_deadline }: DeadlineEdit,
-    ) -> Result<RefusedEdit, AccountError> {
-        // The source is durable before the entry, so that `withdraw_interrupted` can act after a crash.
-        self.state
-            .save(|saved| {
-                saved.last_refused += 1;
-                saved.last_source = Some(source);
-            })
-            .await?;
-
-        let (value, nulls, additions) = match edits {
-            Some(edits) => (Some(edits.patch), edits.nulls, edits.additions),
-            None => (None, None, None),
-        };
-        let change = RefusedChange {
+    /// Reserves the next number, durably, so that no dismissed entry shares it.
+    pub(super) async fn blank_entry(&self, id: &DocumentId) -> Result<RefusedChange, AccountError> {
+        self.withdraw_interrupted().await?;
+        self.state.save(|saved| saved.last_refused += 1).await?;
+        Ok(RefusedChange {
             number: self.state.get().last_refused,
             collection: id.collection().to_owned(),
             key: id.key().to_owned(),
-            reason: reason.to_string(),
+            reason: String::new(),
             at: self.clock.now(),
-            value,
-        };
-        // If the cluster has received the document before, it may hold the additions already.
-        let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
-        let awaits_author = *reason == Reason::OfAnotherAuthor;
-        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl, keeps_deadline };
-
-        self.rows.write(refused_key(stored.change.number), Some(json!(stored))).await?;
-        tracing::warn!(document = id.to_string(), reason = stored.change.reason, "a change is listed as refused");
-        self.monitor.update(|status| status.refused += 1);
-        self.monitor.note_verdict();
-        Ok(stored)
+            value: None,
+        })
     }
 
-    /// Removes the last entry if a crash came between listing its edits and removing them. They would otherwise be
+    /// Runs a transfer that may store the entry `number`, and returns that entry.
+    pub(super) async fn add(
+        &self,
+        id: &DocumentId,
+        number: u64,
+        transfer: Transfer,
+    ) -> Result<Option<RefusedEdit>, AccountError> {
+        let _turn = self.dismissing.lock().await;
+        if !self.rows.handle().transfer(id.clone(), transfer).await? {
+            return Err(EditError::Busy.into());
+        }
+
+        let Some(entry) = self.find(number).await? else { return Ok(None) };
+        tracing::warn!(document = id.to_string(), reason = entry.change.reason, "a change is listed as refused");
+        self.monitor.update(|status| status.refused += 1);
+        self.monitor.note_verdict();
+        Ok(Some(entry))
+    }
+
+    /// Removes the last entry if an earlier release has crashed before removing its edits. They would otherwise be
     /// listed again or sent, and applying the entry would count an increment twice.
     pub(super) async fn withdraw_interrupted(&self) -> Result<(), AccountError> {
         let (source, entry) = self.state.inspect(|saved| (saved.last_source.clone(), saved.last_refused));
@@ -196,6 +189,10 @@ impl RefusedList {
             }
         }
     }
+}
+
+pub(super) fn row(entry: &RefusedEdit) -> Write {
+    Write { table: Table::Meta, key: refused_key(entry.change.number), value: Some(json!(entry).to_string().into()) }
 }
 
 /// How many entries are stored, and the number of the last one.

@@ -1,20 +1,17 @@
 //! Removes the cluster's documents from the leaf, and erases them from its files. A document's unsent edits are listed
-//! as refused before the document is removed.
+//! as refused in the same batch.
 //!
 //! | Term | Meaning |
 //! |---|---|
 //! | unsent | of a change: the cluster has not confirmed it |
 //! | forget | to drop a document without a tombstone, so that no delete reaches the cluster |
-//! | discard | to list a document's edits as a refused change, and then forget it |
+//! | discard | to list a document's edits as a refused change, and forget it |
 //! | erase | to remove the bytes of forgotten documents from the data files |
 //! | fetched | of a collection: all its documents have arrived, so the leaf answers requests for it |
 //! | held | of a collection: it may contain documents of the cluster |
 //! | replaced | of a document: it was discarded, and the cluster's version has yet to arrive |
 //! | last push | the latest change that the cluster has confirmed; a cluster that lacks it was restored |
 //! | in doubt | of the leaf: the cluster may have been restored from a backup, and have lost confirmed edits |
-//!
-//! Listing and forgetting are two commits. In between, the saved `last_source` names the document. After a crash there,
-//! the leaf withdraws the entry, because the document still has the edits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,19 +20,19 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
-use knot_engine::transfer::{Scan, StoredDocument, Transfer};
-use knot_engine::{EditError, Etag, NodeId, ReadError, Summary};
+use knot_engine::transfer::{Discard, Scan, StoredDocument, Transfer};
+use knot_engine::{EditError, NodeId, Summary};
 use knot_node::handle::Stopped;
 use serde_json::Value;
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::edits::{EditReader, Preserve};
+use super::edits::{Discarded, Preserve};
 use super::kept;
 use super::monitor::Monitor;
-use super::refused::RefusedList;
+use super::refused::{self, RefusedList};
 use super::rows::Rows;
-use super::saved::{Saved, SavedState, Source};
+use super::saved::{Saved, SavedState};
 use crate::accounts::{AccountError, Coverage, OWN_COLLECTIONS};
 use crate::defects::planted;
 use crate::leaves::selection::Selection;
@@ -46,21 +43,15 @@ use crate::leaves::wire::BATCH_MAX;
 /// The key of a row that exists while the files may still hold removed rows.
 pub(super) const ERASE: &[u8] = b"leaf/erase";
 const ERASE_PAUSE: Duration = Duration::from_secs(5);
-/// How often a removal is tried. A concurrent edit makes it fail.
-const REMOVAL_TRIES: usize = 16;
 /// Replaced documents are pulled first, so only failing pulls let them exceed one batch.
 const REPLACED_MAX: usize = 8 * BATCH_MAX;
 
 /// Removes documents when the leaf loses the right to them, or when the cluster's version replaces them.
 pub(crate) struct Removal {
     rows: Rows,
-    reader: EditReader,
     state: Arc<SavedState>,
     monitor: Arc<Monitor>,
     refused: Arc<RefusedList>,
-    /// Locked from listing edits until their document is removed. If a user applied the refused change in between, that
-    /// would write nothing, because the document still shows the edits.
-    discarding: Mutex<()>,
     has_removed: Notify,
     /// Rises before and after each removal, so that an erasure notices one that has overlapped it.
     removals: AtomicU64,
@@ -69,26 +60,18 @@ pub(crate) struct Removal {
 impl Removal {
     pub(super) fn new(
         rows: &Rows,
-        reader: EditReader,
         state: &Arc<SavedState>,
         monitor: &Arc<Monitor>,
         refused: &Arc<RefusedList>,
     ) -> Self {
         Self {
             rows: rows.clone(),
-            reader,
             state: state.clone(),
             monitor: monitor.clone(),
             refused: refused.clone(),
-            discarding: Mutex::default(),
             has_removed: Notify::new(),
             removals: AtomicU64::new(0),
         }
-    }
-
-    /// Waits for a running [`Removal::discard`]. No other begins until the guard is dropped.
-    pub(crate) async fn pause_discards(&self) -> MutexGuard<'_, ()> {
-        self.discarding.lock().await
     }
 
     /// Wakes [`Removal::erase_removed`] for rows that an earlier run has removed.
@@ -184,73 +167,38 @@ impl Removal {
         Ok(())
     }
 
-    /// Lists a document's edits as refused, and then forgets the document. Returns the entry, if there was one to add.
+    /// Lists a document's edits as refused, and forgets the document. Returns the entry, if there was one to add.
     pub(crate) async fn discard(
         &self,
         id: &DocumentId,
         reason: &Reason,
         preserve: Preserve,
     ) -> Result<Option<RefusedEdit>, AccountError> {
-        let _turn = self.discarding.lock().await;
-        self.refused.withdraw_interrupted().await?;
-
-        let is_whole = preserve == Preserve::WholeValue;
-        for _ in 0..REMOVAL_TRIES {
-            let stored = self.rows.stored(vec![id.clone()]).await?.swap_remove(0);
-            let entry = match stored.etag() {
-                Some(etag) if is_whole || stored.unsent.is_some() => {
-                    Some(self.list_edits(&stored, etag, reason, preserve).await?)
-                }
-                Some(_) | None => None,
-            };
-
-            if self.forget(&stored).await? {
-                self.state
-                    .save(|saved| {
-                        saved.last_source = None;
-                        // The leaf cannot resend this change, so its absence must not count as a new restore.
-                        saved.last_push.take_if(|push| is_whole && push.id == *id);
-                    })
-                    .await?;
-                return Ok(entry);
-            }
-
-            // The document is still there with its edits, so the next attempt lists them again.
-            if let Some(entry) = entry {
-                self.refused.dismiss(entry.change.number).await?;
-            }
+        // A document without edits needs no entry, unless one arrives meanwhile. Forgetting it then fails.
+        let stored = self.rows.handle().stored(id.clone()).await?;
+        if !preserve.has_any(&stored) && self.forget(&stored).await? {
+            return Ok(None);
         }
-        Err(EditError::Busy.into())
-    }
 
-    /// Adds the refused change for a document that is about to be forgotten.
-    async fn list_edits(
-        &self,
-        stored: &StoredDocument,
-        etag: Etag,
-        reason: &Reason,
-        preserve: Preserve,
-    ) -> Result<RefusedEdit, AccountError> {
-        // If the cluster's document has expired, no user chose to delete it. The entry then keeps the whole value.
-        let is_last_copy =
-            matches!(reason, Reason::Deleted | Reason::NameReused) && self.reader.may_have_expired(stored).await?;
-        let extent = if is_last_copy { Preserve::WholeValue } else { preserve };
-        let (edits, reason) = match self.reader.edits(stored, extent).await {
-            Err(AccountError::Read(ReadError::Unreadable)) => {
-                (self.reader.intact_edits(stored.clone()).await?, Reason::Damaged(Box::new(reason.clone())))
-            }
-            edits => (edits?, reason.clone()),
-        };
-
-        let source = Source::Document { id: stored.id.clone(), etag: etag.to_string() };
-        let deadline = self.reader.deadline_of(stored.clone()).await?;
-        let entry = self.refused.refuse(&stored.id, source, &reason, edits, deadline).await?;
+        let blank = self.refused.blank_entry(id).await?;
+        let number = blank.number;
+        let node = self.rows.handle().node_id().await?;
+        let reason = reason.clone();
+        let Saved { user, signed_out, .. } = self.state.get();
 
         // If the user is activated again, the leaf resends the changes themselves.
-        if preserve == Preserve::UnsentEdits
-            && self.state.inspect(|saved| saved.signed_out == Some(Problem::UserInactive))
-        {
-            kept::keep(&self.rows, entry.change.number, self.state.get().user, stored).await?;
+        let may_resend = preserve == Preserve::UnsentEdits && signed_out == Some(Problem::UserInactive);
+        let discard = Discard::new(move |stored, scan| {
+            let document = Discarded { stored, scan, node };
+            let Some(entry) = document.entry(blank.clone(), &reason, preserve) else { return Vec::new() };
+            let changes = if may_resend { kept::row(number, user.clone(), document) } else { None };
+            changes.into_iter().chain([refused::row(&entry)]).collect()
+        });
+        let entry = self.refused.add(id, number, Transfer::Discard(discard)).await?;
+
+        // The leaf cannot resend this change, so its absence must not count as a new restore.
+        if preserve == Preserve::WholeValue {
+            self.state.save(|saved| drop(saved.last_push.take_if(|push| push.id == *id))).await?;
         }
         Ok(entry)
     }

@@ -60,8 +60,8 @@ pub(crate) struct Saved {
     pub(crate) last_push: Option<LastPush>,
     /// The highest number that a refused change has had.
     pub(crate) last_refused: u64,
-    /// Where the edits of the entry `last_refused` come from. The leaf first lists edits as refused, and then removes
-    /// them there. After a crash between the two, it finds them still in place, and withdraws the entry.
+    /// Where the edits of the entry `last_refused` come from. Only earlier releases set it: they listed edits in one
+    /// commit, and removed them there in the next.
     pub(super) last_source: Option<Source>,
     /// The unsent [creations](crate::leaves::uplink::creations) of documents that a pull may have dropped. The leaf
     /// reports the dropped ones, so that an old copy of its folder cannot repeat them.

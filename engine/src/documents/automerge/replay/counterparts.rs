@@ -1,0 +1,348 @@
+//! Finds the values and positions of the old log in the present document.
+//!
+//! The search follows the path from the top: a field by its name, and an element by its *identity*, a hash that a
+//! replay preserves. In that place, the *counterpart* of an old value is
+//!
+//! 1. the value with its id, or else
+//! 2. the value that a replay of its change has written, as a [link](super::links) shows, or else
+//! 3. an equal value, if its change has reached the document without a link. A client's retry does that, and so does
+//!    the replay of an earlier release.
+//!
+//! The search finds only what every snapshot keeps. A change that names anything else would be invalid on a replica
+//! that has compacted the document.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::links::{self, Link};
+use super::old_log::{LateChange, OldLog};
+use crate::documents::automerge::identity::Digest;
+use crate::documents::automerge::op::Id;
+use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::read;
+use crate::documents::automerge::state::DocumentState;
+use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
+
+/// What a replay has learnt about the late changes before the next one.
+#[derive(Debug, Default)]
+pub(super) struct Traces {
+    /// By the index of the late change.
+    changes: BTreeMap<usize, Trace>,
+    /// The present element that stands for an old one with another identity.
+    aliases: BTreeMap<Serial, Id>,
+    /// The old values that the document shows as conflicts.
+    copied: BTreeSet<Serial>,
+}
+
+/// How a late change has reached the present document.
+#[derive(Debug, Default)]
+struct Trace {
+    links: Vec<Link>,
+    /// Some of its values have arrived without a link.
+    has_unlinked_values: bool,
+    /// Its elements may have arrived with other identities.
+    has_aliases: bool,
+    /// The running replay has written it.
+    is_fresh: bool,
+}
+
+/// The search in one state of the present document.
+pub(super) struct Counterparts<'a> {
+    pub(super) old: &'a OldLog,
+    pub(super) present: &'a DocumentState,
+    traces: &'a mut Traces,
+    /// The results of [`Counterparts::containers`].
+    containers: BTreeMap<Serial, Serials>,
+    lists: BTreeMap<Serial, ListIndex>,
+}
+
+/// What only a pass over a present list can find.
+#[derive(Default)]
+struct ListIndex {
+    /// The elements that it was created with, by their number.
+    initial: BTreeMap<u32, Serial>,
+    /// The current markers of each moved insertion.
+    markers: BTreeMap<Serial, Serials>,
+}
+
+impl Traces {
+    /// Call for a change that an earlier replay has covered.
+    pub(super) fn follow_links(&mut self, change: &LateChange, present: &DocumentState) {
+        let links = links::find(&present.receipts, change.name());
+        let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
+        let has_aliases = links.is_empty() || (is_retried && change.is_difference);
+        let trace = Trace { has_unlinked_values: links.is_empty() || is_retried, has_aliases, is_fresh: false, links };
+        self.changes.insert(change.index, trace);
+    }
+
+    /// Call for a change whose values another change may have written.
+    pub(super) fn note_retried(&mut self, change: &LateChange) {
+        let trace = self.changes.entry(change.index).or_default();
+        trace.has_unlinked_values = true;
+        trace.has_aliases = change.is_difference;
+    }
+
+    pub(super) fn note_replayed(&mut self, change: &LateChange, present: &DocumentState, copied: BTreeSet<Serial>) {
+        let trace = self.changes.entry(change.index).or_default();
+        trace.links = links::find(&present.receipts, change.name());
+        trace.is_fresh = true;
+        self.copied.extend(copied);
+    }
+}
+
+impl Trace {
+    fn links_to(&self, id: Id) -> bool {
+        self.links.iter().any(|link| link.contains(id))
+    }
+}
+
+impl<'a> Counterparts<'a> {
+    pub(super) const fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
+        Self { old, present, traces, containers: BTreeMap::new(), lists: BTreeMap::new() }
+    }
+
+    /// The present merged tree.
+    pub(super) const fn tree(&self) -> TreeRef<'a> {
+        self.present.trees.merged()
+    }
+
+    /// The top-level map that shows an old life, or would if the document were not deleted.
+    pub(super) fn root(&self, root: Serial) -> Option<Serial> {
+        let trace = self.old.creation_of(root).and_then(|creation| self.traces.changes.get(&creation.index));
+        let has_arrived_in = |shown: Serial, trace: &Trace| {
+            trace.links_to(self.tree().id(shown)) || (trace.links.is_empty() && self.old.shows(root))
+        };
+        let mut shown = self.present.roots.shown.iter().copied();
+        shown.find(|shown| self.is_same_life(root, *shown) || trace.is_some_and(|trace| has_arrived_in(*shown, trace)))
+    }
+
+    /// Whether an old and a present top-level map come from one change.
+    pub(super) fn is_same_life(&self, root: Serial, shown: Serial) -> bool {
+        // A base of release 0.1.0 gives all that it holds one nameless life.
+        let ids = [self.old.tree().id(root), self.tree().id(shown)];
+        let may_be_in_base = self.old.creation_of(root).is_none() && ids[0].counter >= ids[1].counter;
+        ids[0] == ids[1] || (ids.contains(&Id::ROOT) && may_be_in_base)
+    }
+
+    /// The live counterpart of a container or counter, followed by the values that read as one with it. Empty if it or
+    /// a container around it is removed.
+    pub(super) fn containers(&mut self, container: Serial) -> Serials {
+        if let Some(known) = self.containers.get(&container) {
+            return known.clone();
+        }
+
+        let found = if self.old.tree().parent(container).is_some() {
+            self.group_of(container)
+        } else if self.root(container).is_some() {
+            Serials::from_slice(&self.present.roots.shown)
+        } else {
+            Serials::new()
+        };
+        self.containers.insert(container, found.clone());
+        found
+    }
+
+    /// The counterparts of a value that are live, or shown as a conflict. Concurrent replays leave several.
+    pub(super) fn values(&mut self, value: Serial) -> Serials {
+        let old = self.old.tree();
+        let tree = self.tree();
+        let slots = self.slots(old.slot_of(value));
+        let mut candidates = tree.live_descending(&slots);
+        candidates.extend(tree.stranded_values(&slots));
+
+        let trace = self.trace_of(value);
+        let is_exact = |candidate: &Serial| {
+            let id = tree.id(*candidate);
+            id == old.id(value) || (self.is_alike(value, *candidate) && trace.is_some_and(|trace| trace.links_to(id)))
+        };
+        let exact: Serials = candidates.iter().copied().filter(is_exact).collect();
+        if !exact.is_empty() || !trace.is_some_and(|trace| trace.has_unlinked_values) {
+            return exact;
+        }
+
+        candidates.retain(|candidate| self.is_alike(value, *candidate) && !self.is_live_in_old(*candidate));
+        candidates
+    }
+
+    /// The present slots of an old field or element.
+    pub(super) fn slots(&mut self, slot: Serial) -> Serials {
+        let old = self.old.tree();
+        let containers = self.containers(old.container(slot));
+        if !old.is_position(slot) {
+            return self.tree().fields(&containers, old.name(slot));
+        }
+
+        let mut slots = Serials::new();
+        for list in &containers {
+            slots.extend(self.insertions_in(*list, slot));
+        }
+        if slots.is_empty() && self.trace_of(slot).is_some_and(|trace| trace.has_aliases) {
+            slots.extend(self.adopt_equal(slot));
+        }
+        slots
+    }
+
+    /// The insertions of an old element that still have a value.
+    pub(super) fn live_slots(&mut self, slot: Serial) -> Serials {
+        let mut slots = self.slots(slot);
+        slots.retain(|slot| self.tree().has_live_value(*slot));
+        slots
+    }
+
+    /// The live insertions of the element that an old marker has moved, and its current markers.
+    pub(super) fn moved_element(&mut self, marker: Serial) -> (Serials, Serials) {
+        let old = self.old.tree();
+        let named = old.tree.marker(marker).unwrap_or_default().iter().filter_map(|named| old.position_of(*named));
+        let insertions: BTreeSet<Serial> = named.flat_map(|insertion| self.live_slots(insertion)).collect();
+
+        let mut markers = BTreeSet::new();
+        for list in self.containers(old.container(marker)) {
+            let index = self.index(list);
+            markers.extend(insertions.iter().filter_map(|insertion| index.markers.get(insertion)).flatten());
+        }
+        (insertions.into_iter().collect(), markers.into_iter().collect())
+    }
+
+    /// The counterpart of an insertion or marker, if a new position can follow it.
+    pub(super) fn position(&mut self, position: Serial) -> Option<Serial> {
+        let old = self.old.tree();
+        if old.marker(position).is_none() {
+            // Of several insertions after one predecessor, the greatest shows the element.
+            return self.live_slots(position).into_iter().max_by_key(|slot| self.tree().id(*slot));
+        }
+
+        let (_, markers) = self.moved_element(position);
+        let trace = self.trace_of(position);
+        markers.into_iter().find(|marker| {
+            let id = self.tree().id(*marker);
+            id == old.id(position) || trace.is_some_and(|trace| trace.links_to(id) || trace.has_unlinked_values)
+        })
+    }
+
+    /// Takes an equal element that the old log does not know as the counterpart of an insertion.
+    pub(super) fn adopt_equal(&mut self, insertion: Serial) -> Option<Serial> {
+        let old = self.old.tree();
+        let tree = self.tree();
+        if self.traces.aliases.contains_key(&insertion) {
+            return None;
+        }
+
+        let lists = self.containers(old.container(insertion));
+        let is_equal = |slot: &Serial| {
+            tree.live_values(*slot).any(|value| {
+                self.is_alike(insertion, value)
+                    && tree.shape(value) == old.shape(insertion)
+                    && !self.is_live_in_old(value)
+            })
+        };
+        let equal: Vec<Serial> = lists.iter().flat_map(|list| tree.tree.live_slots(*list)).filter(is_equal).collect();
+        if equal.is_empty() {
+            return None;
+        }
+
+        let known = self.identities_of_others(insertion);
+        let taken: BTreeSet<&Id> = self.traces.aliases.values().collect();
+        let is_free = |slot: &Serial| !known.contains(&tree.identity(*slot)) && !taken.contains(&tree.id(*slot));
+        let adopted = equal.into_iter().find(is_free)?;
+
+        self.traces.aliases.insert(insertion, tree.id(adopted));
+        self.traces.changes.entry(self.old.change_of(insertion)?.index).or_default().has_unlinked_values = true;
+        Some(adopted)
+    }
+
+    pub(super) fn note_retried(&mut self, change: &LateChange) {
+        self.traces.note_retried(change);
+    }
+
+    /// Whether the running replay has created a container or counter, so that nobody else has written into it.
+    pub(super) fn is_fresh(&mut self, container: Serial) -> bool {
+        let [only] = self.containers(container)[..] else { return false };
+        self.trace_of(container).is_some_and(|trace| trace.is_fresh && trace.links_to(self.tree().id(only)))
+    }
+
+    /// Whether the document shows a copy of an old value as a conflict.
+    pub(super) fn is_copied(&self, value: Serial) -> bool {
+        self.traces.copied.contains(&value)
+    }
+
+    fn group_of(&mut self, value: Serial) -> Serials {
+        let tree = self.tree();
+        let Some(counterpart) = self.values(value).into_iter().find(|value| tree.is_live(*value)) else {
+            return Serials::new();
+        };
+
+        let live = tree.live_descending(&self.slots(self.old.tree().slot_of(value)));
+        let group = read::groups(tree, &live).into_iter().find(|group| group.contains(&counterpart));
+        let others = group.into_iter().flatten().filter(|other| *other != counterpart);
+        std::iter::once(counterpart).chain(others).collect()
+    }
+
+    /// The insertions of an old element in one present list.
+    fn insertions_in(&mut self, list: Serial, insertion: Serial) -> BTreeSet<Serial> {
+        let old = self.old.tree();
+        let tree = self.tree();
+        let id = self.traces.aliases.get(&insertion).copied().unwrap_or_else(|| old.id(insertion));
+        let by_id = tree.pool.serial(id).and_then(|operation| tree.position_of(operation));
+        let mut found: BTreeSet<Serial> = by_id.into_iter().filter(|slot| tree.container(*slot) == list).collect();
+        found.extend(tree.with_identity(list, old.identity(insertion)));
+
+        // Lists that were created equal share their first elements, whose identities no index holds.
+        let old_list = old.container(insertion);
+        let is_other_list = tree.id(list) != old.id(old_list);
+        if is_other_list && old.has(insertion, Flag::Initial) && tree.shape(list) == old.shape(old_list) {
+            found.extend(self.index(list).initial.get(&old.segment(insertion)));
+        }
+        found
+    }
+
+    /// The identities of the old elements that are certainly not this one. Two attempts of a request can each have
+    /// inserted it.
+    fn identities_of_others(&self, insertion: Serial) -> BTreeSet<Digest> {
+        let old = self.old.tree();
+        let is_attempt = |slot: Serial| self.old.change_of(slot).is_some_and(|change| change.has_other_attempt);
+        let may_be_same = |slot: Serial| is_attempt(slot) || (is_attempt(insertion) && !old.has_live_value(slot));
+        old.slots(old.container(insertion)).filter(|slot| !may_be_same(*slot)).map(|slot| old.identity(slot)).collect()
+    }
+
+    fn index(&mut self, list: Serial) -> &ListIndex {
+        let tree = self.tree();
+        self.lists.entry(list).or_insert_with(|| ListIndex::new(tree, list))
+    }
+
+    /// Whether a present value was written as an old one was, apart from the contents of a container.
+    fn is_alike(&self, value: Serial, candidate: Serial) -> bool {
+        let old = self.old.tree();
+        let tree = self.tree();
+
+        // Whichever increment arrives first begins a counter, with its own amount.
+        let are_counters = matches!(old.datum(value), Datum::Counter(_))
+            && (tree.is_counter(candidate) || tree.literal(candidate).value() == old.literal(value).value());
+        (are_counters || old.literal(value) == tree.literal(candidate))
+            && old.is_loser(value) == tree.is_loser(candidate)
+    }
+
+    fn is_live_in_old(&self, candidate: Serial) -> bool {
+        let old = self.old.tree();
+        old.find(self.tree().id(candidate)).is_some_and(|value| old.is_live(value))
+    }
+
+    fn trace_of(&self, serial: Serial) -> Option<&Trace> {
+        self.traces.changes.get(&self.old.change_of(serial)?.index)
+    }
+}
+
+impl ListIndex {
+    fn new(tree: TreeRef<'_>, list: Serial) -> Self {
+        let mut index = Self::default();
+        for position in tree.slots(list) {
+            if tree.has(position, Flag::Initial) {
+                index.initial.insert(tree.segment(position), position);
+            }
+            if tree.has(position, Flag::Moved) && tree.superseded_by(position).is_empty() {
+                for insertion in tree.marker(position).unwrap_or_default() {
+                    index.markers.entry(*insertion).or_default().push(position);
+                }
+            }
+        }
+        index
+    }
+}

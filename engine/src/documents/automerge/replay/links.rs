@@ -1,0 +1,65 @@
+//! Records which operations stand for a late change.
+//!
+//! A replay gives its values new ids, but later late changes still name the old ones. Another node may replay those,
+//! or the same node after a crash. So each replay stores a *link* in the document: from the name of its original to
+//! the range of its own ids. A change writes one value into a field or element, so the range identifies each value.
+//!
+//! Earlier releases refuse a note with a new field. A link therefore has the form of a derived idempotency key, which
+//! they store, and keep in their snapshots:
+//!
+//! ```text
+//! hash of the original's name (4) | hash of the replay's author (2) | first counter (4) | further counters (2)
+//! ```
+//!
+//! The hashes can be short. A false match matters only for an equal value in the same place, with a counter in range.
+
+use std::ops::RangeInclusive;
+
+use crate::documents::automerge::op::{Author, Id};
+use crate::documents::automerge::retries::Receipts;
+use crate::documents::lineage::{KeyHash, derived_key};
+
+#[derive(Clone, Debug)]
+pub(super) struct Link {
+    author: [u8; 2],
+    counters: RangeInclusive<u32>,
+}
+
+impl Link {
+    pub(super) fn contains(&self, id: Id) -> bool {
+        self.counters.contains(&id.counter) && self.author == author_hash(&id.author)
+    }
+}
+
+/// The keys that link a late change to `count` ids from `first` on.
+pub(super) fn keys(name: (Author, u64), first: Id, count: u32) -> impl Iterator<Item = KeyHash> {
+    let prefix = [&name_hash(name)[..], &author_hash(&first.author)].concat();
+    (0..count).step_by(1 << u16::BITS).filter_map(move |offset| {
+        let further = u16::try_from(count - offset - 1).unwrap_or(u16::MAX);
+        [&prefix[..], &(first.counter + offset).to_be_bytes(), &further.to_be_bytes()].concat().try_into().ok()
+    })
+}
+
+/// The links of all replays of a late change, as far as the document remembers them.
+pub(super) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<Link> {
+    receipts.keys_with_prefix(&name_hash(name)).filter_map(parse).collect()
+}
+
+fn parse(key: &KeyHash) -> Option<Link> {
+    let (rest, further) = key.split_last_chunk()?;
+    let (rest, first) = rest.split_last_chunk()?;
+    let first = u32::from_be_bytes(*first);
+    Some(Link {
+        author: *rest.last_chunk()?,
+        counters: first..=first.checked_add(u16::from_be_bytes(*further).into())?,
+    })
+}
+
+/// The end of the change's derived key, because its start would find that key itself.
+fn name_hash((actor, seq): (Author, u64)) -> [u8; 4] {
+    derived_key(&actor, seq).last_chunk().copied().unwrap_or_default()
+}
+
+fn author_hash(author: &Author) -> [u8; 2] {
+    blake3::hash(author).as_bytes().first_chunk().copied().unwrap_or_default()
+}

@@ -1,0 +1,322 @@
+//! The log of a returning node: its state with every overwritten value, and what each late change has done to it.
+//!
+//! The effects are read from the merged tree, so they mean the same for the changes of all releases. A *life* is one
+//! creation of the document, and its *root* is its top-level map.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::documents::automerge::AutomergeDocument;
+use crate::documents::automerge::history::{Life, Stamp};
+use crate::documents::automerge::note::{Note, OpRole};
+use crate::documents::automerge::op::{Author, Id};
+use crate::documents::automerge::pool::{Pool, Serial};
+use crate::documents::automerge::repeats::CORRECTION;
+use crate::documents::automerge::retries::Receipt;
+use crate::documents::automerge::source::HeldChange;
+use crate::documents::automerge::state::{DocumentState, Invalid, Rules};
+use crate::documents::automerge::steps::Steps;
+use crate::documents::automerge::tree::{Datum, Journal, TreeRef};
+use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash, ReplayRecord, Replayed, derived_key};
+use crate::documents::{ChangeHeader, Document, Editor};
+use crate::time::Wall;
+
+#[derive(Debug)]
+pub(crate) struct OldLog {
+    state: DocumentState,
+    /// The late changes in the order of their ids. It is causal, and every node that holds them chooses the same.
+    changes: Vec<LateChange>,
+    /// The index of each late change with operations, by its author and first operation counter.
+    by_operation: BTreeMap<(Author, u32), usize>,
+    /// Every life by its root, with the index of its creation if that is late.
+    lives: BTreeMap<Serial, (Arc<Life>, Option<usize>)>,
+}
+
+#[derive(Debug)]
+pub(super) struct LateChange {
+    /// Its place among the late changes.
+    pub(super) index: usize,
+    pub(super) stamp: Arc<Stamp>,
+    /// The id of its first operation.
+    first: Id,
+    pub(super) wall: Wall,
+    pub(super) editor: Option<Editor>,
+    /// The values and the markers of moves that it has added, in the order of its operations.
+    pub(super) added: Vec<Serial>,
+    pub(super) overwritten: Vec<Serial>,
+    /// Each counter with the amount added to it.
+    pub(super) increments: Vec<(Serial, i64)>,
+    /// The root of the life that it begins.
+    pub(super) created: Option<Serial>,
+    /// Its client's receipt, or else one that every node derives alike. Concurrent replays thus count once.
+    pub(super) receipt: Receipt,
+    /// If it is itself a replay: its originals, and their clients' keys.
+    pub(super) record: ReplayRecord,
+    /// The old log has another change for the same request.
+    pub(super) has_other_attempt: bool,
+    /// It has inserted the elements that a PUT or merge patch had, and its server lacked.
+    pub(super) is_difference: bool,
+    /// It adds to a counter, or begins one.
+    pub(super) counts: bool,
+    /// It holds no write of a client, as a correction does.
+    pub(super) is_silent: bool,
+    pub(super) is_legacy: bool,
+}
+
+impl OldLog {
+    /// Applies the document's changes once more, and watches the late ones. Returns `None` if one does not apply.
+    pub(crate) fn new(document: &AutomergeDocument, is_late: &dyn Fn(&ChangeHeader) -> bool) -> Option<Self> {
+        let source = document.built.source();
+        let (_, state) = source.restarted().ok()?;
+        let mut log = Self { state, changes: Vec::new(), by_operation: BTreeMap::new(), lives: BTreeMap::new() };
+        for stamp in log.state.history.head_stamps() {
+            log.add_lives(&stamp);
+        }
+
+        // A delete cannot name its editor, so an empty change before it does.
+        let mut announced: BTreeMap<Author, Editor> = BTreeMap::new();
+        for held in source.changes() {
+            let (stamp, journal) = log.apply(held)?;
+            let named = AutomergeDocument::editor(&held.chunk);
+            let previous = announced.remove(&stamp.author);
+            if let Some(editor) = &named
+                && held.header.ops == 0
+            {
+                announced.insert(stamp.author, editor.clone());
+            }
+
+            if is_late(&held.header) {
+                let editor = if stamp.is_delete { previous } else { named };
+                log.changes.push(LateChange { editor, ..LateChange::new(held, stamp, journal, log.tree())? });
+            }
+        }
+
+        log.index_changes();
+        Some(log)
+    }
+
+    pub(super) const fn state(&self) -> &DocumentState {
+        &self.state
+    }
+
+    pub(super) const fn tree(&self) -> TreeRef<'_> {
+        self.state.trees.merged()
+    }
+
+    pub(super) fn changes(&self) -> &[LateChange] {
+        &self.changes
+    }
+
+    /// The late change that has added a value or position.
+    pub(super) fn change_of(&self, serial: Serial) -> Option<&LateChange> {
+        // All changes of an author after a late one are late too.
+        let Id { author, counter } = self.tree().id(serial);
+        let (_, index) = self.by_operation.range((author, 0)..=(author, counter)).next_back()?;
+        Some(&self.changes[*index])
+    }
+
+    pub(super) fn root_of(&self, serial: Serial) -> Serial {
+        self.tree().ancestors(serial).last().unwrap_or(serial)
+    }
+
+    /// The roots of the lives that a change begins, continues or ends, in ascending order.
+    pub(super) fn roots_of(&self, change: &LateChange) -> impl DoubleEndedIterator<Item = Serial> {
+        change.stamp.lives.iter().filter_map(|life| self.tree().pool.serial(life.root))
+    }
+
+    pub(super) fn life(&self, root: Serial) -> Option<&Life> {
+        self.lives.get(&root).map(|(life, _)| &**life)
+    }
+
+    /// The late change that has begun a life.
+    pub(super) fn creation_of(&self, root: Serial) -> Option<&LateChange> {
+        let (_, creation) = self.lives.get(&root)?;
+        Some(&self.changes[(*creation)?])
+    }
+
+    /// The roots of the lives whose delete the creator of this one had seen.
+    pub(super) fn replaced_by(&self, root: Serial) -> Vec<Serial> {
+        let Some(life) = self.life(root) else { return Vec::new() };
+        let replaced = self.lives.iter().filter(|(_, (earlier, _))| self.state.history.replaces(life, earlier));
+        replaced.map(|(root, _)| *root).collect()
+    }
+
+    /// Whether the log ends with a document that shows this life.
+    pub(super) fn shows(&self, root: Serial) -> bool {
+        self.state.exists() && self.state.roots.shown.contains(&root)
+    }
+
+    /// Whether the log ends with a document that has what the change wrote into this life, at least as a conflict.
+    pub(super) fn keeps(&self, change: &LateChange, root: Serial) -> bool {
+        let is_unseen_by = |recreation: &Arc<Life>| !self.state.history.sees(&recreation.clock, change.first);
+        let mut replaced = self.state.roots.replaced.iter();
+        let is_conflict = replaced.any(|life| life.root == root && life.recreations.iter().all(is_unseen_by));
+        self.shows(root) || (is_conflict && self.state.exists())
+    }
+
+    /// Whether the document that a change has edited was neither deleted nor expired afterwards.
+    pub(super) fn has_lasted(&self, change: &LateChange) -> bool {
+        self.roots_of(change).any(|root| self.shows(root))
+    }
+
+    /// How many changes of the present document this log lacks.
+    pub(super) fn lacked_changes(&self, present: &DocumentState) -> u64 {
+        let lacked = |(author, seq): (Author, u64)| seq.saturating_sub(self.state.history.applied_prefix(&author).seq);
+        present.history.last_changes().map(lacked).sum()
+    }
+
+    fn apply(&mut self, held: &HeldChange) -> Option<(Arc<Stamp>, Journal)> {
+        let steps = Steps::decode(&held.chunk, &mut self.state.trees.pool).ok()?;
+        self.state.trees.merged.begin_journal();
+        if self.state.apply(&held.header, steps) == Err(Invalid::Header) {
+            return None;
+        }
+
+        let stamp = Arc::clone(self.state.history.stamp(&held.header.hash)?);
+        self.add_lives(&stamp);
+        Some((stamp, self.state.trees.merged.end_journal()))
+    }
+
+    fn add_lives(&mut self, stamp: &Stamp) {
+        for life in &stamp.lives {
+            if let Some(root) = self.state.trees.pool.serial(life.root) {
+                self.lives.entry(root).or_insert_with(|| (Arc::clone(life), None));
+            }
+        }
+    }
+
+    fn index_changes(&mut self) {
+        // An empty change shares its counter with its successors, and must stay before them.
+        self.changes.sort_by_key(|change| (change.first.counter, change.has_operations().then_some(change.actor())));
+
+        for (index, change) in self.changes.iter_mut().enumerate() {
+            change.index = index;
+            change.has_other_attempt = self.state.receipts.attempts_of(&change.receipt) > 1;
+            if change.has_operations() {
+                self.by_operation.insert((change.actor(), change.first.counter), index);
+            }
+            if let Some((_, creation)) = change.created.and_then(|root| self.lives.get_mut(&root)) {
+                *creation = Some(index);
+            }
+        }
+    }
+}
+
+impl LateChange {
+    fn new(held: &HeldChange, stamp: Arc<Stamp>, journal: Journal, tree: TreeRef<'_>) -> Option<Self> {
+        let first = Id { counter: u32::try_from(held.header.start_op).ok()?, author: stamp.author };
+        let added = added_by(tree, first, stamp.progress.last_op);
+        let Journal { mut overwritten, increments } = journal;
+        overwritten.retain(|value| tree.id(*value).author != first.author || tree.id(*value) < first);
+
+        let own_life = stamp.lives.iter().find(|life| life.root.author == stamp.author && life.seq == held.header.seq);
+        let created = own_life.and_then(|life| tree.pool.serial(life.root));
+
+        let Note { receipt, replays, roles, .. } = note_of(held)?;
+        let derived = || Receipt::from_hashes(derived_key(&stamp.author, held.header.seq), DERIVED_KEY);
+        let receipt = receipt.unwrap_or_else(derived);
+        let mut record = replays.unwrap_or_default();
+        let is_correction = record.keys.iter().chain([&receipt.hashes()]).any(|(_, edit)| *edit == CORRECTION);
+        record.keys.retain(|(_, edit)| is_of_client(*edit));
+
+        Some(Self {
+            index: 0,
+            first,
+            wall: held.header.wall,
+            editor: None,
+            created,
+            receipt,
+            record,
+            has_other_attempt: false,
+            is_difference: roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
+            counts: !increments.is_empty() || added.iter().any(|value| matches!(tree.datum(*value), Datum::Counter(_))),
+            is_silent: is_correction || (held.header.ops == 0 && created.is_none()),
+            is_legacy: held.rules == Rules::Legacy,
+            stamp,
+            added,
+            overwritten,
+            increments,
+        })
+    }
+
+    pub(super) fn actor(&self) -> Author {
+        self.stamp.author
+    }
+
+    pub(super) fn seq(&self) -> u64 {
+        self.stamp.progress.seq
+    }
+
+    /// Its editor, unless it is a part of an expiry.
+    pub(super) fn user(&self) -> Option<&Editor> {
+        self.editor.as_ref().filter(|editor| !editor.is_expiry())
+    }
+
+    pub(super) fn client_key(&self) -> Option<(KeyHash, EditHash)> {
+        Some(self.receipt.hashes()).filter(|(_, edit)| is_of_client(*edit))
+    }
+
+    /// The actor and sequence number of its first original, which all replays of that share.
+    pub(super) fn name(&self) -> (Author, u64) {
+        self.record.changes.first().map_or((self.actor(), self.seq()), |(actor, done)| (*actor, done.fields))
+    }
+
+    /// The values and markers that it has added or incremented.
+    pub(super) fn written(&self) -> impl Iterator<Item = Serial> {
+        self.added.iter().copied().chain(self.increments.iter().map(|(counter, _)| *counter))
+    }
+
+    /// The number of its effects.
+    pub(super) const fn work(&self) -> usize {
+        self.added.len() + self.overwritten.len() + self.increments.len()
+    }
+
+    /// How far a document covers the changes of its actor.
+    pub(super) fn progress_in(&self, present: &DocumentState) -> Replayed {
+        present.progress(&self.actor())
+    }
+
+    /// Whether a document has merged or replayed this change, or else all of its originals.
+    pub(super) fn is_covered_by(&self, present: &DocumentState) -> bool {
+        let last_seq = |progress: Replayed| if self.counts { progress.increments } else { progress.fields };
+        let is_covered = |(actor, done): &(Author, Replayed)| last_seq(present.progress(actor)) >= last_seq(*done);
+        let originals = &self.record.changes;
+        last_seq(self.progress_in(present)) >= self.seq() || (!originals.is_empty() && originals.iter().all(is_covered))
+    }
+
+    /// Whether a document has another attempt of its request.
+    pub(super) fn is_retried_in(&self, present: &DocumentState) -> bool {
+        present.receipts.attempts_of(&self.receipt) > 0 && !self.is_covered_by(present)
+    }
+
+    fn has_operations(&self) -> bool {
+        self.stamp.progress.last_op >= self.first.counter
+    }
+}
+
+/// The values and markers of consecutive operations. One operation can both replace an element and move it.
+fn added_by(tree: TreeRef<'_>, first: Id, last_op: u32) -> Vec<Serial> {
+    let mut added = Vec::new();
+    for operation in
+        (first.counter..=last_op).filter_map(|counter| tree.pool.serial(Id { counter, author: first.author }))
+    {
+        if tree.is_value(operation) {
+            added.push(operation);
+        }
+        added.extend(tree.position_of(operation).filter(|position| tree.marker(*position).is_some()));
+    }
+    added
+}
+
+/// A change without a note gets an empty one.
+fn note_of(held: &HeldChange) -> Option<Note> {
+    if held.rules != Rules::Current {
+        return Some(Note::default());
+    }
+    let mut pool = Pool::default();
+    Steps::decode(&held.chunk, &mut pool).ok()?.take_note(&mut pool).ok()?
+}
+
+fn is_of_client(edit: EditHash) -> bool {
+    edit != DERIVED_KEY && edit != CORRECTION
+}

@@ -1,0 +1,415 @@
+//! Turns the effects of one late change into operations on the present document, by the table of the
+//! [replay](super).
+//!
+//! A `Serial` names a value or position of the old log, unless it comes from `found`, the search for
+//! [counterparts](super::counterparts). An `Id` always belongs to the present document.
+//!
+//! A write is *stranded* if it went into a value that was removed concurrently. Reads list that value as a conflict. A
+//! replay is concurrent with nothing, so it writes a copy of the value as a *loser*, which reads list in the same way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Permit;
+use super::counterparts::Counterparts;
+use super::draft::{Draft, Drafted};
+use super::old_log::LateChange;
+use super::unseen::UnseenSearch;
+use crate::documents::automerge::history::VectorClock;
+use crate::documents::automerge::op::{Atom, Id, OpKey, Target};
+use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::read::{Equality, Shown};
+use crate::documents::automerge::rows::Literal;
+use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
+use crate::documents::automerge::view::ViewReader;
+use crate::sometimes;
+
+pub(super) struct Translation<'a> {
+    change: &'a LateChange,
+    old: TreeRef<'a>,
+    present: TreeRef<'a>,
+    found: Counterparts<'a>,
+    draft: Draft<'a>,
+    /// The client has sent the request to another server too, and the document has that attempt.
+    is_retried: bool,
+    /// See [`Permit::yields`].
+    yields: bool,
+    /// The retry of a later PUT may have brought this change's elements along in its body.
+    may_be_copied: bool,
+    /// The new id of each container that this change creates.
+    containers: BTreeMap<Serial, Id>,
+    /// The list and the id of each position that this change has placed.
+    positions: BTreeMap<Serial, (Id, Id)>,
+    /// The old values that this change writes as losers.
+    copied: BTreeSet<Serial>,
+}
+
+impl<'a> Translation<'a> {
+    pub(super) fn new(
+        change: &'a LateChange,
+        mut found: Counterparts<'a>,
+        permit: &Permit,
+        may_be_copied: bool,
+    ) -> Self {
+        let is_retried = change.is_retried_in(found.present);
+        if is_retried {
+            found.note_retried(change);
+        }
+
+        Self {
+            change,
+            old: found.old.tree(),
+            present: found.tree(),
+            draft: Draft::new(found.present),
+            found,
+            is_retried,
+            yields: permit.yields,
+            may_be_copied,
+            containers: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            copied: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the operations, and the old values that they write as losers.
+    pub(super) fn run(mut self) -> (Drafted, BTreeSet<Serial>) {
+        let change = self.change;
+        if let Some(root) = change.created {
+            self.create(root);
+        }
+        for value in &change.overwritten {
+            self.overwrite(*value, None);
+        }
+
+        for &added in &change.added {
+            if self.old.is_value(added) { self.put(added) } else { self.move_element(added) }
+        }
+        for &(counter, by) in &change.increments {
+            self.increment(counter, by);
+        }
+        (self.draft.finish(), self.copied)
+    }
+
+    /// Begins a life. It replaces the lives whose delete its creator had seen, and unites with all others.
+    fn create(&mut self, root: Serial) {
+        self.containers.insert(root, Id::ROOT);
+        let present = self.found.present;
+        if !present.exists() {
+            return self.draft.begin_life();
+        }
+
+        let clock = Some(&self.change.stamp.clock);
+        let replaced = self.found.old.replaced_by(root);
+        let is_replaced = |shown: &Serial| replaced.iter().any(|root| self.found.is_same_life(*root, *shown));
+        if !present.roots.shown.iter().all(is_replaced) {
+            self.draft.join_life();
+            let old = self.old.tree;
+            for value in replaced.iter().flat_map(|root| old.children(*root)) {
+                self.overwrite(value, clock);
+            }
+            return;
+        }
+
+        sometimes!("late recreation replaces");
+        self.draft.begin_life();
+        let mut search = UnseenSearch::new(&mut self.found, &replaced, clock);
+        let roots = present.roots.lives.iter().filter_map(|life| self.present.pool.serial(life.root));
+        let fields = roots.flat_map(|root| self.present.tree.children(root));
+        for value in fields.filter(|value| search.finds_at(*value)).collect::<Vec<_>>() {
+            self.draft.keep_as_loser(&[value]);
+        }
+    }
+
+    fn overwrite(&mut self, value: Serial, recreation: Option<&'a VectorClock>) {
+        let mut counterparts = self.found.values(value);
+        counterparts.extend(self.conflict_of_replaced_life(value));
+        counterparts.retain(|counterpart| !self.draft.overwrites(*counterpart));
+        if counterparts.is_empty() {
+            return;
+        }
+
+        let mut search = UnseenSearch::new(&mut self.found, &[value], recreation);
+        if counterparts.iter().any(|counterpart| search.finds_at(*counterpart)) {
+            // A counterpart that is a conflict already can simply stay one.
+            sometimes!("late removal strands a write");
+            counterparts.retain(|counterpart| self.present.is_live(*counterpart));
+            self.draft.keep_as_loser(&counterparts);
+        }
+        for counterpart in counterparts {
+            self.draft.overwrite(counterpart);
+        }
+    }
+
+    /// The value itself, if it is a field of a deleted life that reads still list beside the new document.
+    fn conflict_of_replaced_life(&self, value: Serial) -> Option<Serial> {
+        let same = self.present.find(self.old.id(value))?;
+        let mut lives = self.found.present.roots.replaced.iter();
+        let is_kept = self.present.is_live(same) || self.present.is_stranded(same);
+        (is_kept && lives.any(|life| life.root == self.present.container(same))).then_some(same)
+    }
+
+    fn put(&mut self, value: Serial) {
+        let parent = self.old.container(value);
+        let slot = self.old.slot_of(value);
+        let Some(container) = self.destination(parent) else {
+            // The contents of a new value follow that value.
+            if !self.is_own(parent) && self.old.uncovered_at(value, true, &|_| false).is_some() {
+                self.strand(value);
+            }
+            return;
+        };
+        if matches!(self.old.datum(value), Datum::Counter(_)) && self.has_retry_reached(parent) {
+            return;
+        }
+
+        let id = if !self.old.is_position(slot) {
+            Some(self.write(value, Target::field(container, &self.old.name(slot).into())))
+        } else if slot == value {
+            self.insert(value, container)
+        } else {
+            Some(self.replace(value, container))
+        };
+        if let Some(id) = id
+            && self.old.datum(value).is_container()
+        {
+            self.containers.insert(value, id);
+        }
+    }
+
+    /// Returns `None` if a retry has inserted the element.
+    fn insert(&mut self, value: Serial, list: Id) -> Option<Id> {
+        let parent = self.old.container(value);
+        if self.is_own(parent) {
+            return Some(self.write_element(value, value, list));
+        }
+        if self.has_retry_reached(parent) && !self.restores_element(value) {
+            sometimes!("late insertion found retried");
+            return None;
+        }
+
+        // Equal concurrent insertions are one element, which has a value from each.
+        let slots = self.found.live_slots(value);
+        let stays = |slot: &Serial| self.present.live_values(*slot).any(|value| !self.draft.overwrites(value));
+        if let Some(slot) = slots.into_iter().find(stays) {
+            sometimes!("late insertion unites");
+            return Some(self.write(value, self.present.target(slot)));
+        }
+
+        if self.may_be_copied && self.found.adopt_equal(value).is_some() {
+            return None;
+        }
+        Some(self.write_element(value, value, list))
+    }
+
+    /// Whether a difference adds back what a late change had removed. Its retry has found that element still in place,
+    /// and has inserted nothing.
+    fn restores_element(&mut self, value: Serial) -> bool {
+        if !self.change.is_difference || self.change.has_other_attempt || !self.found.slots(value).is_empty() {
+            return false;
+        }
+        let written = Shown::new(self.old, &[value]);
+        let mut others = self.old.children(self.old.container(value)).filter(|other| *other != value);
+        others.any(|other| !self.old.is_live(other) && Shown::new(self.old, &[other]).reads_like(&written))
+    }
+
+    /// Sets an existing element. That wins against its concurrent removal, so it may have to be inserted again.
+    fn replace(&mut self, value: Serial, list: Id) -> Id {
+        let slot = self.old.slot_of(value);
+        if let Some(target) = self.element(slot) {
+            return self.write(value, target);
+        }
+
+        sometimes!("late replacement restores");
+        let has_moved_it = |marker: &Serial| {
+            self.old.marker(*marker).is_some_and(|moved| moved.contains(&slot))
+                && self.old.id(*marker) <= self.old.id(value)
+        };
+        let markers = self.old.slots(self.old.container(slot)).filter(has_moved_it);
+        let shown_at = markers.max_by_key(|marker| self.old.id(*marker)).unwrap_or(slot);
+        self.write_element(value, shown_at, list)
+    }
+
+    /// Inserts a value where the old list has `position`.
+    fn write_element(&mut self, value: Serial, position: Serial, list: Id) -> Id {
+        let target = self.after_predecessor(position, list);
+        let container = target.container;
+        let id = self.write(value, target);
+        self.positions.insert(position, (container, id));
+
+        // The first elements of a list derive their identities from their order.
+        if !self.is_own(self.old.container(value)) && !self.old.is_loser(value) {
+            self.draft.identify(id, self.old.identity(self.old.slot_of(value)));
+        }
+        id
+    }
+
+    fn write(&mut self, value: Serial, target: Target) -> Id {
+        let literal = self.old.literal(value);
+        if self.old.is_loser(value) || (self.yields && self.has_rival(value)) {
+            return self.draft.put_loser(target, literal.atom());
+        }
+
+        // Release 0.1.0 turns an integer into a counter by overwriting it with the total, which is no amount to add.
+        if let Literal::Counter(total) = literal
+            && self.old.has(value, Flag::Legacy)
+            && !self.change.overwritten.is_empty()
+        {
+            return self.draft.put(target, Atom::Integer(total));
+        }
+        self.draft.put(target, literal.atom())
+    }
+
+    /// Whether the field of a new value keeps another value, with which it does not unite.
+    fn has_rival(&mut self, value: Serial) -> bool {
+        let slot = self.old.slot_of(value);
+        let unites = matches!(self.old.datum(value), Datum::Map(_) | Datum::Counter(_));
+        if unites || self.old.is_position(slot) || self.is_own(self.old.container(value)) {
+            return false;
+        }
+        self.present.live_descending(&self.found.slots(slot)).iter().any(|rival| !self.draft.overwrites(*rival))
+    }
+
+    /// A move loses against the removal of its element or array.
+    fn move_element(&mut self, marker: Serial) {
+        let Some(list) = self.destination(self.old.container(marker)) else { return };
+        let (insertions, markers) = self.found.moved_element(marker);
+        if insertions.is_empty() {
+            return;
+        }
+
+        sometimes!("late move replayed");
+        let to = self.after_predecessor(marker, list);
+        let container = to.container;
+        let id = self.draft.move_element(&insertions, &markers, to);
+        self.positions.insert(marker, (container, id));
+    }
+
+    fn increment(&mut self, counter: Serial, by: i64) {
+        if self.has_retry_reached(counter) {
+            sometimes!("late increment found retried");
+            return;
+        }
+        if let Some(counterpart) = self.found.containers(counter).first() {
+            return self.draft.increment(*counterpart, by);
+        }
+
+        // Another author has begun the counter, and has yet to replay that. Two such counters add up.
+        let begun_by = self.found.old.change_of(counter).filter(|change| change.counts);
+        if begun_by.is_some_and(|change| !change.is_covered_by(self.found.present))
+            && !self.old.is_position(self.old.slot_of(counter))
+            && let Some(map) = self.destination(self.old.container(counter))
+        {
+            self.draft.put(Target::field(map, &self.old.name(self.old.slot_of(counter)).into()), Atom::Counter(by));
+        } else if self.old.tally(counter).is_some_and(|tally| tally.uncovered.contains_key(&self.change.actor())) {
+            self.strand(counter);
+        }
+    }
+
+    /// Shows the outermost removed value around a stranded write as a conflict. The copy has all late edits of that
+    /// value, so one suffices.
+    fn strand(&mut self, write: Serial) {
+        // A late recreation that has seen the write discards it anyway.
+        let log = self.found.old;
+        if log.state().exists() && !log.keeps(self.change, log.root_of(write)) {
+            return;
+        }
+
+        let old = self.old;
+        let around = old.ancestors(write).filter(|container| old.is_value(*container));
+        let removed = around.take_while(|container| self.found.containers(*container).is_empty()).last();
+        let removed = removed.unwrap_or(write);
+        if self.found.is_copied(removed) || !self.copied.insert(removed) {
+            return;
+        }
+
+        sometimes!("late write stranded");
+        let (target, slots) = self.place_of_loser(old.slot_of(removed));
+        let listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
+        for value in ViewReader::new(self.found.old.state()).as_conflict(&[removed]) {
+            // Another node may have replayed an earlier edit of this value, and so have written the copy.
+            if !listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
+                self.draft.put_losing_value(target.clone(), &value);
+            }
+        }
+    }
+
+    /// Where a loser of an old field or element goes, and the present slots that can hold such losers.
+    fn place_of_loser(&mut self, slot: Serial) -> (Target, Serials) {
+        let parent = self.old.container(slot);
+        let mut containers = self.found.containers(parent);
+        if containers.is_empty() {
+            // The edited life is replaced, and its fields are conflicts of the new one.
+            containers = Serials::from_slice(&self.found.present.roots.shown);
+        }
+        let container = self.destination(parent).unwrap_or(Id::ROOT);
+
+        if !self.old.is_position(slot) {
+            let name = self.old.name(slot);
+            return (Target::field(container, &name.into()), self.present.fields(&containers, name));
+        }
+        if let Some(target) = self.element(slot) {
+            return (target, self.found.slots(slot));
+        }
+        let positions = containers.iter().flat_map(|list| self.present.tree.slots(*list));
+        let removed = positions.filter(|position| !self.present.has_live_value(*position));
+        (Target { container, key: OpKey::After(None) }, removed.collect())
+    }
+
+    /// The target that sets an old element, unless that is removed.
+    fn element(&mut self, slot: Serial) -> Option<Target> {
+        if let Some(&(container, id)) = self.positions.get(&slot) {
+            return Some(Target { container, key: OpKey::Element(id) });
+        }
+        self.found.live_slots(slot).first().map(|slot| self.present.target(*slot))
+    }
+
+    /// The target after the nearest predecessor of an old position that still exists.
+    fn after_predecessor(&mut self, position: Serial, list: Id) -> Target {
+        // A position of this change directly follows the one that it names. Others can have come before an older one.
+        let mut nearest = None;
+        let named = self.old.follows(position);
+        if self.is_own(position) {
+            nearest = named.and_then(|named| self.placed(named));
+        }
+
+        if nearest.is_none() && (named.is_some() || !self.is_own(position)) {
+            sometimes!("predecessor removed");
+            let slots = self.old.slots(self.old.container(position));
+            let before: Vec<Serial> = slots.take_while(|other| *other != position).collect();
+            nearest = before.into_iter().rev().find_map(|other| self.placed(other));
+        }
+
+        match nearest {
+            Some((container, id)) => Target { container, key: OpKey::After(Some(id)) },
+            None => Target { container: list, key: OpKey::After(None) },
+        }
+    }
+
+    /// The list and the id of an old position's counterpart.
+    fn placed(&mut self, position: Serial) -> Option<(Id, Id)> {
+        self.positions.get(&position).copied().or_else(|| {
+            let counterpart = self.found.position(position)?;
+            Some((self.present.id(self.present.container(counterpart)), self.present.id(counterpart)))
+        })
+    }
+
+    /// The container that takes the new contents of an old one. `None` if that is removed.
+    fn destination(&mut self, container: Serial) -> Option<Id> {
+        if self.is_own(container) {
+            return self.containers.get(&container).copied();
+        }
+        let counterpart = *self.found.containers(container).first()?;
+        Some(if self.present.is_value(counterpart) { self.present.id(counterpart) } else { Id::ROOT })
+    }
+
+    /// Whether the other attempt of this request has added to an array or counter. It cannot have, if that did not
+    /// exist in the cluster until now.
+    fn has_retry_reached(&mut self, container: Serial) -> bool {
+        self.is_retried && (self.change.has_other_attempt || !self.found.is_fresh(container))
+    }
+
+    /// Whether this change has created a value, position or top-level map.
+    fn is_own(&self, serial: Serial) -> bool {
+        self.change.created == Some(serial)
+            || self.found.old.change_of(serial).is_some_and(|change| change.index == self.change.index)
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds the writes inside a present value that a late removal has not seen.
+//!
+//! In a merge, such a write keeps the removed value as a conflict. A replay has seen the whole present document, so its
+//! removal alone would discard the write.
+
+use std::collections::BTreeMap;
+
+use super::counterparts::Counterparts;
+use crate::documents::automerge::history::VectorClock;
+use crate::documents::automerge::op::Id;
+use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::read::Shown;
+use crate::documents::automerge::tree::Flag;
+
+/// A comparison of present values with the old ones that a late change has removed.
+pub(super) struct UnseenSearch<'s, 'a> {
+    found: &'s mut Counterparts<'a>,
+    /// What the change had seen, if it creates the document again. Any other removal has marked that as covered.
+    recreation: Option<&'a VectorClock>,
+    /// The old value of each present one that has another id.
+    originals: BTreeMap<Serial, Serial>,
+}
+
+impl<'s, 'a> UnseenSearch<'s, 'a> {
+    /// `removed` are values or top-level maps of the old log.
+    pub(super) fn new(
+        found: &'s mut Counterparts<'a>,
+        removed: &[Serial],
+        recreation: Option<&'a VectorClock>,
+    ) -> Self {
+        let old = found.old.tree();
+        let mut originals = BTreeMap::new();
+        let mut next = removed.to_vec();
+        while let Some(value) = next.pop() {
+            if old.is_value(value) && found.old.change_of(value).is_some() {
+                originals.extend(found.values(value).into_iter().map(|counterpart| (counterpart, value)));
+            }
+            next.extend(old.children(value));
+        }
+        Self { found, recreation, originals }
+    }
+
+    /// Whether a present value is or holds a write that the removal has not seen, and that reads still show.
+    pub(super) fn finds_at(&mut self, value: Serial) -> bool {
+        let tree = self.found.tree();
+        if !tree.is_live(value) && !tree.is_stranded(value) {
+            return false;
+        }
+
+        let is_shown = (tree.is_live(value) || tree.is_loser(value)) && !tree.has(value, Flag::Covered);
+        (is_shown && !self.has_seen(value))
+            || self.has_unseen_increments(value)
+            || tree.children(value).any(|child| self.finds_at(child))
+    }
+
+    fn has_seen(&self, value: Serial) -> bool {
+        let old = self.found.old.tree();
+        let Some(original) = self.original(value) else {
+            // If the old log has had the value, its base has dropped it as overwritten.
+            let Id { author, counter } = self.found.tree().id(value);
+            return self.found.old.state().history.applied_prefix(&author).last_op >= counter;
+        };
+        !old.is_live(original) || old.has(original, Flag::Covered) || self.is_seen_by_recreation(old.id(original))
+    }
+
+    /// A base keeps only the sum of a counter's increments, so this compares totals.
+    fn has_unseen_increments(&mut self, counter: Serial) -> bool {
+        let old = self.found.old.tree();
+        let tree = self.found.tree();
+        if tree.tally(counter).is_none_or(|tally| tally.uncovered.is_empty()) {
+            return false;
+        }
+        let Some(original) = self.original(counter) else { return true };
+
+        let mut counterparts = self.found.values(original);
+        if counterparts.is_empty() {
+            counterparts = Serials::from_slice(&[counter]);
+        }
+        let mut uncovered = old.tree.tally(original).into_iter().flat_map(|tally| tally.uncovered.values());
+        Shown::new(tree, &counterparts).value() != Shown::new(old, &[original]).value()
+            || uncovered.any(|increment| !self.is_seen_by_recreation(increment.id))
+    }
+
+    fn is_seen_by_recreation(&self, id: Id) -> bool {
+        self.recreation.is_some_and(|clock| self.found.old.state().history.sees(clock, id))
+    }
+
+    fn original(&self, value: Serial) -> Option<Serial> {
+        self.originals.get(&value).copied().or_else(|| self.found.old.tree().find(self.found.tree().id(value)))
+    }
+}

@@ -1,0 +1,263 @@
+//! Describes what a [rebuild](super::rebuild) has left out of the new log, as an [unplaced edit](super::unplaced).
+//!
+//! The description decides nothing about the merge, which the replay does from the [kept](super::kept) log. It has what
+//! an operator needs if that fails, and what requests need meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::dropped::dots_of;
+use super::kept::{KEPT_BYTES_MAX, KeptActor, KeptLog};
+use super::losers::Losers;
+use super::unplaced::entry::{Authors, Edits};
+use crate::api::Etag;
+use crate::causal::Dot;
+use crate::documents::lineage::ActorBytes;
+use crate::documents::{
+    Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document, DocumentId, Lifetime, Log,
+};
+use crate::identity::{ChangeHash, NodeId};
+use crate::replication::retention::actors::number_of;
+use crate::replication::store::countdowns::{Countdown, Countdowns};
+use crate::replication::store::index::etag;
+use crate::replication::store::records::DocumentRecord;
+use crate::replication::store::stored::{StoredLog, log_at};
+use crate::sometimes;
+
+/// An old log beside the new one that replaces it.
+pub(super) struct LogComparison<'a> {
+    pub(super) genesis: &'a DocumentId,
+    pub(super) node: NodeId,
+    pub(super) record: &'a DocumentRecord,
+    pub(super) rows: &'a [(Bytes, Bytes)],
+    pub(super) stored: &'a StoredLog,
+    pub(super) old: &'a Log,
+    pub(super) new: &'a Log,
+    /// The changes that the new log lacks, apart from those in the old base.
+    pub(super) late: &'a [(Bytes, ChangeHeader)],
+    /// Empty unless a purge has caused the rebuild.
+    pub(super) purged: &'a BTreeSet<Actor>,
+    pub(super) uptime_ms: u64,
+}
+
+/// What only the old log has.
+#[derive(Debug, Default)]
+pub(super) struct LeftOut {
+    /// `None` if no write is lost.
+    pub(super) edits: Option<Edits>,
+    /// The values of the old rows, if the `edits` keep them.
+    pub(super) rows: Vec<Bytes>,
+    /// This node's actors that have lost changes, or the record of their replay.
+    pub(super) late_actors: Vec<u128>,
+    /// The actors that only the record of a replay has named, and that the new log no longer records.
+    pub(super) lost_replays: Vec<Actor>,
+    /// The etag and the heads of the old log, for the causal tokens of requests that are still waiting.
+    pub(super) old_state: Option<(Etag, Vec<Dot>)>,
+}
+
+impl LogComparison<'_> {
+    /// `known` are the conflicts of the new base. Returns `None` if the old changes do not apply.
+    pub(super) fn left_out<D: Document>(&self, known: &[Conflict]) -> Option<LeftOut> {
+        let late_actors = self.old.actors().filter(|actor| self.is_own(actor) && self.has_late_changes(actor));
+        let mut left_out = LeftOut { late_actors: late_actors.filter_map(number_of).collect(), ..LeftOut::default() };
+        if self.dropped_heads().next().is_none() {
+            return Some(left_out);
+        }
+
+        let heads = self.old.heads();
+        left_out.old_state = dots_of(self.old, &heads).map(|dots| (etag(&heads), dots));
+
+        let mut document: D = self.stored.content(self.genesis, self.record.verified, |_| true)?;
+        let lost_replays = self.lost_replays(&document);
+        left_out.late_actors.extend(lost_replays.iter().filter(|actor| self.is_own(actor)).filter_map(number_of));
+        left_out.lost_replays = lost_replays.into_iter().filter(|actor| self.old.greatest_seq(actor) == 0).collect();
+        if self.is_deleted_anyway() {
+            return Some(left_out);
+        }
+
+        let mut edits = self.describe(&mut document, known);
+        edits.late_actors.clone_from(&left_out.late_actors);
+        if edits.extension.log.is_some() {
+            left_out.rows = self.rows.iter().map(|(_, value)| value.clone()).collect();
+        }
+        Some(LeftOut { edits: Some(edits), ..left_out })
+    }
+
+    /// Whether a purge may drop the late changes without a trace, because deletes have seen them all.
+    fn is_deleted_anyway(&self) -> bool {
+        if self.purged.is_empty() || !self.dropped_heads().all(|head| self.old.is_delete(&head)) {
+            return false;
+        }
+
+        // The document stays deleted, or a concurrent creation had already outlived the deletes.
+        if self.new.is_deleted() || !self.old.is_deleted() {
+            return true;
+        }
+
+        // The cluster purges the author of a late delete only once it has deleted the document too.
+        self.dropped_heads().all(|head| self.old.author_of(&head).is_some_and(|(actor, _)| self.purged.contains(actor)))
+    }
+
+    fn describe<D: Document>(&self, document: &mut D, known: &[Conflict]) -> Edits {
+        // No client has asked for an expiry, so it is not the edit to list.
+        let is_shown = !self.old.is_deleted() || (self.purged.is_empty() && self.old.is_expired());
+        let value = is_shown.then(|| document.value());
+        let modified = self.headers().next_back().map_or(self.record.modified(), |header| header.wall);
+        let mut edits = Edits::new(value.as_ref(), modified);
+        if let Some(value) = &value {
+            edits.extension.losers = Losers::new(&document.conflicts(), known, |_| true);
+            edits.extension.may_hide_edits = holds_array(value) || !document.counters().is_empty();
+        }
+
+        edits.keeps_deadline = self.late_edits().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
+        if !edits.keeps_deadline {
+            edits.ttl_ms = self.late_ttl_ms::<D>();
+        }
+
+        let is_mergeable = document.as_automerge().is_some() && self.is_mergeable();
+        edits.extension.log = self.kept_log::<D>(is_mergeable);
+        if is_mergeable && self.headers().any(|header| self.is_own(&header.actor)) {
+            edits.authors = Authors::ThisNode;
+        }
+        let creation = self.headers().find(|header| self.is_creation(header) && self.is_own(&header.actor));
+        edits.created_by = creation.and_then(|header| number_of(&header.actor));
+        edits
+    }
+
+    /// A replay needs each late change, so none may be in the old base. After a purge, it also needs a document that
+    /// the purge has not seen.
+    fn is_mergeable(&self) -> bool {
+        if self.purged.is_empty() {
+            sometimes!("both sides trimmed", !self.keeps_base());
+            return self.keeps_base();
+        }
+
+        let base = log_at(self.old.genesis(), self.stored.base_snapshot());
+        let has_other_document = !self.new.is_empty() || self.headers().any(|header| self.is_creation(header));
+        sometimes!("late edit of a purged document", !has_other_document);
+        has_other_document && base.actors().all(|actor| self.purged.contains(actor))
+    }
+
+    fn kept_log<D: Document>(&self, is_mergeable: bool) -> Option<KeptLog> {
+        if self.rows.iter().map(|(_, value)| value.len()).sum::<usize>() > KEPT_BYTES_MAX {
+            return None;
+        }
+
+        let renews =
+            |chunk: &Bytes| matches!(D::deadline_effect(chunk), DeadlineEffect::Sets(_) | DeadlineEffect::Removes);
+        let first = self.record.changes.checked_sub(u32::try_from(self.rows.len()).ok()?)?;
+        Some(KeptLog {
+            number: 0,
+            rows: first..self.record.changes,
+            verified: self.record.verified,
+            actors: self.kept_actors(),
+            is_mergeable,
+            renews: self.late_edits().any(renews),
+        })
+    }
+
+    fn kept_actors(&self) -> BTreeMap<ActorBytes, KeptActor> {
+        // A leaf treats all actors but one creator as purged, although its own later ones cannot be.
+        let since_creation = self.headers().skip_while(|header| !self.is_creation(header));
+        let begun = since_creation.filter(|header| header.seq == 1 && self.is_own(&header.actor));
+        let begun: BTreeSet<&Actor> = begun.map(|header| &header.actor).collect();
+
+        let mut actors = BTreeMap::new();
+        for actor in self.old.actors() {
+            let Ok(bytes) = actor.0[..].try_into() else { continue };
+            let last = self.old.greatest_seq(actor);
+            let is_purged = self.purged.contains(actor) && !begun.contains(actor);
+            actors.insert(bytes, KeptActor { taken: self.new.greatest_seq(actor).min(last), last, is_purged });
+        }
+        actors
+    }
+
+    /// The time to live after the late changes, as their authors saw it.
+    fn late_ttl_ms<D: Document>(&self) -> Option<u64> {
+        let (log, merged) = self.seen_by_late_changes::<D>();
+        let mut latest_first = self.late_edits().rev().map(|chunk| D::lifetime(chunk).map(|lifetime| lifetime.full_ms));
+
+        if log.is_expired() || merged == Some(Lifetime::ENDED.full_ms) {
+            latest_first.flatten().next()
+        } else if log.live_heads().len() > 1 && !log.is_deleted() {
+            // Among concurrent changes, the last to arrive need not be the one that decides the deadline.
+            merged
+        } else {
+            latest_first.next().flatten()
+        }
+    }
+
+    /// The log of the late changes and their ancestors, and its time to live in milliseconds.
+    fn seen_by_late_changes<D: Document>(&self) -> (Log, Option<u64>) {
+        let mut seen: BTreeSet<ChangeHash> = self.headers().map(|header| header.hash).collect();
+        for header in self.stored.headers.iter().rev() {
+            if seen.contains(&header.hash) {
+                seen.extend(&header.deps);
+            }
+        }
+
+        let mut log = log_at(self.old.genesis(), self.stored.base_snapshot());
+        let mut countdowns = Vec::new();
+        for (change, header) in self.stored.changes.iter().zip(&self.stored.headers) {
+            if seen.contains(&header.hash) {
+                log.push(header, change.quarantine);
+                log.record_effect(D::deadline_effect(&change.chunk));
+                let lifetime = D::lifetime(&change.chunk);
+                countdowns.extend(lifetime.map(|lifetime| Countdown::new(header.hash, lifetime, self.uptime_ms)));
+            }
+        }
+
+        let merged = Countdowns::from_log(&log, self.record.countdowns.as_deref(), &countdowns, Some(self.uptime_ms));
+        (log, merged.and_then(|merged| merged.deadline()).map(|deadline| deadline.ttl_ms))
+    }
+
+    /// The actors whose replays only the late changes or the dropped base have recorded.
+    fn lost_replays<D: Document>(&self, document: &D) -> Vec<Actor> {
+        let mut replays = document.replayed();
+        if !replays.is_empty() && self.keeps_base() {
+            let late: BTreeSet<ChangeHash> = self.headers().map(|header| header.hash).collect();
+            let rest: Option<D> = self.stored.content(self.genesis, self.record.verified, |hash| !late.contains(hash));
+            let kept = rest.map(|rest| rest.replayed()).unwrap_or_default();
+            replays.retain(|replay| !kept.contains(replay));
+        }
+        replays.into_iter().map(|(actor, _)| actor).collect()
+    }
+
+    /// Whether an actor that is not purged begins by creating the document, for the first time or after a delete.
+    fn is_creation(&self, header: &ChangeHeader) -> bool {
+        let follows_no_edit = header.deps.iter().all(|dep| dep == self.old.genesis() || self.old.is_delete(dep));
+        header.seq == 1 && header.kind == ChangeKind::Edit && follows_no_edit && !self.purged.contains(&header.actor)
+    }
+
+    /// Whether the new log has all that the old one had trimmed.
+    fn keeps_base(&self) -> bool {
+        self.stored.base_snapshot().is_none_or(|base| base.cut.is_within(self.new))
+    }
+
+    fn dropped_heads(&self) -> impl Iterator<Item = ChangeHash> {
+        self.old.live_heads().into_iter().filter(|head| !self.new.includes(self.old, head))
+    }
+
+    fn headers(&self) -> impl DoubleEndedIterator<Item = &ChangeHeader> {
+        self.late.iter().map(|(_, header)| header)
+    }
+
+    /// The late changes that have operations.
+    fn late_edits(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
+        self.late.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk)
+    }
+
+    fn has_late_changes(&self, actor: &Actor) -> bool {
+        self.new.greatest_seq(actor) < self.old.greatest_seq(actor)
+    }
+
+    fn is_own(&self, actor: &Actor) -> bool {
+        actor.is_of(self.node, self.genesis)
+    }
+}
+
+pub(super) fn holds_array(value: &Value) -> bool {
+    value.is_array() || value.as_object().is_some_and(|fields| fields.values().any(holds_array))
+}

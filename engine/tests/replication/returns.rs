@@ -1,0 +1,137 @@
+//! Trimming does not change a merge: every short history reads the same after a return as without the trim.
+//!
+//! A *history* is a list of edits, each by the cluster or by one of two servers that are away. It runs on two clusters
+//! of real engines. One keeps all changes and merges them, and is the oracle. The other force-leaves those servers, and
+//! trims, expires and purges before they return. Each history has a document of its own, so one cluster runs many.
+
+mod histories;
+mod readings;
+
+use std::time::Duration;
+
+use knot_engine::documents::DocumentId;
+use knot_engine::{Event, Wall};
+use knot_testkit::draw::Draw;
+use serde_json::json;
+
+use self::histories::{CLUSTER, History, start};
+use self::readings::Reading;
+use super::cluster::{Cluster, EXPIRY_MS};
+use super::late::named;
+
+const AWAY: [usize; 2] = [1, 2];
+const HISTORIES_PER_CLUSTER: usize = 200;
+/// Enough changes for a trim to reach past the edits of a history.
+const PADDING: usize = 40;
+
+/// How the servers are away, and how they come back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Return {
+    /// They cannot reach each other, and return one after the other.
+    Apart,
+    /// They exchange each edit, and replay at the same time, each on its own copy of the cluster's document.
+    Together,
+    /// Like `Apart`, but the cluster edits after its trim, so it still has its tombstones.
+    Soon,
+}
+
+/// Checks `per_mille` of the histories with this many edits, for each kind of return.
+pub(super) fn assert_all_merge(edits: u32, per_mille: u64) {
+    let mut draw = Draw::new(u64::from(edits), "returns");
+    let mut failures = Vec::new();
+    let mut checked = 0;
+    for kind in [Return::Apart, Return::Together, Return::Soon] {
+        let histories: Vec<History> = History::all(edits).filter(|_| draw.chance(per_mille)).collect();
+        checked += histories.len();
+        for batch in histories.chunks(HISTORIES_PER_CLUSTER) {
+            let [merged, replayed] = [false, true].map(|trims| run(batch, kind, trims));
+            for ((history, merged), replayed) in batch.iter().zip(merged).zip(replayed) {
+                if let Err(law) = replayed.check(&merged, history, kind != Return::Soon) {
+                    failures.push(format!("{law}: {kind:?} {history}\n  merged:   {merged}\n  replayed: {replayed}"));
+                }
+            }
+        }
+    }
+
+    assert!(checked > 0);
+    assert!(failures.is_empty(), "{}\n{} of {checked} histories fail", failures.join("\n"), failures.len());
+    println!("{checked} histories of {edits} edits merge alike");
+}
+
+fn run(histories: &[History], kind: Return, trims: bool) -> Vec<Reading> {
+    let mut cluster = if trims { Cluster::new(3) } else { Cluster::keeping(3, Duration::from_secs(86_400)) };
+    let ids: Vec<DocumentId> = (0..histories.len()).map(|number| named(&number.to_string())).collect();
+    for id in &ids {
+        cluster.patch(CLUSTER, id, start());
+    }
+    cluster.run(1_000);
+
+    cluster.split(if kind == Return::Together { &[&AWAY] } else { &[&[1], &[2]] });
+    cluster.run(60_000);
+    for node in AWAY {
+        cluster.force_leave(CLUSTER, node);
+    }
+
+    // The padding leaves no value. The oracle needs only enough of it to be concurrent with a late delete.
+    let padding = if trims { PADDING } else { 1 };
+    if kind == Return::Soon {
+        pad(&mut cluster, &ids, padding);
+    }
+    for (history, id) in histories.iter().zip(&ids) {
+        send(&mut cluster, history, id);
+    }
+    if kind == Return::Soon {
+        // The servers are members again before the tombstones are old enough for a purge.
+        cluster.retention.history = Duration::from_secs(86_400);
+        cluster.restart(CLUSTER);
+    } else {
+        pad(&mut cluster, &ids, padding);
+    }
+
+    bring_back(&mut cluster, kind, &ids);
+    ids.iter().map(|id| Reading::new(&mut cluster, id)).collect()
+}
+
+fn send(cluster: &mut Cluster, history: &History, id: &DocumentId) {
+    for (node, request, options) in history.requests(id) {
+        cluster.nodes[node].engine.edit_with(request, options, Wall(1), cluster.now);
+        // An edit of something that its own side has removed fails, on both clusters alike.
+        cluster.answer(node, |event| matches!(event, Event::Edited(..)).then_some(()));
+    }
+}
+
+/// Adds changes to each document that exists, and waits for trims, expiries and purges.
+fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
+    for id in ids {
+        if cluster.read(CLUSTER, id).is_ok() {
+            cluster.count_to(CLUSTER, id, u32::try_from(changes).unwrap());
+            cluster.patch(CLUSTER, id, json!({"count": null}));
+        }
+    }
+    cluster.run(3 * EXPIRY_MS);
+
+    let engine = &cluster.nodes[CLUSTER].engine;
+    let is_dropped = |id: &DocumentId| engine.heads(id).is_none() || engine.history_start(id) > 4;
+    assert!(changes < PADDING || ids.iter().all(is_dropped));
+}
+
+fn bring_back(cluster: &mut Cluster, kind: Return, ids: &[DocumentId]) {
+    cluster.heal();
+    if kind == Return::Together {
+        // Each server fetches the documents, and is partitioned again before it replays.
+        for (node, other) in [(1, 2), (2, 1)] {
+            cluster.partition(&[other]);
+            cluster.run_until(5_000, |cluster| !cluster.nodes[node].engine.unplaced(0, 1).is_empty());
+        }
+        cluster.split(&[&[1], &[2]]);
+        for node in AWAY {
+            for id in ids {
+                cluster.read(node, id).ok();
+            }
+        }
+    } else {
+        cluster.partition(&[2]);
+        cluster.run(20_000);
+    }
+    cluster.converge();
+}

@@ -1,0 +1,186 @@
+//! All short lists of edits by a cluster and two servers that are away.
+//!
+//! Each edit that writes a value writes its own *mark*, such as `"m0"`, so a reading shows whose value it has.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Ttl};
+use knot_engine::{EditOptions, EditRequest};
+use serde_json::{Value, json};
+
+pub(super) const CLUSTER: usize = 0;
+const NODES: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Set,
+    Unset,
+    SetInside,
+    ReplaceObject,
+    RemoveObject,
+    Add,
+    AddOnce,
+    Reset,
+    Append,
+    AppendOnce,
+    PutList,
+    Insert,
+    EditFirst,
+    ReplaceFirst,
+    RemoveFirst,
+    MoveFirst,
+    ReplaceList,
+    Delete,
+    Recreate,
+    Expire,
+}
+
+/// Each edit with the node that accepts it.
+#[derive(Clone, Debug)]
+pub(super) struct History(Vec<(usize, Verb)>);
+
+pub(super) fn start() -> Value {
+    json!({"field": "old", "object": {"x": "old"}, "n": 100, "list": [{"id": "a"}, {"id": "b"}]})
+}
+
+impl Verb {
+    const ALL: [Self; 20] = [
+        Self::Set,
+        Self::Unset,
+        Self::SetInside,
+        Self::ReplaceObject,
+        Self::RemoveObject,
+        Self::Add,
+        Self::AddOnce,
+        Self::Reset,
+        Self::Append,
+        Self::AppendOnce,
+        Self::PutList,
+        Self::Insert,
+        Self::EditFirst,
+        Self::ReplaceFirst,
+        Self::RemoveFirst,
+        Self::MoveFirst,
+        Self::ReplaceList,
+        Self::Delete,
+        Self::Recreate,
+        Self::Expire,
+    ];
+
+    /// The top-level field that it edits. `None` if it concerns the whole document.
+    const fn field(self) -> Option<&'static str> {
+        match self {
+            Self::Set | Self::Unset => Some("field"),
+            Self::SetInside | Self::ReplaceObject | Self::RemoveObject => Some("object"),
+            Self::Add | Self::AddOnce | Self::Reset => Some("n"),
+            Self::Append
+            | Self::AppendOnce
+            | Self::PutList
+            | Self::Insert
+            | Self::EditFirst
+            | Self::ReplaceFirst
+            | Self::RemoveFirst
+            | Self::MoveFirst
+            | Self::ReplaceList => Some("list"),
+            Self::Delete | Self::Recreate | Self::Expire => None,
+        }
+    }
+
+    fn edit(self, step: usize) -> Edit {
+        let mark = mark(step);
+        let patch =
+            |op: &str, path: &str, value: Value| Edit::JsonPatch(json!([{"op": op, "path": path, "value": value}]));
+        match self {
+            Self::Set => patch("add", "/field", json!(mark)),
+            Self::Unset => Edit::MergePatch(json!({"field": null})),
+            Self::SetInside => patch("add", "/object/x", json!(mark)),
+            Self::ReplaceObject => patch("add", "/object", json!({"y": mark})),
+            Self::RemoveObject => Edit::MergePatch(json!({"object": null})),
+            Self::Add => Edit::Increment { pointer: "/n".into(), by: 1 << step },
+            Self::AddOnce => Edit::Increment { pointer: "/n".into(), by: 32 },
+            Self::Reset => patch("add", "/n", json!(1_000 * (step + 1))),
+            Self::Append => patch("add", "/list/-", json!({"id": mark})),
+            Self::AppendOnce => patch("add", "/list/0", json!({"id": "once"})),
+            Self::PutList => Edit::MergePatch(json!({"list": [{"id": "put"}, {"id": "a"}, {"id": "b"}]})),
+            Self::Insert => patch("add", "/list/1", json!({"id": mark})),
+            Self::EditFirst => patch("add", "/list/0/x", json!(mark)),
+            Self::ReplaceFirst => patch("replace", "/list/0", json!({"id": mark})),
+            Self::RemoveFirst => Edit::JsonPatch(json!([{"op": "remove", "path": "/list/0"}])),
+            Self::MoveFirst => Edit::JsonPatch(json!([{"op": "move", "from": "/list/0", "path": "/list/1"}])),
+            Self::ReplaceList => patch("add", "/list", json!([{"id": "c"}, {"id": "d"}])),
+            Self::Delete => Edit::Delete,
+            Self::Recreate => Edit::Put(json!({"new": mark})),
+            Self::Expire => Edit::MergePatch(json!({})),
+        }
+    }
+
+    fn options(self) -> EditOptions {
+        let mut options = EditOptions::default();
+        if matches!(self, Self::AddOnce | Self::AppendOnce) {
+            options.key = Some(IdempotencyKey::new(format!("{self:?}").as_bytes()));
+        }
+        if self == Self::Expire {
+            options.ttl = Ttl::For(Duration::from_secs(1));
+        }
+        options
+    }
+}
+
+impl History {
+    pub(super) fn all(edits: u32) -> impl Iterator<Item = Self> {
+        let choices = NODES * Verb::ALL.len();
+        let nth = move |number: usize| {
+            let digits = (0..edits).map(|place| number / choices.pow(place) % choices);
+            Self(digits.map(|digit| (digit % NODES, Verb::ALL[digit / NODES])).collect())
+        };
+        (0..choices.pow(edits)).map(nth).filter(Self::is_distinct)
+    }
+
+    /// Leaves out what another history covers: the cluster's edits come first, because nobody sees them, and edits of
+    /// different fields do not meet. Only the cluster has the majority that an expiry needs.
+    fn is_distinct(&self) -> bool {
+        let late = || self.0.iter().skip_while(|(node, _)| *node == CLUSTER);
+        let fields: BTreeSet<_> = self.0.iter().filter_map(|(_, verb)| verb.field()).collect();
+        late().any(|(node, _)| *node == 1)
+            && late().all(|(node, verb)| *node != CLUSTER && *verb != Verb::Expire)
+            && fields.len() <= 1
+    }
+
+    pub(super) fn requests(&self, id: &DocumentId) -> Vec<(usize, EditRequest, EditOptions)> {
+        let mut requests = Vec::new();
+        for (step, &(node, verb)) in self.0.iter().enumerate() {
+            if verb == Verb::Recreate {
+                requests.push((node, EditRequest::new(id.clone(), Edit::Delete), EditOptions::default()));
+            }
+            requests.push((node, EditRequest::new(id.clone(), verb.edit(step)), verb.options()));
+        }
+        requests
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The nodes with one of these edits.
+    pub(super) fn nodes_with(&self, verbs: &[Verb]) -> BTreeSet<usize> {
+        self.0.iter().filter(|(_, verb)| verbs.contains(verb)).map(|(node, _)| *node).collect()
+    }
+
+    /// The marks that no later edit can have seen, and so none can have overwritten.
+    pub(super) fn last_marks(&self) -> impl Iterator<Item = (usize, String)> {
+        let last_of_cluster = self.0.iter().rposition(|(node, _)| *node == CLUSTER);
+        last_of_cluster.into_iter().chain([self.len() - 1]).map(|step| (self.0[step].0, mark(step)))
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(node, verb)| write!(formatter, "{node}:{verb:?} "))
+    }
+}
+
+fn mark(step: usize) -> String {
+    format!("m{step}")
+}

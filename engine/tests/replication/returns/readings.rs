@@ -1,0 +1,133 @@
+//! Compares what a client reads after a replay with what it reads after a merge.
+//!
+//! Each difference that the manual allows has a line of its own in [`Reading::check`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use knot_engine::documents::{Conflict, DocumentId};
+use knot_engine::{Event, UnplacedReason};
+use serde_json::{Value, json};
+
+use super::histories::{CLUSTER, History, Verb};
+use crate::replication::cluster::Cluster;
+
+/// The edits that choose a position in the array.
+const PLACING: [Verb; 6] =
+    [Verb::Append, Verb::AppendOnce, Verb::PutList, Verb::Insert, Verb::MoveFirst, Verb::ReplaceFirst];
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Reading {
+    /// Null if the document does not exist.
+    value: Value,
+    conflicts: Vec<Conflict>,
+    /// The values of its unplaced edits on all nodes. Null stands for a delete.
+    listed: Vec<Value>,
+}
+
+impl Reading {
+    /// Asserts that all nodes read the same.
+    pub(super) fn new(cluster: &mut Cluster, id: &DocumentId) -> Self {
+        let [first, others @ ..] = [0, 1, 2].map(|node| read(cluster, node, id));
+        assert!(others.iter().all(|other| *other == first), "{id}: {first:?} and {others:?}");
+
+        let mut listed = Vec::new();
+        for entry in cluster.nodes.iter().flat_map(|node| node.engine.unplaced(0, usize::MAX)) {
+            assert_ne!(entry.reason, UnplacedReason::Pending);
+            if entry.document == *id {
+                listed.push(entry.value.unwrap_or_default());
+            }
+        }
+        let (value, conflicts) = first;
+        Self { value, conflicts, listed }
+    }
+
+    /// Returns the law that this reading breaks.
+    pub(super) fn check(&self, merged: &Self, history: &History, may_purge: bool) -> Result<(), &'static str> {
+        let has_expired = !history.nodes_with(&[Verb::Expire]).is_empty();
+        let deleters = history.nodes_with(&[Verb::Delete]);
+        let is_gone = has_expired || (may_purge && deleters.contains(&CLUSTER));
+        for (node, mark) in history.last_marks() {
+            let is_kept = self.has(&mark) || (is_gone && node == CLUSTER);
+            ensure(is_kept || !merged.has(&mark), "a write is lost")?;
+        }
+
+        // The edits of a purged document are listed, and so are those of one whose successor is deleted too.
+        let recreators = history.nodes_with(&[Verb::Recreate]);
+        let has_deleted_successor = !recreators.is_empty() && !deleters.is_empty();
+        if is_gone || has_deleted_successor {
+            let has_returned = may_purge && is_gone && self.value.to_string().contains("old");
+            return ensure(!has_returned, "a purged document returns");
+        }
+
+        // A late delete that loses is listed.
+        let has_late_delete = deleters.iter().any(|node| *node != CLUSTER);
+        ensure(self.listed.iter().all(|value| value.is_null() && has_late_delete), "an edit is listed")?;
+
+        // Two attempts of a request count once, even if a merge shows the second after the first was removed.
+        let is_retried = [Verb::AddOnce, Verb::AppendOnce].iter().any(|verb| history.nodes_with(&[*verb]).len() > 1);
+        if is_retried && !(deleters.is_empty() && merged.conflicts.is_empty()) {
+            return Ok(());
+        }
+        self.check_values(merged, history)
+    }
+
+    fn check_values(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
+        let is_order_free = history.nodes_with(&PLACING).len() > 1;
+        let [own, expected] = [self, merged].map(|reading| reading.undisputed(is_order_free));
+        ensure(own == expected, "the values differ")?;
+
+        // The conflict of a removed value shows a copy from one side. With more edits, that lacks the other's.
+        let [own, expected] = [self, merged].map(Self::disputed);
+        ensure(own.keys().eq(expected.keys()), "the conflicts differ")?;
+        ensure(history.len() > 2 || own == expected, "the conflicting values differ")
+    }
+
+    fn has(&self, mark: &str) -> bool {
+        self.to_string().contains(mark)
+    }
+
+    /// The value without the winners of conflicts.
+    fn undisputed(&self, is_order_free: bool) -> Value {
+        let mut value = self.value.clone();
+        for conflict in &self.conflicts {
+            if let Some(winner) = value.pointer_mut(&conflict.pointer) {
+                *winner = json!("disputed");
+            }
+        }
+        if is_order_free && let Some(Value::Array(elements)) = value.get_mut("list") {
+            elements.sort_by_key(Value::to_string);
+        }
+        value
+    }
+
+    /// The values in the conflicts of each top-level field.
+    fn disputed(&self) -> BTreeMap<&str, BTreeSet<String>> {
+        let mut fields: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for Conflict { pointer, values } in &self.conflicts {
+            let field = pointer.split('/').nth(1).unwrap();
+            fields.entry(field).or_default().extend(values.iter().map(|side| side.value.to_string()));
+        }
+        fields
+    }
+}
+
+impl fmt::Display for Reading {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}", self.value)?;
+        for Conflict { pointer, values } in &self.conflicts {
+            write!(formatter, " {pointer}={}", values.iter().map(|side| side.value.clone()).collect::<Value>())?;
+        }
+        self.listed.iter().try_for_each(|value| write!(formatter, " listed {value}"))
+    }
+}
+
+fn read(cluster: &mut Cluster, node: usize, id: &DocumentId) -> (Value, Vec<Conflict>) {
+    cluster.nodes[node].engine.read(id, true, cluster.now);
+    let view = cluster.answer(node, |event| if let Event::Read(_, view) = event { Some(view) } else { None });
+    view.map(|view| (view.value, view.conflicts)).unwrap_or_default()
+}
+
+const fn ensure(holds: bool, breach: &'static str) -> Result<(), &'static str> {
+    if holds { Ok(()) } else { Err(breach) }
+}

@@ -241,14 +241,18 @@ fn a_leaf_returns_after_the_retention() {
 
     cluster.connect(0);
     let both = [&leaf, &cluster.servers[0]];
-    wait_for_value(&both, "notes/hot", &json!({"mine": 1, "n": 160}));
+    wait_for_value(&both, "notes/hot", &json!({"mine": 1, "n": -1}));
     wait_for_value(&both, "notes/long", &json!({"n": 160}));
     wait_for_value(&both, "notes/reused", &json!({"new": 1}));
     wait_for_status(&leaf, "synced", true);
     for name in ["notes/gone", "notes/edited", "notes/own", "notes/dropped"] {
         both.iter().for_each(|server| wait_for_code(server, name, 404));
     }
-    assert_eq!(refused(&leaf), json!({"hot": {"n": -1}, "edited": {"mine": 1}}));
+    assert_eq!(refused(&leaf), json!({"edited": {"mine": 1}}));
+    for server in both {
+        let conflicts = server.client().get(&format!("{}?conflicts=true", path("notes/hot"))).json();
+        assert_eq!(conflicts["conflicts"][0]["values"].as_array().map(Vec::len), Some(2), "{conflicts}");
+    }
 
     admin.delete(&path("notes/recreated")).expect(200);
     wait_until("the delete arrives", || leaf.client().get(&path("notes/recreated")).status != 200);

@@ -146,10 +146,10 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
         list["data"].as_array().unwrap().iter().find(|row| row["reason"] == reason).unwrap_or_else(|| panic!("{list}"))
     };
     let (conflict, deleted) = (entry("conflict"), entry("deleted"));
-    assert_eq!((&conflict["document"], &conflict["fields"]), (&json!("global/things/hot"), &json!(["/n"])));
+    assert_eq!((&conflict["document"], &conflict["fields"]), (&json!("global/things/hot"), &json!([])));
     let path = format!("/api/cluster/unplaced/{}", deleted["number"]);
     assert_eq!(server.client().get(&path).json()["value"], json!({"a": 1, "b": 2}));
-    assert_has(&knot(server, &format!("cluster unplaced show {}", conflict["number"])).1, r#""n": "mine""#);
+    assert_has(&knot(server, &format!("cluster unplaced show {}", deleted["number"])).1, r#""b": 2"#);
     assert_has(&knot(server, "status").1, "edits that could not be merged: 2");
     assert_eq!(metric(server, "knot_unplaced_edits"), 2);
 
@@ -214,28 +214,29 @@ fn grants_decide_which_unplaced_edits_an_operator_reads_and_applies() {
 }
 
 #[test]
-fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
+fn applying_from_the_page_keeps_what_was_written_after_the_listing() {
     const NESTED: &str = "/api/documents/things/nested";
     let mut servers = start(setups());
     create_administrator(&servers[0].client(), "ann");
-    merge(&servers[0], NESTED, &json!({"a/b": {"x~": 0, "old": 0}, "c": {"y": 0}}));
+    merge(&servers[0], NESTED, &json!({"same": 0, "list": ["a", "b"]}));
     wait_until_equal(&servers, TIMEOUT);
     assert!(servers[2].stop().success());
     while_partitioned(&mut servers[2], |server| {
-        merge(server, NESTED, &json!({"a/b": {"x~": "mine", "old": null}, "c": {"y": "mine"}}));
+        merge(server, NESTED, &json!({"a/b": {"x~": "mine"}, "c": "mine", "list": ["a", "b", "mine"]}));
         server.client().delete(HOT).expect(200);
     });
     assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
-    (1..=EDITS).for_each(|n| merge(&servers[0], NESTED, &json!({"a/b": {"x~": n, "old": n}, "c": {"y": n}})));
+    servers[0].client().delete(NESTED).expect(200);
     (1..=EDITS).for_each(|n| merge(&servers[0], HOT, &json!({"n": n})));
-    for (server, path) in servers[..2].iter().flat_map(|server| [(server, NESTED), (server, HOT)]) {
-        let start = || server.client().get(&format!("{path}/history?limit=1")).json()["start"].as_u64();
-        wait_until("the history is trimmed", || start() > Some(5));
+    for server in &servers[..2] {
+        wait_until("the history is trimmed", || history(server, "")["start"].as_u64() > Some(5));
+        wait_until("the document is purged", || server.client().get(NESTED).status == 404);
     }
+    merge(&servers[0], NESTED, &json!({"same": 0, "earlier": 0, "list": ["a", "b"]}));
     servers[2].restart();
     let server = &servers[2];
     wait_until("both edits are listed", || settled_unplaced(server).len() == 2);
-    merge(server, NESTED, &json!({"a/b": {"theirs": true}, "c": "no object"}));
+    merge(server, NESTED, &json!({"a/b": {"theirs": true}, "c": "theirs", "same": null, "list": ["b", "theirs"]}));
 
     let ann = log_in(&server.client(), "ann");
     assert_has(&page(&ann, "/cluster-info"), r#"action="/cluster-info/unplaced/apply""#);
@@ -243,8 +244,10 @@ fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
     for (path, message) in [(first.as_str(), "Edit applied."), ("/cluster-info/unplaced/apply", "All edits applied.")] {
         assert_has(&page(&ann, press(&ann, path).expect(303).header("location").unwrap()), message);
     }
-    let nested = json!({"a/b": {"x~": "mine", "theirs": true}, "c": {"y": "mine"}});
+    let nested = json!({"a/b": {"x~": "mine", "theirs": true}, "c": "mine", "list": ["b", "mine", "theirs"]});
     wait_until_all_hold(&servers, &json!({"gone": {"a": 1}, "nested": nested}));
+    let conflicted = servers[0].client().get("/api/documents/things?conflicts=true").json();
+    assert_eq!(conflicted["data"][0]["conflicts"][0]["values"][1]["value"], "theirs");
     let dismissed = press(&ann, "/cluster-info/unplaced/dismiss").expect(303);
     assert_has(&page(&ann, dismissed.header("location").unwrap()), "All entries dismissed.");
 }

@@ -97,7 +97,7 @@ fn a_restored_server_repeats_its_writes_and_revives_nothing() {
 }
 
 #[test]
-fn applying_an_unplaced_edit_changes_only_its_fields() {
+fn applying_an_unplaced_edit_needs_the_right_and_deletes_no_later_write() {
     let servers = cluster_with_unplaced_edits();
     let (server, client) = (&servers[2], servers[2].client());
     merge(server, HOT, &json!({"later": true}));
@@ -115,14 +115,15 @@ fn applying_an_unplaced_edit_changes_only_its_fields() {
     assert_eq!([&refused["resolved"], &refused["skipped"]], [0, 2]);
     assert_eq!(refused["errors"][0]["error"], "permission denied");
 
-    let apply = format!("cluster unplaced apply {}", number("conflict"));
-    assert_has(&knot(server, &apply).1, "global/things/hot");
-    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}}));
+    let apply = format!("cluster unplaced apply {}", number("deleted"));
+    assert_has(&knot(server, &apply).1, "global/things/gone");
     assert_eq!(knot(server, &apply).0, 5);
-    assert_eq!(knot(server, "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
-    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}, "gone": {"a": 1, "b": 2}}));
-    assert_eq!(trimming(server)["unplaced"], 0);
-    assert_eq!(client.get("/api/audit-logs?event=unplaced.apply").json()["count"], 2);
+    let delete = client.post(&format!("/api/cluster/unplaced/{}/apply", number("conflict")), &json!({}));
+    delete.expect_error(409, "edited after this delete was listed");
+
+    wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS, "later": true}, "gone": {"a": 1, "b": 2}}));
+    assert_eq!(trimming(server)["unplaced"], 1);
+    assert_eq!(client.get("/api/audit-logs?event=unplaced.apply").json()["count"], 1);
 }
 
 #[test]

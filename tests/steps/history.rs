@@ -125,13 +125,13 @@ pub fn merged() -> Value {
     json!({"hot": {"n": EDITS, "own": true}, "new": {"own": true}})
 }
 
-/// n2 edits `HOT` and `GONE` while partitioned, and restarts after it was force-left and the cluster has trimmed.
+/// n2 deletes `HOT` and edits `GONE` in a partition, and restarts after it was force-left and the cluster has trimmed.
 pub fn return_after_force_leave(write_first: fn(&Server)) -> Vec<Server> {
     let mut servers = start(setups());
     assert!(servers[2].stop().success());
     while_partitioned(&mut servers[2], |server| {
         write_first(server);
-        merge(server, HOT, &json!({"n": "mine"}));
+        server.client().delete(HOT).expect(200);
         merge(server, GONE, &json!({"b": 2}));
     });
     assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
@@ -141,7 +141,7 @@ pub fn return_after_force_leave(write_first: fn(&Server)) -> Vec<Server> {
     servers
 }
 
-/// n2 returns with a conflict in `/n` of `HOT`, and with an edit of the purged `GONE`.
+/// n2 returns with a delete of `HOT` that has lost, and with an edit of the purged `GONE`.
 pub fn cluster_with_unplaced_edits() -> Vec<Server> {
     let servers = return_after_force_leave(|_| ());
     wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));

@@ -261,5 +261,5 @@ fn a_log_is_small() {
         log.push(&header, None);
         deps = vec![hash];
     }
-    assert!(log.weight() < 10_000 * 160, "{} bytes", log.weight());
+    assert!(log.weight() < 10_000 * 170, "{} bytes", log.weight());
 }

@@ -133,8 +133,8 @@ impl Cluster<'_> {
         }
 
         if random.one_in(4) {
-            self.trace.push(format!("{replica} computes its correction and lineage"));
-            pair.compare_correction_and_lineage(self.counts)?;
+            self.trace.push(format!("{replica} computes its correction and counters"));
+            pair.compare_correction_and_counters(self.counts)?;
         }
         Ok(())
     }

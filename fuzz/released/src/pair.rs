@@ -11,8 +11,6 @@ use crate::{current, released};
 
 /// After some forged notes, the release writes an invalid change and fails this assertion.
 const RELEASED_BUG: &str = "a local change is valid";
-/// Only the histories with large rewrites have more bytes.
-const LINEAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Between calls, both sides hold the same changes in the same order.
 #[derive(Clone)]
@@ -135,14 +133,9 @@ impl Pair {
         self.current.reload();
     }
 
-    pub(crate) fn compare_correction_and_lineage(&self, counts: &mut Counts) -> Result<(), Difference> {
+    pub(crate) fn compare_correction_and_counters(&self, counts: &mut Counts) -> Result<(), Difference> {
         let correction = equal("correction", self.released.correction(), self.current.correction())?;
         counts.corrections += usize::from(correction.is_some());
-
-        // A lineage names the first attempt to arrive for each key, and today's engine reorders a long history.
-        if self.changes().iter().map(Bytes::len).sum::<usize>() > LINEAGE_BYTES_MAX {
-            return Ok(());
-        }
-        equal("lineage", self.released.lineage(), self.current.lineage()).map(drop)
+        equal("counters", self.released.counters(), self.current.counters()).map(drop)
     }
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use super::RENAMED;
 use super::engine::Wall;
 use super::engine::documents::{
     Actor, AutomergeDocument, Document, DocumentId, Edit, IdempotencyKey, Judgement, Log, Scope, Signature, judge,
@@ -109,13 +108,12 @@ impl Replica {
     pub(crate) fn correction(&self) -> Option<String> {
         let mut document = AutomergeDocument::new(&id());
         document.apply(&self.changes).expect("accepted changes load");
-        document.correction(&|_| true).map(|correction| format!("{correction:?}"))
+        // It has no public fields, so we compare its debug output. Only today's has a plan.
+        document.correction(&|_| true).map(|correction| format!("{correction:?}").replace(" plan: None,", ""))
     }
 
-    pub(crate) fn lineage(&self) -> String {
-        let mut document = self.document.clone();
-        document.watch_increments();
-        RENAMED.iter().fold(format!("{:?}", document.lineage()), |text, (old, new)| text.replace(old, new))
+    pub(crate) fn counters(&self) -> Vec<String> {
+        self.document.clone().counters().into_iter().collect()
     }
 
     /// Replaces all but at least `lag` changes with a snapshot, if possible.

@@ -116,7 +116,7 @@ impl Recovery {
         stats: &mut Stats,
     ) {
         if let Some(purged) = self.bases.admit_part(cx, key, incoming, stats) {
-            self.refuse_purged(cx, key, (&purged, incoming), stats);
+            self.refuse_purged(cx, key, &purged, incoming, stats);
         }
     }
 
@@ -125,10 +125,11 @@ impl Recovery {
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
         key: DocKey,
-        change: (&Actor, &Incoming),
+        actor: &Actor,
+        incoming: &Incoming,
         stats: &mut Stats,
     ) {
-        late::refuse_purged(cx, &mut self.healing, key, change, stats);
+        late::refuse_purged(cx, &mut self.healing, key, actor, incoming, stats);
     }
 
     /// The heads of a state that a rebuild has dropped.

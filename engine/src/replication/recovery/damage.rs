@@ -85,6 +85,27 @@ impl Damage {
     pub(crate) const fn is_only_doubtful(&self) -> bool {
         self.is_doubtful && self.changes == 0
     }
+
+    /// Whether the log is rebuilt, and a sync can still change the report.
+    const fn awaits_peers(&self) -> bool {
+        self.is_salvaged && !(self.is_lost && self.is_readable)
+    }
+
+    /// Adds to the detached changes, up to [`DETACHED_BYTES_MAX`].
+    fn detach(&mut self, rebuilt: &Rebuilt) {
+        let mut kept = Vec::new();
+        let mut bytes = 0;
+        for chunk in rebuilt.excluded.iter().map(|(chunk, _)| chunk).chain(&self.detached).rev() {
+            bytes += chunk.len();
+            if bytes > DETACHED_BYTES_MAX {
+                break;
+            }
+            kept.push(chunk.clone());
+        }
+
+        kept.reverse();
+        self.detached = kept;
+    }
 }
 
 /// Row count and end index per document in a salvaged store.
@@ -124,7 +145,9 @@ impl Healing {
     fn insert(&mut self, key: DocKey, damage: Damage) {
         self.remove(&key);
         self.numbers.insert(damage.number, key);
-        self.doubtful.extend(Some(key).filter(|key| damage.is_doubtful && !is_lost_commits(key)));
+        if damage.is_doubtful && !is_lost_commits(&key) {
+            self.doubtful.insert(key);
+        }
         self.damaged.insert(key, damage);
     }
 
@@ -176,6 +199,7 @@ impl Healing {
         // Without its record, a document does not tell whether its last changes are lost.
         let without_record = self.damaged.keys().filter(|key| !index.contains(key)).copied();
         let scopes = cx.store.author().scopes().map(|scope| lost_commits_of(index, &scope));
+
         for key in older.chain(without_record).chain(scopes).collect::<Vec<_>>() {
             let known = self.damaged.get(&key).cloned();
             let mut damage = known.unwrap_or_else(|| Damage {
@@ -184,12 +208,15 @@ impl Healing {
                 is_salvaged: true,
                 ..Damage::default()
             });
-            (damage.is_doubtful, damage.is_lost, damage.is_readable) = (true, false, false);
+            damage.is_doubtful = true;
+            damage.is_lost = false;
+            damage.is_readable = false;
             cx.store.write(Damage::write(&key, Some(&damage)));
             self.insert(key, damage);
             cx.store.set_hidden(key, true);
             cx.open.remove_value(cx.store, key);
         }
+
         cx.store.write(meta_removal(LOST_COMMITS_KEY, &[]));
         cx.retained.on_data_lost();
     }
@@ -230,8 +257,10 @@ impl Healing {
     }
 
     pub(crate) fn on_corrupt_log(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
-        let record = cx.store.index().record(&key).filter(|_| cx.retained.is_enabled() && !cx.store.is_failed());
-        if let Some(record) = record {
+        if !cx.retained.is_enabled() || cx.store.is_failed() {
+            return;
+        }
+        if let Some(record) = cx.store.index().record(&key) {
             self.note_damage(cx, key, record.changes);
             cx.open.push_task(key, &record.id, Task::Check);
         }
@@ -241,12 +270,18 @@ impl Healing {
         if self.needs_salvage(&key) {
             return;
         }
+
         let mut damage = self
             .remove(&key)
             .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
         damage.document = cx.store.index().id(&key).or(damage.document);
-        (damage.changes, damage.missing) = (damage.changes.max(changes), changes);
-        (damage.is_salvaged, damage.is_lost, damage.is_readable, damage.is_current) = (false, false, false, false);
+        damage.changes = damage.changes.max(changes);
+        damage.missing = changes;
+        damage.is_salvaged = false;
+        damage.is_lost = false;
+        damage.is_readable = false;
+        damage.is_current = false;
+
         cx.store.outbox.notify(Notice::Damaged { document: damage.document.clone() });
         cx.store.write(Damage::write(&key, Some(&damage)));
         self.insert(key, damage);
@@ -305,9 +340,13 @@ impl Healing {
     ) {
         let Some(mut damage) = self.damaged.get(&key).cloned() else { return };
         let record = cx.store.index().record(&key);
+
+        // The document is whole once its former heads are back.
         damage.heads.extend(record.iter().flat_map(|record| &record.heads));
         damage.heads.extend(new.excluded.last().map(|(_, header)| header.hash));
         damage.heads.retain(|head| !new.log.contains(head));
+
+        // Only the record knows all of those heads.
         if let Some(record) = &record {
             if new.log.start() > record.base.changes as usize {
                 let changes = u32::try_from(new.log.start()).unwrap_or(u32::MAX);
@@ -318,15 +357,12 @@ impl Healing {
                 return;
             }
         }
-        let mut bytes = 0;
-        let detached = new.excluded.iter().map(|(chunk, _)| chunk).chain(&damage.detached).rev().take_while(|chunk| {
-            bytes += chunk.len();
-            bytes <= DETACHED_BYTES_MAX
-        });
-        damage.detached = detached.cloned().collect();
-        damage.detached.reverse();
+
+        damage.detach(new);
         damage.missing = damage.changes.saturating_sub(u32::try_from(new.log.len()).unwrap_or(u32::MAX));
-        (damage.document, damage.is_salvaged, damage.is_lost) = (Some(id.clone()), true, false);
+        damage.document = Some(id.clone());
+        damage.is_salvaged = true;
+        damage.is_lost = false;
         if damage.is_current {
             cx.open.append_task(&key, Task::EndHealing);
         }
@@ -366,7 +402,8 @@ impl Healing {
         let Some(damage) = self.damaged.get_mut(&key).filter(|damage| damage.is_salvaged && !damage.is_readable) else {
             return false;
         };
-        (damage.is_lost, damage.is_current) = (false, true);
+        damage.is_lost = false;
+        damage.is_current = true;
         let damage = damage.clone();
         self.conclude(cx, key, damage)
     }
@@ -379,60 +416,88 @@ impl Healing {
         damage: Damage,
     ) -> bool {
         let is_confirmed = damage.is_doubtful && has_witness(cx, &key);
+
         // Without its record, a document is salvaged only once a request or a peer names it. That request must not fail.
-        if let Some(known) = self.damaged.get_mut(&key).filter(|_| !damage.is_salvaged) {
-            known.is_current = if damage.is_doubtful { is_confirmed } else { has_peers(cx, &key) };
+        if !damage.is_salvaged
+            && let Some(known) = self.damaged.get_mut(&key)
+        {
+            known.is_current = is_vouched_for(cx, &key, &damage);
         }
-        match &damage.document {
-            Some(id) if damage.is_salvaged => {
-                let (from, origin) = (Some(cx.store.author().node()), Origin::Repair);
-                let detached = damage.detached.into_iter().map(|chunk| Incoming { chunk, ticket: None, from, origin });
-                cx.open.push_incoming(key, id, detached);
-                cx.open.append_task(&key, Task::EndHealing);
-                return true;
-            }
-            _ if damage.is_lost && !is_confirmed || cx.open.get(&key).is_some() => {}
-            _ if is_lost_commits(&key) && is_confirmed => self.save(cx, key, None),
-            _ => {
-                let is_doubtful = damage.is_doubtful && !is_confirmed;
-                self.save(cx, key, Some(Damage { is_lost: true, is_doubtful, ..damage }));
-            }
+
+        // The sync may have brought the changes that the detached ones depend on.
+        if damage.is_salvaged
+            && let Some(id) = &damage.document
+        {
+            let from = Some(cx.store.author().node());
+            let detached =
+                damage.detached.into_iter().map(|chunk| Incoming { chunk, ticket: None, from, origin: Origin::Repair });
+            cx.open.push_incoming(key, id, detached);
+            cx.open.append_task(&key, Task::EndHealing);
+            return true;
+        }
+
+        // The loss is reported already, or the document is open and its salvage is still to come.
+        if (damage.is_lost && !is_confirmed) || cx.open.get(&key).is_some() {
+            return false;
+        }
+
+        if is_lost_commits(&key) && is_confirmed {
+            self.save(cx, key, None);
+        } else {
+            let is_doubtful = damage.is_doubtful && !is_confirmed;
+            self.save(cx, key, Some(Damage { is_lost: true, is_doubtful, ..damage }));
         }
         false
     }
 
+    /// Runs [`Task::EndHealing`]: ends the report if the document is whole again, and otherwise reports the loss.
     pub(crate) fn end_healing(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         cx.open.drop_orphans(cx.store, &key);
-        let is_open = |damage: &&Damage| damage.is_salvaged && !(damage.is_lost && damage.is_readable);
-        let Some(mut damage) = self.damaged.get(&key).filter(is_open).cloned() else { return };
-        let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
-        damage.is_readable =
-            damage.is_current || if damage.is_doubtful { has_witness(cx, &key) } else { has_peers(cx, &key) };
-        if damage.is_lost && !damage.is_readable && !damage.is_doubtful {
+        let Some(mut damage) = self.damaged.get(&key).filter(|damage| damage.awaits_peers()).cloned() else { return };
+
+        damage.is_readable = damage.is_current || is_vouched_for(cx, &key, &damage);
+        if damage.is_readable {
+            damage.is_doubtful = false;
+        } else if damage.is_lost && !damage.is_doubtful {
+            // The report says so already.
             return;
         }
-        damage.is_doubtful &= !damage.is_readable;
+
+        let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
         let is_whole = damage.heads.is_empty() && changes >= damage.changes && !damage.is_doubtful;
-        damage.missing = damage.changes.saturating_sub(changes).max((!damage.is_only_doubtful()).into());
-        damage.is_lost = true;
-        self.save(cx, key, Some(damage).filter(|_| !is_whole));
+        if is_whole {
+            self.save(cx, key, None);
+        } else {
+            // Newer changes can make up the count, although a damaged one is still missing.
+            let missing_min = u32::from(!damage.is_only_doubtful());
+            let missing = damage.changes.saturating_sub(changes).max(missing_min);
+            self.save(cx, key, Some(Damage { missing, is_lost: true, ..damage }));
+        }
+
         // The change feed skipped the document while it was hidden.
         cx.open.rewrite_record(cx.store, key);
     }
 
-    /// Takes effect once durable.
+    /// Stores the new state of a report, which takes effect once it is durable. `None` ends the report.
     fn save(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
+        let will_hide = damage.as_ref().is_some_and(|damage| !damage.is_readable);
         cx.store.write(Damage::write(&key, damage.as_ref()));
-        if damage.as_ref().is_some_and(|damage| !damage.is_readable) {
+        if will_hide {
             cx.open.remove_value(cx.store, key);
         }
         cx.store.then(Completion::Damage { key });
+
+        // If nothing is left of a hidden document, the readers of the change feed must learn that it is gone.
         let has_record =
             cx.store.index().contains(&key) || cx.open.get(&key).is_some_and(|open| open.record().is_some());
-        let hidden = self.damaged.get(&key).filter(|before| !before.is_readable).and_then(|it| it.document.clone());
-        if let Some(id) = hidden.filter(|_| !has_record && damage.as_ref().is_none_or(|damage| damage.is_readable)) {
+        let hidden = self.damaged.get(&key).filter(|before| !before.is_readable);
+        if !has_record
+            && !will_hide
+            && let Some(id) = hidden.and_then(|before| before.document.clone())
+        {
             cx.store.report_vanished(key, id);
         }
+
         self.saving.push_back((key, damage));
     }
 
@@ -446,9 +511,10 @@ impl Healing {
         let (_, damage) = self.saving.pop_front().expect("completions return in order");
         let Some(before) = self.remove(&key) else { return };
         cx.store.set_hidden(key, damage.as_ref().is_some_and(|damage| !damage.is_readable));
+
         let Some(damage) = damage else {
             let was_damaged = !before.is_lost && !before.is_only_doubtful();
-            if let Some(document) = before.document.filter(|_| was_damaged) {
+            if was_damaged && let Some(document) = before.document {
                 self.healed += 1;
                 cx.store.outbox.notify(Notice::Healed { document });
             }
@@ -457,7 +523,11 @@ impl Healing {
         if damage.is_lost && !before.is_lost && !damage.is_only_doubtful() {
             cx.store.outbox.notify(Notice::Lost { document: damage.document.clone(), changes: damage.missing });
         }
-        if let Some(document) = damage.document.as_ref().filter(|_| !before.is_salvaged) {
+
+        // The log has just been rebuilt, so repair can fetch the rest.
+        if !before.is_salvaged
+            && let Some(document) = &damage.document
+        {
             let [global, zone] = cx.store.author().scopes();
             cx.retained.want_sync(if *document.scope() == global { &global } else { &zone });
         }
@@ -472,8 +542,8 @@ impl Healing {
                 true => DamageKind::Doubtful,
                 false => DamageKind::Damaged,
             };
-            let (number, document) = (damage.number, damage.document.clone());
-            Some(Damaged { number, document, lost: damage.is_lost, changes: damage.missing, kind })
+            let document = damage.document.clone();
+            Some(Damaged { number: damage.number, document, lost: damage.is_lost, changes: damage.missing, kind })
         };
         self.numbers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(shown).take(limit).collect()
     }
@@ -483,7 +553,8 @@ impl Healing {
     ///
     /// Returns the documents, whose records must then be rewritten.
     pub(crate) fn dismiss(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) -> Option<Vec<DocKey>> {
-        let (index, key) = (cx.store.index(), *self.numbers.get(&number)?);
+        let index = cx.store.index();
+        let key = *self.numbers.get(&number)?;
         let mut keys = vec![key];
         if is_lost_commits(&key) {
             let is_plain = |id: &DocumentId| !is_system(id.collection());
@@ -492,7 +563,10 @@ impl Healing {
                 reports.filter(|(_, it)| it.is_only_doubtful() && it.document.as_ref().is_some_and(is_plain));
             keys.extend(accepted.map(|(key, _)| *key));
         }
-        keys.iter().for_each(|key| self.dismiss_report(cx, *key));
+
+        for key in &keys {
+            self.dismiss_report(cx, *key);
+        }
         Some(keys)
     }
 
@@ -518,7 +592,12 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
     key.0.iter().skip(SCOPE_TAG_BYTES).all(|byte| *byte == u8::MAX)
 }
 
-/// Of the last full sync.
+/// Whether the last full sync has brought the cluster's version of the document. Only a witness can end a doubt.
+fn is_vouched_for(cx: &RecoveryContext<'_, impl Document>, key: &DocKey, damage: &Damage) -> bool {
+    if damage.is_doubtful { has_witness(cx, key) } else { has_peers(cx, key) }
+}
+
+/// Whether a witness took part in the last full sync.
 fn has_witness(cx: &RecoveryContext<'_, impl Document>, key: &DocKey) -> bool {
     scope_of(cx, key).is_some_and(ScopeState::has_witness)
 }

@@ -57,20 +57,26 @@ impl Bases {
             cx.store.outbox.delivered(incoming.ticket, 1, true);
             return None;
         };
-        let (id, log) = (open.id().clone(), open.log()?);
+        let log = open.log()?;
         let Some(base) = Base::decode(parts, log.genesis()) else {
             stats.dropped("malformed base");
             cx.open.refuse(cx.store, key, incoming);
             return None;
         };
-        let is_known = base.snapshot.cut.is_within(log);
-        let is_higher = open.record().is_none_or(|record| record.base < base.rank);
-        let is_purged = |actor: &Actor| cx.retained.is_purged(id.scope(), actor);
-        let purged = base.snapshot.cut.known().map(|(actor, ..)| Actor(actor.clone())).find(is_purged);
-        let is_outranked = self.outranked.remove(&key);
+        let was_requested = self.outranked.remove(&key);
+
+        // A base with a purged actor would bring a deleted document back.
+        let purged = (base.snapshot.cut.known())
+            .map(|(actor, ..)| Actor(actor.clone()))
+            .find(|actor| cx.retained.is_purged(open.id().scope(), actor));
         if purged.is_some() {
             return purged;
-        } else if is_known && !(is_higher && is_outranked) {
+        }
+
+        // A node that has all changes of a base needs it only if a peer has rejected one of its own as late.
+        let is_known = base.snapshot.cut.is_within(log);
+        let is_higher = open.record().is_none_or(|record| record.base < base.rank);
+        if is_known && !(is_higher && was_requested) {
             cx.open.on_duplicate(cx.store, key, incoming);
         } else if may_reuse_name(cx, &key, incoming) {
             cx.open.refuse(cx.store, key, incoming);
@@ -96,7 +102,8 @@ pub(super) fn refuse_purged(
     cx: &mut RecoveryContext<'_, impl Document>,
     healing: &mut Healing,
     key: DocKey,
-    (actor, incoming): (&Actor, &Incoming),
+    actor: &Actor,
+    incoming: &Incoming,
     stats: &mut Stats,
 ) {
     stats.dropped("change of a purged document");
@@ -124,6 +131,7 @@ impl ArrivingBases {
         if index + 1 >= rank.parts() {
             return Some(parts);
         }
+
         if self.0.len() >= ARRIVING_MAX {
             self.0.pop_first();
         }

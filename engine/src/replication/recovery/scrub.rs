@@ -64,7 +64,7 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// False also if the rows have changed meanwhile, or are damaged.
+    /// Whether the rows give another value. Rows that have changed meanwhile, or are damaged, prove nothing.
     pub(crate) fn differs_from<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> bool {
         let build = || {
             let stored = StoredLog::read::<D>(rows, None, &D::genesis_hash(&self.genesis), Faults::default())?;
@@ -97,6 +97,7 @@ impl Scrub {
         if now < *self.due.get_or_insert(now + FIRST_PASS_AFTER) || cx.store.is_failed() {
             return None;
         }
+
         match std::mem::take(&mut self.state) {
             ScrubPhase::Idle => return self.next(cx, has_room, now),
             ScrubPhase::Read(reading, batch) if !batch.is_some_and(|batch| cx.store.is_pending(batch)) => {
@@ -111,14 +112,18 @@ impl Scrub {
         None
     }
 
-    /// Only long documents have snapshots.
+    /// Starts on the next long or cached document. Others have no snapshot or image that could be wrong.
     fn next(&mut self, cx: &mut RecoveryContext<'_, impl Document>, has_room: bool, now: Instant) -> Option<DocKey> {
         let rest = (self.after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.after = cx.retained.first_long_in(rest).into_iter().chain(cx.open.first_in(rest)).min();
         if self.after.is_none() {
             self.due = Some(now + REST_BETWEEN_PASSES);
         }
-        let key = self.after.filter(|_| has_room)?;
+        if !has_room {
+            return None;
+        }
+
+        let key = self.after?;
         cx.open.push_waiter(key, &cx.store.index().id(&key)?, Waiter::Scrub);
         self.state = ScrubPhase::Reading;
         Some(key)
@@ -135,7 +140,9 @@ impl Scrub {
         let Some((open, record)) = cx.open.get(&key).and_then(|open| Some((open, open.record()?.clone()))) else {
             return;
         };
-        let (genesis, batch) = (cx.store.genesis(open.id()), open.pending_batch(cx.store));
+
+        let genesis = cx.store.genesis(open.id());
+        let batch = open.pending_batch(cx.store);
         if let Some(contents) = prepared.or_else(|| Contents::for_scrub(cx.open.content(&key)?)) {
             self.state = ScrubPhase::Read(Box::new(Reading { key, genesis, record, contents }), batch);
         }
@@ -149,26 +156,29 @@ impl Scrub {
     /// Returns the reading, which a job is to [compare](Reading::differs_from) with the rows.
     pub(crate) fn on_loaded(
         &mut self,
-        (rows, is_complete): (&[(Bytes, Bytes)], bool),
+        rows: &[(Bytes, Bytes)],
+        is_complete: bool,
         now: Instant,
         stats: &mut Stats,
     ) -> Option<(DocKey, Box<Reading>)> {
         let ScrubPhase::Loading(reading) = std::mem::take(&mut self.state) else {
             unreachable!("only this state loads")
         };
+
         let bytes: usize = rows.iter().map(|(_, value)| value.len()).sum();
         self.due = Some(now + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64));
         if !is_complete && bytes >= LOG_BYTES_MAX {
             stats.dropped("log too long to scrub");
             return None;
         }
+
         self.state = ScrubPhase::Comparing;
         Some((reading.key, reading))
     }
 
     pub(crate) fn on_compared(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, differs: bool) {
         self.skip();
-        if let Some(id) = cx.store.index().id(&key).filter(|_| differs) {
+        if differs && let Some(id) = cx.store.index().id(&key) {
             cx.open.push_task(key, &id, Task::Recompute);
         }
     }

@@ -78,7 +78,7 @@ impl<D: Document> Replica<D> {
         // A change of a purged actor would bring a deleted document back.
         let (recovery, mut cx) = self.recovery();
         if cx.open.get(&key).is_some_and(|open| cx.retained.is_purged(open.id().scope(), &header.actor)) {
-            recovery.refuse_purged(&mut cx, key, (&header.actor, &incoming), stats);
+            recovery.refuse_purged(&mut cx, key, &header.actor, &incoming, stats);
             return true;
         }
 

@@ -367,7 +367,7 @@ impl<D: Document> Replica<D> {
                 None => self.advance(key, now, stats),
             },
             LoadPurpose::Scrub => {
-                if let Some((key, reading)) = self.recovery.scrub.on_loaded((&rows, complete), now, stats) {
+                if let Some((key, reading)) = self.recovery.scrub.on_loaded(&rows, complete, now, stats) {
                     self.hand_off(key, Work::Scrub(reading, rows));
                 }
             }

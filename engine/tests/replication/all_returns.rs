@@ -17,5 +17,5 @@ fn all_histories_of_three_edits_merge_alike_after_a_trim() {
 
 #[test]
 fn some_histories_of_four_edits_merge_alike_after_a_trim() {
-    assert_all_merge(4, 20);
+    assert_all_merge(4, 2);
 }

@@ -49,14 +49,6 @@ fn pairs_of_edits_merge_alike_after_a_trim() {
 }
 
 #[test]
-fn tmp3() {
-    assert_all_merge(
-        std::env::var("E").map_or(1, |x| x.parse().unwrap()),
-        std::env::var("P").map_or(1000, |x| x.parse().unwrap()),
-    );
-}
-
-#[test]
 fn two_copies_of_a_disk_replay_their_common_increments_once() {
     for is_keyed in [false, true] {
         let mut cluster = with_late_node();
@@ -281,4 +273,25 @@ fn a_replay_resolves_only_the_conflicts_that_its_author_had_seen() {
             assert_eq!(listed(&cluster), [], "{case}");
         }
     }
+}
+
+#[test]
+fn two_replays_list_an_edit_of_a_removed_element_once() {
+    let mut cluster = Cluster::new(3);
+    cluster.patch(0, &page(), json!({"list": [{"n": 0}]}));
+    cluster.run(1_000);
+    cluster.partition(&[LATE]);
+    cluster.edit(LATE, &page(), Edit::JsonPatch(json!([{"op": "add", "path": "/list/0/n", "value": 1}]))).unwrap();
+    cluster.patch(0, &page(), json!({"list": []}));
+    leave_behind(&mut cluster, &[LATE], &page());
+
+    let listed_once = [json!(null), json!({"n": 1})];
+    let disk = cluster.nodes[LATE].disk.clone();
+    for peer in [0, 1] {
+        meet(&mut cluster, disk.clone(), peer);
+        assert_eq!(cluster.contested(peer, &page()), listed_once);
+    }
+
+    cluster.converge();
+    assert_eq!(cluster.contested(0, &page()), listed_once);
 }

@@ -6,12 +6,16 @@
 //! For example, B and C both hold the late change `x = 1`, and only C holds its successor `x = 2`. C's replays
 //! overwrite C's 1, and B's 1 remains as a conflict. A merge of the originals has none, so a server removes that
 //! *stale* double with a [correction](crate::documents::Correction).
+//!
+//! The copies that two replays write for one conflict do not read as one. The correction removes those of all replays
+//! but one, or a client that restores each listed element would insert it twice.
 
 use std::collections::BTreeMap;
 
 use super::identity::Digest;
 use super::op::{Author, Id};
 use super::pool::Serial;
+use super::read::Shown;
 use super::state::DocumentState;
 use super::tree::{Flag, TreeRef};
 use crate::documents::lineage::KeyHash;
@@ -77,18 +81,47 @@ pub(super) fn take_stale(state: &mut DocumentState) -> Vec<Serial> {
         }
     }
 
-    let mut stale = Vec::new();
+    let mut stale = repeated_copies(state);
     for doubles in by_place.values() {
         stale.extend(doubles.iter().filter(|value| is_stale(state, **value, doubles)));
     }
     stale
 }
 
+/// The losers that a replay by a greater author lists too. Every server thus keeps the same ones.
+fn repeated_copies(state: &DocumentState) -> Vec<Serial> {
+    let tree = state.trees.merged();
+    let mut keepers = BTreeMap::new();
+    let mut repeated = Vec::new();
+    for (&(author, first), &(last, key)) in state.doubles.doubled.iter().rev() {
+        let values = (first..=last).filter_map(|counter| tree.find(Id { counter, author }));
+        for copy in values
+            .filter(|value| tree.is_loser(*value) && tree.is_stranded(*value) && is_in_shown_container(state, *value))
+        {
+            // The copy of a removed element has a position of its own in each replay.
+            let slot = tree.slot_of(copy);
+            let is_removed_element = tree.is_position(slot) && !tree.has_live_value(slot);
+            let place = path(tree, if is_removed_element { tree.container(copy) } else { copy });
+
+            let keeper = keepers.entry((key, place, Shown::new(tree, &[copy]).shape())).or_insert(author);
+            if *keeper != author {
+                repeated.push(copy);
+            }
+        }
+    }
+    repeated
+}
+
+fn is_in_shown_container(state: &DocumentState, value: Serial) -> bool {
+    let tree = state.trees.merged();
+    let is_in_shown_life = tree.ancestors(value).last().is_some_and(|root| state.roots.shown.contains(&root));
+    is_in_shown_life && !tree.has(tree.container(value), Flag::Hidden)
+}
+
 fn is_stale(state: &DocumentState, value: Serial, doubles: &[Serial]) -> bool {
     let tree = state.trees.merged();
     let is_read = |value: Serial| tree.is_live(value) || tree.is_stranded(value);
-    let is_in_shown_life = tree.ancestors(value).last().is_some_and(|root| state.roots.shown.contains(&root));
-    if !is_read(value) || tree.has(tree.container(value), Flag::Hidden) || !is_in_shown_life {
+    if !is_read(value) || !is_in_shown_container(state, value) {
         return false;
     }
 

@@ -218,20 +218,19 @@ impl<'a> Counterparts<'a> {
         })
     }
 
-    /// Takes an equal element that the old log does not know as the counterpart of an insertion.
-    pub(super) fn adopt_equal(&mut self, insertion: Serial) -> Option<Serial> {
+    /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
+    pub(super) fn adopt_equal(&mut self, written: Serial) -> Option<Serial> {
         let old = self.old.tree();
         let tree = self.tree();
-        if self.traces.aliases.contains_key(&insertion) {
+        let insertion = old.slot_of(written);
+        if written == insertion && self.traces.aliases.contains_key(&insertion) {
             return None;
         }
 
         let lists = self.containers(old.container(insertion));
         let is_equal = |slot: &Serial| {
             tree.live_values(*slot).any(|value| {
-                self.is_alike(insertion, value)
-                    && tree.shape(value) == old.shape(insertion)
-                    && !self.is_live_in_old(value)
+                self.is_alike(written, value) && tree.shape(value) == old.shape(written) && !self.is_live_in_old(value)
             })
         };
         let equal: Vec<Serial> = lists.iter().flat_map(|list| tree.tree.live_slots(*list)).filter(is_equal).collect();
@@ -245,7 +244,7 @@ impl<'a> Counterparts<'a> {
         let adopted = equal.into_iter().find(is_free)?;
 
         self.traces.aliases.insert(insertion, tree.id(adopted));
-        self.traces.changes.entry(self.old.change_of(insertion)?.index).or_default().has_unlinked_values = true;
+        self.traces.changes.entry(self.old.change_of(written)?.index).or_default().has_unlinked_values = true;
         Some(adopted)
     }
 

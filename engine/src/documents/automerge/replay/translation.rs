@@ -166,7 +166,7 @@ impl<'a> Translation<'a> {
         } else if slot == value {
             self.insert(value, container)
         } else {
-            Some(self.replace(value, container))
+            self.replace(value, container)
         };
         if let Some(id) = id
             && self.old.datum(value).is_container()
@@ -187,9 +187,7 @@ impl<'a> Translation<'a> {
         }
 
         // Equal concurrent insertions are one element, which has a value from each.
-        let slots = self.found.live_slots(value);
-        let stays = |slot: &Serial| self.present.live_values(*slot).any(|value| !self.draft.overwrites(value));
-        if let Some(slot) = slots.into_iter().find(stays) {
+        if let Some(slot) = self.remaining_slot(value) {
             sometimes!("late insertion unites");
             return Some(self.write(value, self.present.target(slot)));
         }
@@ -203,19 +201,33 @@ impl<'a> Translation<'a> {
     /// Whether a difference adds back what a late change had removed. Its retry has found that element still in place,
     /// and has inserted nothing.
     fn restores_element(&mut self, value: Serial) -> bool {
-        if !self.change.is_difference || self.change.has_other_attempt || !self.found.slots(value).is_empty() {
+        let is_insertion = self.old.slot_of(value) == value;
+        let is_inserted_by_both = is_insertion && (!self.change.is_difference || !self.found.slots(value).is_empty());
+        if self.change.has_other_attempt || is_inserted_by_both {
             return false;
         }
+
         let written = Shown::new(self.old, &[value]);
         let mut others = self.old.children(self.old.container(value)).filter(|other| *other != value);
         others.any(|other| !self.old.is_live(other) && Shown::new(self.old, &[other]).reads_like(&written))
     }
 
     /// Sets an existing element. That wins against its concurrent removal, so it may have to be inserted again.
-    fn replace(&mut self, value: Serial, list: Id) -> Id {
+    /// Returns `None` if a retry has put the value into another element.
+    fn replace(&mut self, value: Serial, list: Id) -> Option<Id> {
         let slot = self.old.slot_of(value);
+
+        // One body of a PUT can replace an element on one server, and insert it on another.
+        if !self.old.is_loser(value) && self.remaining_slot(slot).is_none() {
+            let is_retried = self.has_retry_reached(self.old.container(value)) && !self.restores_element(value);
+            let is_adopted = (is_retried || self.may_be_copied) && self.found.adopt_equal(value).is_some();
+            if is_retried || is_adopted {
+                return None;
+            }
+        }
+
         if let Some(target) = self.element(slot) {
-            return self.write(value, target);
+            return Some(self.write(value, target));
         }
 
         sometimes!("late replacement restores");
@@ -225,7 +237,13 @@ impl<'a> Translation<'a> {
         };
         let markers = self.old.slots(self.old.container(slot)).filter(has_moved_it);
         let shown_at = markers.max_by_key(|marker| self.old.id(*marker)).unwrap_or(slot);
-        self.write_element(value, shown_at, list)
+        Some(self.write_element(value, shown_at, list))
+    }
+
+    /// A present insertion of an old element, if it has a value that this change does not overwrite.
+    fn remaining_slot(&mut self, slot: Serial) -> Option<Serial> {
+        let mut slots = self.found.live_slots(slot).into_iter();
+        slots.find(|slot| self.present.live_values(*slot).any(|value| !self.draft.overwrites(value)))
     }
 
     /// Inserts a value where the old list has `position`.

@@ -250,8 +250,8 @@ fn a_leaf_returns_after_the_retention() {
     }
     assert_eq!(refused(&leaf), json!({"edited": {"mine": 1}}));
     for server in both {
-        let conflicts = server.client().get(&format!("{}?conflicts=true", path("notes/hot"))).json();
-        assert_eq!(conflicts["conflicts"][0]["values"].as_array().map(Vec::len), Some(2), "{conflicts}");
+        let conflicts = server.client().get("/api/documents/notes?conflicts=true").json();
+        assert_eq!(conflicts["data"][0]["conflicts"][0]["values"].as_array().map(Vec::len), Some(2), "{conflicts}");
     }
 
     admin.delete(&path("notes/recreated")).expect(200);

@@ -61,6 +61,23 @@ fn applying_a_refused_change_writes_only_what_the_user_changed() {
 }
 
 #[test]
+fn applying_an_edited_array_keeps_later_insertions_and_removals() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"list": ["a", "removed", "b"]}));
+    let ann = cluster.user("ann");
+    let leaf = cluster.leaf(&ann);
+    refuse(&mut cluster, (&ann, &leaf), 1, || merge(&leaf, "notes/a", &json!({"list": ["mine", "a", "removed", "b"]})));
+
+    let later = json!({"list": ["a", "b", "later"]});
+    cluster.permit(&ann, READ_AND_EDIT);
+    merge(&cluster.servers[0], "notes/a", &later);
+    wait_for_value(&[&leaf], "notes/a", &later);
+
+    assert_eq!(knot(&leaf, "leaf refused apply --all", 0), "1 applied\n");
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/a", &json!({"list": ["mine", "a", "b", "later"]}));
+}
+
+#[test]
 fn an_applied_change_keeps_its_time_to_live_unless_a_later_deadline_exists() {
     const KEYS: [&str; 5] = ["new", "shorter", "longer", "endless", "unlimited"];
     let mut cluster = Cluster::start(1, "30d");

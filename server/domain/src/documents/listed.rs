@@ -98,6 +98,8 @@ pub(crate) enum Content {
     Patch {
         /// The fields to set to null, which a merge patch cannot express.
         nulls: Option<Value>,
+        /// The elements of its arrays that were there before the edits.
+        inherited: Option<Value>,
         additions: Option<Additions>,
         /// If false, the document may already hold some of the additions without showing it.
         is_certain: bool,
@@ -223,12 +225,15 @@ impl ListedEdit {
                 apply_difference(&mut current, &base, &edited);
                 current
             }
-            (Content::Patch { nulls, additions, .. }, current) => {
+            (Content::Patch { nulls, inherited, additions, .. }, current) => {
                 let current = current.unwrap_or_else(|| json!({}));
                 let mut value = current.clone();
                 apply_merge_patch(&mut value, listed);
                 if let Some(nulls) = nulls {
                     set_nulls(&mut value, nulls);
+                }
+                if let Some(inherited) = inherited {
+                    keep_removed_out(&mut value, inherited, &current);
                 }
                 if let Some(additions) = additions {
                     additions::leave_out(&mut value, &current, additions);
@@ -329,12 +334,26 @@ fn apply_difference(current: &mut Value, base: &Value, edited: &Value) {
                 apply_difference(present, base.get(name).unwrap_or(&Value::Null), field);
             }
         }
-        (Value::Array(current), Value::Array(base), Value::Array(edited)) => {
-            let [kept, known] = [&*current, base].map(|all| all.iter().collect::<HashSet<_>>());
-            let elements = edited.iter().filter(|element| kept.contains(element) || !known.contains(element));
-            *current = elements.cloned().collect();
+        (current, _, _) => {
+            let replaced = std::mem::replace(current, edited.clone());
+            keep_removed_out(current, base, &replaced);
         }
-        (current, _, _) => current.clone_from(edited),
+    }
+}
+
+/// Takes the array elements out of `wanted` that `base` had, and that have been removed from `current` since.
+fn keep_removed_out(wanted: &mut Value, base: &Value, current: &Value) {
+    match (wanted, base, current) {
+        (Value::Object(wanted), Value::Object(_), Value::Object(_)) => {
+            for (name, field) in wanted {
+                keep_removed_out(field, &base[name], &current[name]);
+            }
+        }
+        (Value::Array(wanted), Value::Array(base), Value::Array(current)) => {
+            let [kept, known] = [current, base].map(|all| all.iter().collect::<HashSet<_>>());
+            wanted.retain(|element| kept.contains(element) || !known.contains(element));
+        }
+        (_, _, _) => {}
     }
 }
 

@@ -283,6 +283,9 @@ pub struct RefusedEdit {
     /// The part of the merge patch whose nulls are values, not removals. Release 4847fd2 stored none.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "ExactValue::optional")]
     pub nulls: Option<Value>,
+    /// The part of the merge patch that the edits have not written: the earlier elements of its arrays.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "ExactValue::optional")]
+    pub(super) inherited: Option<Value>,
     /// The fields of the patch that the edits have only added to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub additions: Option<Additions>,

@@ -58,7 +58,8 @@ impl EditList for RefusedEdits<'_> {
     async fn next(&self, after: u64) -> Result<Option<ListedEdit>, DocumentError> {
         let Some(entry) = self.uplink.next_refused(after).await? else { return Ok(None) };
         let is_certain = self.uplink.is_certain(&entry).await;
-        let RefusedEdit { change, nulls, additions, awaits_author, ttl, keeps_deadline, horizon, .. } = entry;
+        let RefusedEdit { change, nulls, inherited, additions, awaits_author, ttl, keeps_deadline, horizon, .. } =
+            entry;
 
         let document = match DocumentId::new(Scope::Global, &change.collection, &change.key) {
             Ok(id) if self.collections.matches(id.collection()) => Ok(id),
@@ -72,7 +73,7 @@ impl EditList for RefusedEdits<'_> {
             name: format!("{}/{}/{}", Scope::Global, change.collection, change.key),
             document,
             value: change.value,
-            content: Content::Patch { nulls, additions, is_certain },
+            content: Content::Patch { nulls, inherited, additions, is_certain },
             ttl,
             keeps_deadline,
             awaits_author,

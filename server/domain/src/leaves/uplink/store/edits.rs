@@ -3,6 +3,8 @@
 //! A change is *unsent* until the cluster has confirmed it. *Additions* are increments and appends, which must be
 //! repeated as such when the user applies the refused change.
 
+use std::collections::HashSet;
+
 use knot_engine::documents::AutomergeDocument;
 use knot_engine::transfer::{Additions, Scan, StoredDocument};
 use knot_engine::{NodeId, Unplaced};
@@ -39,6 +41,8 @@ struct Edits {
     patch: Value,
     /// The fields that the edits set to `null`. `patch` alone would remove them, as a merge patch does for any `null`.
     nulls: Option<Value>,
+    /// See [`inherited_elements`].
+    inherited: Option<Value>,
     additions: Option<Additions>,
 }
 
@@ -88,7 +92,12 @@ impl Discarded<'_> {
         stored.show_losers::<AutomergeDocument>(scan, node, [&unsent.before, &[unsent.last]], &mut after);
         let before = stored.value_at::<AutomergeDocument>(scan, &unsent.before).filter(|before| !before.is_null());
         let patch = difference(before.as_ref(), after.clone());
-        Some(Edits { additions: stored.unsent_additions::<AutomergeDocument>(scan, node), ..Edits::new(patch, &after) })
+        let inherited = before.and_then(|before| inherited_elements(&patch, &before));
+        Some(Edits {
+            inherited,
+            additions: stored.unsent_additions::<AutomergeDocument>(scan, node),
+            ..Edits::new(patch, &after)
+        })
     }
 
     /// All that the log still holds. Returns `None` if the document is deleted.
@@ -117,13 +126,14 @@ pub(super) fn from_unplaced(blank: RefusedChange, reason: &Reason, unplaced: &Un
 
 /// `edits` is `None` for a delete.
 fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedEdit {
-    let (value, nulls, additions) = match edits {
-        Some(edits) => (Some(edits.patch), edits.nulls, edits.additions),
-        None => (None, None, None),
+    let (value, nulls, inherited, additions) = match edits {
+        Some(edits) => (Some(edits.patch), edits.nulls, edits.inherited, edits.additions),
+        None => (None, None, None, None),
     };
     RefusedEdit {
         change: RefusedChange { reason: reason.to_string(), value, ..blank },
         nulls,
+        inherited,
         additions,
         // If the cluster has received the document before, it may hold the additions already.
         certain_until: (*reason == Reason::ReceivedBefore).then_some(0),
@@ -137,7 +147,7 @@ fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedE
 impl Edits {
     /// `edited` is the document after the edits.
     fn new(patch: Value, edited: &Value) -> Self {
-        Self { nulls: shared_nulls(&patch, edited), patch, additions: None }
+        Self { nulls: shared_nulls(&patch, edited), patch, inherited: None, additions: None }
     }
 }
 
@@ -154,6 +164,19 @@ fn shared_nulls(patch: &Value, edited: &Value) -> Option<Value> {
         }
     }
     if nulls.is_empty() { None } else { Some(Value::Object(nulls)) }
+}
+
+/// The elements that a patch has only because it sets whole arrays, inside the objects that lead to them.
+fn inherited_elements(patch: &Value, before: &Value) -> Option<Value> {
+    if let Value::Array(elements) = patch {
+        let earlier: HashSet<&Value> = before.as_array()?.iter().collect();
+        return Some(elements.iter().filter(|element| earlier.contains(element)).cloned().collect());
+    }
+
+    let fields: Map<String, Value> = (patch.as_object()?.iter())
+        .filter_map(|(name, field)| Some((name.clone(), inherited_elements(field, before.get(name)?)?)))
+        .collect();
+    if fields.is_empty() { None } else { Some(Value::Object(fields)) }
 }
 
 /// The edits in one of the engine's unplaced entries. Returns `None` if they have deleted the document.

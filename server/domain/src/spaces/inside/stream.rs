@@ -32,6 +32,8 @@ use crate::spaces::condition::AutoStop;
 const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit code after `SIGKILL`, with which the commands of a container end when it stops.
 const KILLED: i64 = 137;
+/// The exit code after `SIGHUP`, which the commands of a user get first when the user loses the right.
+const HUNG_UP: i64 = 129;
 const OUTPUT_INCOMPLETE: &str = "the command did not read all its input, so Podman may have cut its output";
 
 /// What precedes the output.
@@ -192,8 +194,8 @@ impl<'a> Stream<'a> {
             Some(process) if self.request.is_command() => process.exit_code().await?,
             Some(_) | None => 0,
         };
-        Ok(if code == KILLED && self.was_stopped().await {
-            StreamError::new(Reason::NotRunning, "the space was stopped or restarted").into()
+        Ok(if let Some(cause) = self.cause_of_signal(code).await {
+            cause.into()
         } else if may_lack_output {
             StreamError::new(Reason::Failed, format!("{OUTPUT_INCOMPLETE}; its exit code is {code}")).into()
         } else {
@@ -201,11 +203,23 @@ impl<'a> Stream<'a> {
         })
     }
 
-    /// Whether a user has stopped or restarted the space since the stream began.
-    async fn was_stopped(&self) -> bool {
+    /// Why knot itself has ended the command with this exit code, if it has.
+    async fn cause_of_signal(&self, code: i64) -> Option<StreamError> {
+        if code != KILLED && code != HUNG_UP {
+            return None;
+        }
+
         let Request { space_id, identity, open } = self.request;
-        let record = self.server.rights.admit_identity(identity, space_id, open).await;
-        record.is_ok_and(|record| record.wanted != Wanted::Running || record.generation != self.generation)
+        match self.server.rights.admit_identity(identity, space_id, open).await {
+            // The check of the visitors can notice a lost right before this stream's own check does.
+            Err(error) if error.reason == Reason::Denied => Some(error),
+            Ok(record)
+                if code == KILLED && (record.wanted != Wanted::Running || record.generation != self.generation) =>
+            {
+                Some(StreamError::new(Reason::NotRunning, "the space was stopped or restarted"))
+            }
+            Ok(_) | Err(_) => None,
+        }
     }
 
     /// Passes input on until the command has ended, and discards it from then on. Resolves when the entry server has

@@ -14,7 +14,7 @@ use knot_engine::{Event, Wall};
 use knot_testkit::draw::Draw;
 use serde_json::json;
 
-use self::histories::{CLUSTER, History, start};
+use self::histories::{CLUSTER, History, Verb, start};
 use self::readings::Reading;
 use super::cluster::{Cluster, EXPIRY_MS};
 use super::late::named;
@@ -38,10 +38,21 @@ enum Return {
 /// Checks `per_mille` of the histories with this many edits, for each kind of return.
 pub(super) fn assert_all_merge(edits: u32, per_mille: u64) {
     let mut draw = Draw::new(u64::from(edits), "returns");
+    assert_chosen_merge(edits, |_| draw.chance(per_mille));
+}
+
+#[test]
+fn elements_that_share_an_identity_merge_alike_after_a_trim() {
+    for verbs in [[Verb::PutList, Verb::RemoveFirst], [Verb::AppendOnce, Verb::ReplaceList]] {
+        assert_chosen_merge(3, |history| history.has_only(&verbs));
+    }
+}
+
+fn assert_chosen_merge(edits: u32, mut is_chosen: impl FnMut(&History) -> bool) {
     let mut failures = Vec::new();
     let mut checked = 0;
     for kind in [Return::Apart, Return::Together, Return::Soon] {
-        let histories: Vec<History> = History::all(edits).filter(|_| draw.chance(per_mille)).collect();
+        let histories: Vec<History> = History::all(edits).filter(&mut is_chosen).collect();
         checked += histories.len();
         for batch in histories.chunks(HISTORIES_PER_CLUSTER) {
             let [merged, replayed] = [false, true].map(|trims| run(batch, kind, trims));

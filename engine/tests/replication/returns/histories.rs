@@ -163,6 +163,10 @@ impl History {
         self.0.len()
     }
 
+    pub(super) fn has_only(&self, verbs: &[Verb]) -> bool {
+        self.0.iter().all(|(_, verb)| verbs.contains(verb))
+    }
+
     /// The nodes with one of these edits.
     pub(super) fn nodes_with(&self, verbs: &[Verb]) -> BTreeSet<usize> {
         self.0.iter().filter(|(_, verb)| verbs.contains(verb)).map(|(node, _)| *node).collect()

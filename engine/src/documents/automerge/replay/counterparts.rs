@@ -282,7 +282,9 @@ impl<'a> Counterparts<'a> {
         let id = self.traces.aliases.get(&insertion).copied().unwrap_or_else(|| old.id(insertion));
         let by_id = tree.pool.serial(id).and_then(|operation| tree.position_of(operation));
         let mut found: BTreeSet<Serial> = by_id.into_iter().filter(|slot| tree.container(*slot) == list).collect();
-        found.extend(tree.with_identity(list, old.identity(insertion)));
+        for identity in [old.identity(insertion), self.old.replayed_identity(insertion)] {
+            found.extend(tree.with_identity(list, identity));
+        }
 
         // Lists that were created equal share their first elements, whose identities no index holds.
         let old_list = old.container(insertion);
@@ -299,7 +301,10 @@ impl<'a> Counterparts<'a> {
         let old = self.old.tree();
         let is_attempt = |slot: Serial| self.old.change_of(slot).is_some_and(|change| change.has_other_attempt);
         let may_be_same = |slot: Serial| is_attempt(slot) || (is_attempt(insertion) && !old.has_live_value(slot));
-        old.slots(old.container(insertion)).filter(|slot| !may_be_same(*slot)).map(|slot| old.identity(slot)).collect()
+        old.slots(old.container(insertion))
+            .filter(|slot| !may_be_same(*slot))
+            .flat_map(|slot| [old.identity(slot), self.old.replayed_identity(slot)])
+            .collect()
     }
 
     fn index(&mut self, list: Serial) -> &ListIndex {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::documents::automerge::AutomergeDocument;
 use crate::documents::automerge::history::{Life, Stamp};
+use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::note::{Note, OpRole};
 use crate::documents::automerge::op::{Author, Id};
 use crate::documents::automerge::pool::{Pool, Serial};
@@ -113,6 +114,22 @@ impl OldLog {
         let Id { author, counter } = self.tree().id(serial);
         let (_, index) = self.by_operation.range((author, 0)..=(author, counter)).next_back()?;
         Some(&self.changes[*index])
+    }
+
+    /// The identity that every replay gives an element.
+    ///
+    /// A PUT that adds a removed element back reuses its identity. A concurrent replay of that removal would then remove
+    /// the new element too, so that gets an identity of its own.
+    pub(super) fn replayed_identity(&self, insertion: Serial) -> Digest {
+        let tree = self.tree();
+        let identity = tree.identity(insertion);
+        let Some(change) = self.change_of(insertion) else { return identity };
+
+        let is_reused = tree.with_identity(tree.container(insertion), identity).any(|other| {
+            self.change_of(other).is_some_and(|earlier| earlier.index < change.index)
+                && self.state.history.sees(&change.stamp.clock, tree.id(other))
+        });
+        if is_reused { Digest::unique(tree.id(insertion)) } else { identity }
     }
 
     pub(super) fn root_of(&self, serial: Serial) -> Serial {

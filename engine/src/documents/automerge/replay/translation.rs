@@ -151,8 +151,10 @@ impl<'a> Translation<'a> {
         let parent = self.old.container(value);
         let slot = self.old.slot_of(value);
         let Some(container) = self.destination(parent) else {
-            // The contents of a new value follow that value.
-            if !self.is_own(parent) && self.old.uncovered_at(value, true, &|_| false).is_some() {
+            // The contents of a new value follow that value. Two attempts of a JSON Patch insert one element, so the
+            // other attempt stands for this one.
+            let is_inserted = self.is_retried && !self.change.is_difference && self.old.is_position(value);
+            if !self.is_own(parent) && !is_inserted && self.old.uncovered_at(value, true, &|_| false).is_some() {
                 self.strand(value);
             }
             return;
@@ -255,7 +257,7 @@ impl<'a> Translation<'a> {
 
         // The first elements of a list derive their identities from their order.
         if !self.is_own(self.old.container(value)) && !self.old.is_loser(value) {
-            self.draft.identify(id, self.old.identity(self.old.slot_of(value)));
+            self.draft.identify(id, self.found.old.replayed_identity(self.old.slot_of(value)));
         }
         id
     }

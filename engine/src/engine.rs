@@ -344,7 +344,7 @@ impl<D: Document> Engine<D> {
             StorageEvent::Loaded { load, entries, complete } => {
                 self.replica.handle_loaded(load, entries, complete, now, &mut self.stats);
             }
-            StorageEvent::LoadFailed(load) => self.replica.handle_load_failed(load, &mut self.stats),
+            StorageEvent::LoadFailed(load) => self.replica.handle_load_failed(load, now, &mut self.stats),
         }
         self.settle(now);
     }

@@ -2,11 +2,32 @@
 
 use knot_engine::marks;
 
-use super::returns::assert_all_merge;
+use super::returns::{Return, assert_all_merge};
 
 #[test]
-fn all_histories_of_three_edits_merge_alike_after_a_trim() {
-    assert_all_merge(3, 1_000);
+fn all_histories_of_three_edits_merge_alike_if_servers_return_in_turn() {
+    assert_all_merge(&[Return::Apart], 3, 1_000);
+}
+
+#[test]
+fn all_histories_of_three_edits_merge_alike_if_servers_share_them() {
+    assert_all_merge(&[Return::Together], 3, 1_000);
+}
+
+#[test]
+fn all_histories_of_three_edits_merge_alike_if_servers_return_at_once() {
+    assert_all_merge(&[Return::AtOnce], 3, 1_000);
+}
+
+#[test]
+fn all_histories_of_three_edits_merge_alike_before_a_purge() {
+    assert_all_merge(&[Return::Soon], 3, 1_000);
+}
+
+#[test]
+fn the_histories_reach_the_marks_of_recovery() {
+    assert_all_merge(&Return::ALL, 2, 1_000);
+    assert_all_merge(&Return::ALL, 3, 10);
 
     // Tier 1 reaches these two, which need long histories.
     let elsewhere = ["replay paused", "both sides trimmed"];
@@ -17,5 +38,5 @@ fn all_histories_of_three_edits_merge_alike_after_a_trim() {
 
 #[test]
 fn some_histories_of_four_edits_merge_alike_after_a_trim() {
-    assert_all_merge(4, 2);
+    assert_all_merge(&Return::ALL, 4, 2);
 }

@@ -26,38 +26,61 @@ const PADDING: usize = 40;
 
 /// How the servers are away, and how they come back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Return {
+pub(super) enum Return {
     /// They cannot reach each other, and return one after the other.
     Apart,
     /// They exchange each edit, and replay at the same time, each on its own copy of the cluster's document.
     Together,
+    /// They cannot reach each other, and replay at the same time.
+    AtOnce,
     /// Like `Apart`, but the cluster edits after its trim, so it still has its tombstones.
     Soon,
 }
 
-/// Checks `per_mille` of the histories with this many edits, for each kind of return.
-pub(super) fn assert_all_merge(edits: u32, per_mille: u64) {
+impl Return {
+    pub(super) const ALL: [Self; 4] = [Self::Apart, Self::Together, Self::AtOnce, Self::Soon];
+
+    /// Leaves out what another history or kind covers. If the servers cannot reach each other, it does not matter which
+    /// edits first.
+    fn needs(self, history: &History) -> bool {
+        match self {
+            Self::Together => true,
+            Self::Apart | Self::Soon => history.nodes().is_sorted(),
+            Self::AtOnce => history.nodes().is_sorted() && history.nodes().any(|node| node == 2),
+        }
+    }
+}
+
+/// Checks `per_mille` of the histories with this many edits, for each of these kinds of return.
+pub(super) fn assert_all_merge(kinds: &[Return], edits: u32, per_mille: u64) {
     let mut draw = Draw::new(u64::from(edits), "returns");
-    assert_chosen_merge(edits, |_| draw.chance(per_mille));
+    assert_chosen_merge(kinds, edits, |_| draw.chance(per_mille));
 }
 
 #[test]
 fn elements_that_share_an_identity_merge_alike_after_a_trim() {
     for verbs in [[Verb::PutList, Verb::RemoveFirst], [Verb::AppendOnce, Verb::ReplaceList]] {
-        assert_chosen_merge(3, |history| history.has_only(&verbs));
+        assert_chosen_merge(&Return::ALL, 3, |history| history.has_exactly(&verbs));
     }
 }
 
-fn assert_chosen_merge(edits: u32, mut is_chosen: impl FnMut(&History) -> bool) {
+#[test]
+fn a_restored_element_keeps_the_conflict_of_its_removal() {
+    let verbs = [Verb::RemoveFirst, Verb::EditFirst, Verb::ReplaceFirst];
+    assert_chosen_merge(&[Return::Apart, Return::AtOnce], 3, |history| history.has_exactly(&verbs));
+}
+
+fn assert_chosen_merge(kinds: &[Return], edits: u32, mut is_chosen: impl FnMut(&History) -> bool) {
     let mut failures = Vec::new();
     let mut checked = 0;
-    for kind in [Return::Apart, Return::Together, Return::Soon] {
-        let histories: Vec<History> = History::all(edits).filter(&mut is_chosen).collect();
+    for &kind in kinds {
+        let mut histories: Vec<History> = History::all(edits).filter(|history| kind.needs(history)).collect();
+        histories.retain(&mut is_chosen);
         checked += histories.len();
         for batch in histories.chunks(HISTORIES_PER_CLUSTER) {
             let [merged, replayed] = [false, true].map(|trims| run(batch, kind, trims));
             for ((history, merged), replayed) in batch.iter().zip(merged).zip(replayed) {
-                if let Err(law) = replayed.check(&merged, history, kind != Return::Soon) {
+                if let Err(law) = replayed.check(&merged, history, kind) {
                     failures.push(format!("{law}: {kind:?} {history}\n  merged:   {merged}\n  replayed: {replayed}"));
                 }
             }
@@ -128,7 +151,7 @@ fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
 
 fn bring_back(cluster: &mut Cluster, kind: Return, ids: &[DocumentId]) {
     cluster.heal();
-    if kind == Return::Together {
+    if matches!(kind, Return::Together | Return::AtOnce) {
         // Each server fetches the documents, and is partitioned again before it replays.
         for (node, other) in [(1, 2), (2, 1)] {
             cluster.partition(&[other]);

@@ -61,6 +61,13 @@ impl Doubles {
         (self.first.len() + self.doubled.len()) * REPLAY_BYTES
     }
 
+    /// The values of the replays that have a concurrent one, by ascending author, each with the key of its request.
+    fn values(&self, tree: TreeRef<'_>) -> impl Iterator<Item = (KeyHash, Serial)> {
+        self.doubled.iter().flat_map(move |(&(author, first), &(last, key))| {
+            (first..=last).filter_map(move |counter| Some((key, tree.find(Id { counter, author })?)))
+        })
+    }
+
     fn contains(&self, Id { author, counter }: Id) -> bool {
         self.doubled.range((author, 0)..=(author, counter)).next_back().is_some_and(|(_, (last, _))| counter <= *last)
     }
@@ -73,15 +80,13 @@ pub(super) fn take_stale(state: &mut DocumentState) -> Vec<Serial> {
     }
 
     let tree = state.trees.merged();
+    let (losers, others): (Vec<_>, Vec<_>) = state.doubles.values(tree).partition(|(_, value)| tree.is_loser(*value));
     let mut by_place: BTreeMap<_, Vec<Serial>> = BTreeMap::new();
-    for (&(author, first), &(last, key)) in &state.doubles.doubled {
-        let values = (first..=last).filter_map(|counter| tree.find(Id { counter, author }));
-        for value in values.filter(|value| !tree.is_loser(*value)) {
-            by_place.entry((key, path(tree, value))).or_default().push(value);
-        }
+    for (key, value) in others {
+        by_place.entry((key, path(tree, value))).or_default().push(value);
     }
 
-    let mut stale = repeated_copies(state);
+    let mut stale = repeated_copies(state, &losers);
     for doubles in by_place.values() {
         stale.extend(doubles.iter().filter(|value| is_stale(state, **value, doubles)));
     }
@@ -89,24 +94,22 @@ pub(super) fn take_stale(state: &mut DocumentState) -> Vec<Serial> {
 }
 
 /// The losers that a replay by a greater author lists too. Every server thus keeps the same ones.
-fn repeated_copies(state: &DocumentState) -> Vec<Serial> {
+fn repeated_copies(state: &DocumentState, losers: &[(KeyHash, Serial)]) -> Vec<Serial> {
     let tree = state.trees.merged();
+    let is_listed = |copy: Serial| tree.is_stranded(copy) && is_in_shown_container(state, copy);
+
     let mut keepers = BTreeMap::new();
     let mut repeated = Vec::new();
-    for (&(author, first), &(last, key)) in state.doubles.doubled.iter().rev() {
-        let values = (first..=last).filter_map(|counter| tree.find(Id { counter, author }));
-        for copy in values
-            .filter(|value| tree.is_loser(*value) && tree.is_stranded(*value) && is_in_shown_container(state, *value))
-        {
-            // The copy of a removed element has a position of its own in each replay.
-            let slot = tree.slot_of(copy);
-            let is_removed_element = tree.is_position(slot) && !tree.has_live_value(slot);
-            let place = path(tree, if is_removed_element { tree.container(copy) } else { copy });
+    for &(key, copy) in losers.iter().rev().filter(|(_, copy)| is_listed(*copy)) {
+        // The copy of a removed element has a position of its own in each replay.
+        let slot = tree.slot_of(copy);
+        let is_removed_element = tree.is_position(slot) && !tree.has_live_value(slot);
+        let place = path(tree, if is_removed_element { tree.container(copy) } else { copy });
 
-            let keeper = keepers.entry((key, place, Shown::new(tree, &[copy]).shape())).or_insert(author);
-            if *keeper != author {
-                repeated.push(copy);
-            }
+        let author = tree.id(copy).author;
+        let keeper = keepers.entry((key, place, Shown::new(tree, &[copy]).shape())).or_insert(author);
+        if *keeper != author {
+            repeated.push(copy);
         }
     }
     repeated

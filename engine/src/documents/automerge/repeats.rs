@@ -29,6 +29,7 @@ use std::sync::Arc;
 use super::history::Stamp;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id};
+use super::replay::replayed_request;
 use super::state::DocumentState;
 use crate::documents::ChangeHeader;
 use crate::documents::lineage::{EditHash, KeyHash};
@@ -211,7 +212,7 @@ impl KeyedChange {
     fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
-        let is_exact_replay = note.replays.is_some() && note.receipt.is_some();
+        let is_exact_replay = replayed_request(note, first).is_some();
 
         let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)));
         let is_difference = note.replays.is_none() && !has_explicit_insertion;

@@ -21,21 +21,25 @@
 //! | [`old_log`] | says what each late change has done |
 //! | [`fate`] | decides whether a change is replayed, skipped or listed |
 //! | [`counterparts`] | finds an old value or position in the present document |
+//! | [`aliases`] | finds the elements that a retry has inserted under other identities |
 //! | [`links`] | records which new operations stand for a late change |
 //! | [`translation`] | applies the table above |
 //! | [`unseen`] | finds the cluster's writes inside a value |
 //! | [`draft`] | turns the result into operations and their note |
+//! | [`receipts`] | decides where that note names the request |
 //! | [`fields`] | describes late changes for a person, if they are only listed |
 //!
 //! Each replay records the actor and sequence number of its original. That record survives trimming, so it is all the
 //! state that must be durable: after a crash, a restore, or another node's replay, the recorded changes are skipped.
 
+mod aliases;
 mod counterparts;
 mod draft;
 mod fate;
 mod fields;
 mod links;
 mod old_log;
+mod receipts;
 mod translation;
 mod unseen;
 
@@ -49,6 +53,7 @@ use self::fate::Fate;
 pub use self::fields::Additions;
 use self::old_log::LateChange;
 pub(crate) use self::old_log::OldLog;
+pub(super) use self::receipts::replayed_request;
 use self::translation::Translation;
 use super::state::DocumentState;
 use super::{AutomergeDocument, Plan};
@@ -95,7 +100,7 @@ pub(crate) struct ReplayWrite<'a> {
 pub(crate) struct Permit {
     /// The actors of the old log that belong to this node.
     pub(crate) own: BTreeSet<ActorBytes>,
-    /// Those that are purged. What they have created never returns.
+    /// The actors of the old log that the cluster has purged. A document that they have created must not return.
     pub(crate) purged: BTreeSet<ActorBytes>,
     /// Whether to replay other authors' changes even if no change of this node follows them.
     pub(crate) covers_others: bool,
@@ -193,7 +198,7 @@ impl Replay {
         if cursor.next == 0 {
             let is_retried = |change: &LateChange| change.is_retried_in(present) || change.has_other_attempt;
             cursor.last_retried_difference =
-                old.changes().iter().rposition(|change| change.is_difference && is_retried(change));
+                old.changes().iter().rposition(|change| change.inserts_difference && is_retried(change));
         }
 
         let latest = destination.modified();

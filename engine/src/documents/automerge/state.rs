@@ -24,6 +24,7 @@ use super::op::{Author, Id, author};
 use super::pool::{Serial, narrow};
 use super::read::Shown;
 use super::repeats::Repeats;
+use super::replay::replayed_request;
 use super::retries::{Increment, Receipts};
 use super::revivals::Revivals;
 use super::steps::{Step, Steps};
@@ -324,8 +325,8 @@ impl DocumentState {
 
     fn track_doubles(&mut self, change: &AppliedChange<'_>) {
         let AppliedChange { stamp, first, note, .. } = *change;
-        if let Some(Note { receipt: Some(receipt), replays: Some(_), .. }) = note {
-            let (key, _) = receipt.hashes();
+        if let Some(request) = note.and_then(|note| replayed_request(note, first)) {
+            let (key, _) = request.hashes();
             self.doubles.handle_replay(key, first, stamp.progress.last_op, &|id| self.history.sees(&stamp.clock, id));
         }
         if !stamp.clock.has_no_exceptions() {

@@ -18,7 +18,7 @@ use crate::replication::open::prepare::Contents;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, changes_between};
-use crate::replication::store::stored::{Chunks, StoredLog};
+use crate::replication::store::stored::StoredLog;
 use crate::retention::Notice;
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -68,15 +68,11 @@ impl Reading {
     pub(crate) fn differs_from<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> bool {
         let build = || {
             let stored = StoredLog::read::<D>(rows, None, &D::genesis_hash(&self.genesis), Faults::default())?;
-            let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
-            if stored.headers.iter().map(|header| header.ops).sum::<u64>() > LOG_OPS_MAX {
+            let is_unchanged = stored.log.as_ref()?.heads() == self.record.heads;
+            if !is_unchanged || stored.headers.iter().map(|header| header.ops).sum::<u64>() > LOG_OPS_MAX {
                 return None;
             }
-
-            let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-            let chunks = Chunks::new(applied, self.record.verified);
-            let mut trial = chunks.build::<D>(&self.genesis, stored.base_snapshot()).ok()?;
-            Contents::for_scrub(&mut trial.document)
+            Contents::for_scrub(&mut stored.content::<D>(&self.genesis, self.record.verified, |_| true)?)
         };
         catch_unwind(AssertUnwindSafe(build)).ok().flatten().is_some_and(|contents| contents != self.contents)
     }

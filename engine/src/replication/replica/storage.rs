@@ -362,10 +362,7 @@ impl<D: Document> Replica<D> {
                     self.hand_off(key, Work::Rebuild(Box::new(rebuild)));
                 }
             }
-            LoadPurpose::Kept(key, number) => match self.recovery.unplaced.on_log_loaded(&self.store, number, rows) {
-                Some(kept) => self.hand_off(key, Work::OpenKept(number, Box::new(kept))),
-                None => self.advance(key, now, stats),
-            },
+            LoadPurpose::Kept(key, number) => self.on_kept_log_loaded(key, number, rows, now, stats),
             LoadPurpose::Scrub => {
                 if let Some((key, reading)) = self.recovery.scrub.on_loaded(&rows, complete, now, stats) {
                     self.hand_off(key, Work::Scrub(reading, rows));
@@ -374,7 +371,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    pub(crate) fn handle_load_failed(&mut self, load: LoadId, stats: &mut Stats) {
+    pub(crate) fn handle_load_failed(&mut self, load: LoadId, now: Instant, stats: &mut Stats) {
         let Some(purpose) = self.store.outbox.end_load(load) else { return };
         match purpose {
             LoadPurpose::Open(key, _) | LoadPurpose::Snapshot(key) | LoadPurpose::Salvage(key) => {
@@ -392,12 +389,23 @@ impl<D: Document> Replica<D> {
                 self.on_rebuilt(key, cause, Err(NotRebuilt::Unusable), stats);
             }
             // Without its rows, the job finds the log unusable, and the entry is listed.
-            LoadPurpose::Kept(key, number) => {
-                if let Some(kept) = self.recovery.unplaced.on_log_loaded(&self.store, number, Vec::new()) {
-                    self.hand_off(key, Work::OpenKept(number, Box::new(kept)));
-                }
-            }
+            LoadPurpose::Kept(key, number) => self.on_kept_log_loaded(key, number, Vec::new(), now, stats),
             LoadPurpose::Scrub => self.recovery.scrub.skip(),
+        }
+    }
+
+    fn on_kept_log_loaded(
+        &mut self,
+        key: DocKey,
+        number: u64,
+        rows: Vec<(Bytes, Bytes)>,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        match self.recovery.unplaced.on_log_loaded(&self.store, number, rows) {
+            Some(kept) => self.hand_off(key, Work::OpenKept(number, Box::new(kept))),
+            // The entry is gone, so the requests that have waited for it can go on.
+            None => self.advance(key, now, stats),
         }
     }
 

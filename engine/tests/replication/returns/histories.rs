@@ -163,8 +163,15 @@ impl History {
         self.0.len()
     }
 
-    pub(super) fn has_only(&self, verbs: &[Verb]) -> bool {
-        self.0.iter().all(|(_, verb)| verbs.contains(verb))
+    /// The node of each edit.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().map(|(node, _)| *node)
+    }
+
+    /// Whether it uses each of these verbs, and no other.
+    pub(super) fn has_exactly(&self, verbs: &[Verb]) -> bool {
+        let is_used = |verb: &Verb| self.0.iter().any(|(_, used)| used == verb);
+        self.0.iter().all(|(_, verb)| verbs.contains(verb)) && verbs.iter().all(is_used)
     }
 
     /// The nodes with one of these edits.
@@ -173,9 +180,10 @@ impl History {
     }
 
     /// The marks that no later edit can have seen, and so none can have overwritten.
-    pub(super) fn last_marks(&self) -> impl Iterator<Item = (usize, String)> {
-        let last_of_cluster = self.0.iter().rposition(|(node, _)| *node == CLUSTER);
-        last_of_cluster.into_iter().chain([self.len() - 1]).map(|step| (self.0[step].0, mark(step)))
+    pub(super) fn last_marks(&self, are_together: bool) -> impl Iterator<Item = (usize, String)> {
+        let side = move |node: usize| if are_together { node.min(1) } else { node };
+        let last_of = move |wanted: usize| self.0.iter().rposition(|(node, _)| side(*node) == wanted);
+        (0..NODES).filter_map(last_of).map(|step| (self.0[step].0, mark(step)))
     }
 }
 

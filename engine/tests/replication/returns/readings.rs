@@ -9,6 +9,7 @@ use knot_engine::documents::{Conflict, DocumentId};
 use knot_engine::{Event, UnplacedReason};
 use serde_json::{Value, json};
 
+use super::Return;
 use super::histories::{CLUSTER, History, Verb};
 use crate::replication::cluster::Cluster;
 
@@ -43,16 +44,17 @@ impl Reading {
     }
 
     /// Returns the law that this reading breaks.
-    pub(super) fn check(&self, merged: &Self, history: &History, may_purge: bool) -> Result<(), &'static str> {
+    pub(super) fn check(&self, merged: &Self, history: &History, kind: Return) -> Result<(), &'static str> {
+        let may_purge = kind != Return::Soon;
         let has_expired = !history.nodes_with(&[Verb::Expire]).is_empty();
         let deleters = history.nodes_with(&[Verb::Delete]);
         let is_gone = has_expired || (may_purge && deleters.contains(&CLUSTER));
-        for (node, mark) in history.last_marks() {
+        for (node, mark) in history.last_marks(kind == Return::Together) {
             let is_kept = self.has(&mark) || (is_gone && node == CLUSTER);
             ensure(is_kept || !merged.has(&mark), "a write is lost")?;
         }
 
-        // The edits of a purged document are listed, and so are those of one whose successor is deleted too.
+        // Edits are listed if their document was purged, or was created again and then deleted.
         let recreators = history.nodes_with(&[Verb::Recreate]);
         let has_deleted_successor = !recreators.is_empty() && !deleters.is_empty();
         if is_gone || has_deleted_successor {

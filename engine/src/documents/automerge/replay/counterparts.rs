@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::aliases::{Aliases, UnknownElements};
 use super::links::{self, Link};
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::pool::{Serial, Serials};
 use crate::documents::automerge::read;
@@ -27,8 +27,7 @@ use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
 pub(super) struct Traces {
     /// By the index of the late change.
     changes: BTreeMap<usize, Trace>,
-    /// The present element that stands for an old one with another identity.
-    aliases: BTreeMap<Serial, Id>,
+    aliases: Aliases,
     /// The old values that the document shows as conflicts.
     copied: BTreeSet<Serial>,
 }
@@ -53,6 +52,7 @@ pub(super) struct Counterparts<'a> {
     /// The results of [`Counterparts::containers`].
     containers: BTreeMap<Serial, Serials>,
     lists: BTreeMap<Serial, ListIndex>,
+    unknown: UnknownElements,
 }
 
 /// What only a pass over a present list can find.
@@ -69,7 +69,7 @@ impl Traces {
     pub(super) fn follow_links(&mut self, change: &LateChange, present: &DocumentState) {
         let links = links::find(&present.receipts, change.name());
         let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
-        let has_aliases = links.is_empty() || (is_retried && change.is_difference);
+        let has_aliases = links.is_empty() || (is_retried && change.inserts_difference);
         let trace = Trace { has_unlinked_values: links.is_empty() || is_retried, has_aliases, is_fresh: false, links };
         self.changes.insert(change.index, trace);
     }
@@ -78,7 +78,7 @@ impl Traces {
     pub(super) fn note_retried(&mut self, change: &LateChange) {
         let trace = self.changes.entry(change.index).or_default();
         trace.has_unlinked_values = true;
-        trace.has_aliases = change.is_difference;
+        trace.has_aliases = change.inserts_difference;
     }
 
     pub(super) fn note_replayed(&mut self, change: &LateChange, present: &DocumentState, copied: BTreeSet<Serial>) {
@@ -96,8 +96,15 @@ impl Trace {
 }
 
 impl<'a> Counterparts<'a> {
-    pub(super) const fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
-        Self { old, present, traces, containers: BTreeMap::new(), lists: BTreeMap::new() }
+    pub(super) fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
+        Self {
+            old,
+            present,
+            traces,
+            containers: BTreeMap::new(),
+            lists: BTreeMap::new(),
+            unknown: UnknownElements::default(),
+        }
     }
 
     /// The present merged tree.
@@ -159,7 +166,7 @@ impl<'a> Counterparts<'a> {
             return exact;
         }
 
-        candidates.retain(|candidate| self.is_alike(value, *candidate) && !self.is_live_in_old(*candidate));
+        candidates.retain(|candidate| self.is_alike(value, *candidate) && !self.old.is_live(tree.id(*candidate)));
         candidates
     }
 
@@ -220,32 +227,17 @@ impl<'a> Counterparts<'a> {
 
     /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
     pub(super) fn adopt_equal(&mut self, written: Serial) -> Option<Serial> {
-        let old = self.old.tree();
         let tree = self.tree();
-        let insertion = old.slot_of(written);
-        if written == insertion && self.traces.aliases.contains_key(&insertion) {
-            return None;
-        }
+        let lists = self.containers(self.old.tree().container(written));
+        let adopted = self.traces.aliases.adopt(self.old, written, tree, &lists, &mut self.unknown)?;
 
-        let lists = self.containers(old.container(insertion));
-        let is_equal = |slot: &Serial| {
-            tree.live_values(*slot).any(|value| {
-                self.is_alike(written, value) && tree.shape(value) == old.shape(written) && !self.is_live_in_old(value)
-            })
-        };
-        let equal: Vec<Serial> = lists.iter().flat_map(|list| tree.tree.live_slots(*list)).filter(is_equal).collect();
-        if equal.is_empty() {
-            return None;
-        }
-
-        let known = self.identities_of_others(insertion);
-        let taken: BTreeSet<&Id> = self.traces.aliases.values().collect();
-        let is_free = |slot: &Serial| !known.contains(&tree.identity(*slot)) && !taken.contains(&tree.id(*slot));
-        let adopted = equal.into_iter().find(is_free)?;
-
-        self.traces.aliases.insert(insertion, tree.id(adopted));
         self.traces.changes.entry(self.old.change_of(written)?.index).or_default().has_unlinked_values = true;
         Some(adopted)
+    }
+
+    /// See [`Aliases::has_removed_equal`].
+    pub(super) fn has_removed_equal(&mut self, value: Serial) -> bool {
+        self.traces.aliases.has_removed_equal(self.old.tree(), value)
     }
 
     pub(super) fn note_retried(&mut self, change: &LateChange) {
@@ -279,10 +271,10 @@ impl<'a> Counterparts<'a> {
     fn insertions_in(&mut self, list: Serial, insertion: Serial) -> BTreeSet<Serial> {
         let old = self.old.tree();
         let tree = self.tree();
-        let id = self.traces.aliases.get(&insertion).copied().unwrap_or_else(|| old.id(insertion));
+        let id = self.traces.aliases.get(insertion).unwrap_or_else(|| old.id(insertion));
         let by_id = tree.pool.serial(id).and_then(|operation| tree.position_of(operation));
         let mut found: BTreeSet<Serial> = by_id.into_iter().filter(|slot| tree.container(*slot) == list).collect();
-        for identity in [old.identity(insertion), self.old.replayed_identity(insertion)] {
+        for identity in self.old.identities(insertion) {
             found.extend(tree.with_identity(list, identity));
         }
 
@@ -293,18 +285,6 @@ impl<'a> Counterparts<'a> {
             found.extend(self.index(list).initial.get(&old.segment(insertion)));
         }
         found
-    }
-
-    /// The identities of the old elements that are certainly not this one. Two attempts of a request can each have
-    /// inserted it.
-    fn identities_of_others(&self, insertion: Serial) -> BTreeSet<Digest> {
-        let old = self.old.tree();
-        let is_attempt = |slot: Serial| self.old.change_of(slot).is_some_and(|change| change.has_other_attempt);
-        let may_be_same = |slot: Serial| is_attempt(slot) || (is_attempt(insertion) && !old.has_live_value(slot));
-        old.slots(old.container(insertion))
-            .filter(|slot| !may_be_same(*slot))
-            .flat_map(|slot| [old.identity(slot), self.old.replayed_identity(slot)])
-            .collect()
     }
 
     fn index(&mut self, list: Serial) -> &ListIndex {
@@ -322,11 +302,6 @@ impl<'a> Counterparts<'a> {
             && (tree.is_counter(candidate) || tree.literal(candidate).value() == old.literal(value).value());
         (are_counters || old.literal(value) == tree.literal(candidate))
             && old.is_loser(value) == tree.is_loser(candidate)
-    }
-
-    fn is_live_in_old(&self, candidate: Serial) -> bool {
-        let old = self.old.tree();
-        old.find(self.tree().id(candidate)).is_some_and(|value| old.is_live(value))
     }
 
     fn trace_of(&self, serial: Serial) -> Option<&Trace> {

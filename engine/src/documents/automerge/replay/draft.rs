@@ -123,9 +123,10 @@ impl<'a> Draft<'a> {
     }
 
     /// Like [`Draft::put_loser`], with all contents.
-    pub(super) fn put_losing_value(&mut self, target: Target, value: &Value) {
+    pub(super) fn put_losing_value(&mut self, target: Target, value: &Value) -> Id {
         let id = self.put_loser(target, Literal::from_json(value).atom());
         self.drafted.written.fill(id, value);
+        id
     }
 
     /// Copies values that read as one, so that they remain a conflict after this change has removed them.
@@ -286,7 +287,12 @@ impl Drafted {
     /// Makes this the replay of a late change, and an attempt of its request.
     pub(super) fn name_original(&mut self, change: &LateChange, record: ReplayRecord) {
         self.record = record;
-        self.receipt = Some(change.receipt);
+        if change.keeps_receipt {
+            self.receipt = Some(change.receipt);
+        } else {
+            self.record.keys.insert(0, change.receipt.hashes());
+        }
+
         if !change.added.is_empty() || change.created.is_some() {
             self.original = Some(change.name());
         }
@@ -300,8 +306,10 @@ impl Drafted {
     }
 
     /// Only for a planted bug.
-    pub(super) const fn forget_receipt(&mut self) {
-        self.receipt = None;
+    pub(super) fn forget_receipt(&mut self) {
+        if self.receipt.take().is_none() {
+            self.record.keys.remove(0);
+        }
     }
 
     /// Only for a planted bug.

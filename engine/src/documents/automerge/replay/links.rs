@@ -45,6 +45,11 @@ pub(super) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<Link> {
     receipts.keys_with_prefix(&name_hash(name)).filter_map(parse).collect()
 }
 
+/// Whether a key is a link whose range has this id.
+pub(super) fn leads_to(key: &KeyHash, id: Id) -> bool {
+    parse(key).is_some_and(|link| link.contains(id))
+}
+
 fn parse(key: &KeyHash) -> Option<Link> {
     let (rest, further) = key.split_last_chunk()?;
     let (rest, first) = rest.split_last_chunk()?;

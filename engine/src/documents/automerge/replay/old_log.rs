@@ -3,9 +3,10 @@
 //! The effects are read from the merged tree, so they mean the same for the changes of all releases. A *life* is one
 //! creation of the document, and its *root* is its top-level map.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::receipts;
 use crate::documents::automerge::AutomergeDocument;
 use crate::documents::automerge::history::{Life, Stamp};
 use crate::documents::automerge::identity::Digest;
@@ -31,6 +32,9 @@ pub(crate) struct OldLog {
     by_operation: BTreeMap<(Author, u32), usize>,
     /// Every life by its root, with the index of its creation if that is late.
     lives: BTreeMap<Serial, (Arc<Life>, Option<usize>)>,
+    /// The slots and values of the elements that a change has replaced although it [keeps its receipt](receipts). If a
+    /// replay has to bring such an element back, it uses an identity that no other request has.
+    private: BTreeSet<(Serial, Serial)>,
 }
 
 #[derive(Debug)]
@@ -51,12 +55,14 @@ pub(super) struct LateChange {
     pub(super) created: Option<Serial>,
     /// Its client's receipt, or else one that every node derives alike. Concurrent replays thus count once.
     pub(super) receipt: Receipt,
+    /// Its replay has that as its own receipt; see [`receipts`].
+    pub(super) keeps_receipt: bool,
     /// If it is itself a replay: its originals, and their clients' keys.
     pub(super) record: ReplayRecord,
     /// The old log has another change for the same request.
     pub(super) has_other_attempt: bool,
     /// It has inserted the elements that a PUT or merge patch had, and its server lacked.
-    pub(super) is_difference: bool,
+    pub(super) inserts_difference: bool,
     /// It adds to a counter, or begins one.
     pub(super) counts: bool,
     /// It holds no write of a client, as a correction does.
@@ -69,7 +75,13 @@ impl OldLog {
     pub(crate) fn new(document: &AutomergeDocument, is_late: &dyn Fn(&ChangeHeader) -> bool) -> Option<Self> {
         let source = document.built.source();
         let (_, state) = source.restarted().ok()?;
-        let mut log = Self { state, changes: Vec::new(), by_operation: BTreeMap::new(), lives: BTreeMap::new() };
+        let mut log = Self {
+            state,
+            changes: Vec::new(),
+            by_operation: BTreeMap::new(),
+            lives: BTreeMap::new(),
+            private: BTreeSet::new(),
+        };
         for stamp in log.state.history.head_stamps() {
             log.add_lives(&stamp);
         }
@@ -116,20 +128,22 @@ impl OldLog {
         Some(&self.changes[*index])
     }
 
-    /// The identity that every replay gives an element.
-    ///
-    /// A PUT that adds a removed element back reuses its identity. A concurrent replay of that removal would then remove
-    /// the new element too, so that gets an identity of its own.
-    pub(super) fn replayed_identity(&self, insertion: Serial) -> Digest {
+    /// The identity of the element that a replay inserts for this value.
+    pub(super) fn replayed_identity(&self, value: Serial) -> Digest {
         let tree = self.tree();
-        let identity = tree.identity(insertion);
-        let Some(change) = self.change_of(insertion) else { return identity };
+        let slot = tree.slot_of(value);
+        if self.private.contains(&(slot, value)) { Digest::unique(tree.id(value)) } else { tree.identity(slot) }
+    }
 
-        let is_reused = tree.with_identity(tree.container(insertion), identity).any(|other| {
-            self.change_of(other).is_some_and(|earlier| earlier.index < change.index)
-                && self.state.history.sees(&change.stamp.clock, tree.id(other))
-        });
-        if is_reused { Digest::unique(tree.id(insertion)) } else { identity }
+    /// All identities that an element can have in the present document.
+    pub(super) fn identities(&self, slot: Serial) -> impl Iterator<Item = Digest> {
+        let private = self.private.range((slot, Serial::ROOT)..(slot, Serial::INVALID));
+        private.map(|(_, value)| self.replayed_identity(*value)).chain([self.tree().identity(slot)])
+    }
+
+    /// Whether the log has this value, and has not overwritten it.
+    pub(super) fn is_live(&self, id: Id) -> bool {
+        self.tree().find(id).is_some_and(|value| self.tree().is_live(value))
     }
 
     pub(super) fn root_of(&self, serial: Serial) -> Serial {
@@ -215,6 +229,13 @@ impl OldLog {
             if let Some((_, creation)) = change.created.and_then(|root| self.lives.get_mut(&root)) {
                 *creation = Some(index);
             }
+
+            if change.keeps_receipt {
+                let tree = self.state.trees.merged();
+                let values = change.added.iter().filter(|value| tree.is_value(**value));
+                let placed = values.map(|value| (tree.slot_of(*value), *value));
+                self.private.extend(placed.filter(|(slot, value)| tree.is_position(*slot) && slot != value));
+            }
         }
     }
 }
@@ -224,17 +245,26 @@ impl LateChange {
         let first = Id { counter: u32::try_from(held.header.start_op).ok()?, author: stamp.author };
         let added = added_by(tree, first, stamp.progress.last_op);
         let Journal { mut overwritten, increments } = journal;
-        overwritten.retain(|value| tree.id(*value).author != first.author || tree.id(*value) < first);
+        let is_own = |serial: Serial| tree.id(serial).author == first.author && tree.id(serial) >= first;
+        overwritten.retain(|value| !is_own(*value));
 
         let own_life = stamp.lives.iter().find(|life| life.root.author == stamp.author && life.seq == held.header.seq);
         let created = own_life.and_then(|life| tree.pool.serial(life.root));
 
-        let Note { receipt, replays, roles, .. } = note_of(held)?;
+        // Only a receipt makes two increments count once, or pairs an element with that of a retry.
+        let note = note_of(held)?;
+        let counts =
+            !increments.is_empty() || added.iter().any(|value| matches!(tree.datum(*value), Datum::Counter(_)));
+        let mut values = added.iter().filter(|value| tree.is_value(**value));
+        let keeps_receipt = counts
+            || receipts::pairs_elements(&note)
+            || !values.any(|value| receipts::may_need_common_identity(tree, *value, is_own));
+
         let derived = || Receipt::from_hashes(derived_key(&stamp.author, held.header.seq), DERIVED_KEY);
-        let receipt = receipt.unwrap_or_else(derived);
-        let mut record = replays.unwrap_or_default();
+        let receipt = receipts::replayed_request(&note, first).or(note.receipt).unwrap_or_else(derived);
+        let mut record = note.replays.unwrap_or_default();
         let is_correction = record.keys.iter().chain([&receipt.hashes()]).any(|(_, edit)| *edit == CORRECTION);
-        record.keys.retain(|(_, edit)| is_of_client(*edit));
+        record.keys.retain(|&(key, edit)| is_of_client(edit) && (key, edit) != receipt.hashes());
 
         Some(Self {
             index: 0,
@@ -243,10 +273,11 @@ impl LateChange {
             editor: None,
             created,
             receipt,
+            keeps_receipt,
             record,
             has_other_attempt: false,
-            is_difference: roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
-            counts: !increments.is_empty() || added.iter().any(|value| matches!(tree.datum(*value), Datum::Counter(_))),
+            inserts_difference: note.roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
+            counts,
             is_silent: is_correction || (held.header.ops == 0 && created.is_none()),
             is_legacy: held.rules == Rules::Legacy,
             stamp,

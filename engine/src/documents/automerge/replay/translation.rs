@@ -89,7 +89,8 @@ impl<'a> Translation<'a> {
         (self.draft.finish(), self.copied)
     }
 
-    /// Begins a life. It replaces the lives whose delete its creator had seen, and unites with all others.
+    /// Replays a creation of the document. It replaces the present fields if its author had seen them deleted.
+    /// Otherwise the two creations were concurrent, and their fields unite.
     fn create(&mut self, root: Serial) {
         self.containers.insert(root, Id::ROOT);
         let present = self.found.present;
@@ -153,7 +154,7 @@ impl<'a> Translation<'a> {
         let Some(container) = self.destination(parent) else {
             // The contents of a new value follow that value. Two attempts of a JSON Patch insert one element, so the
             // other attempt stands for this one.
-            let is_inserted = self.is_retried && !self.change.is_difference && self.old.is_position(value);
+            let is_inserted = self.is_retried && !self.change.inserts_difference && self.old.is_position(value);
             if !self.is_own(parent) && !is_inserted && self.old.uncovered_at(value, true, &|_| false).is_some() {
                 self.strand(value);
             }
@@ -179,11 +180,10 @@ impl<'a> Translation<'a> {
 
     /// Returns `None` if a retry has inserted the element.
     fn insert(&mut self, value: Serial, list: Id) -> Option<Id> {
-        let parent = self.old.container(value);
-        if self.is_own(parent) {
+        if self.is_own(self.old.container(value)) {
             return Some(self.write_element(value, value, list));
         }
-        if self.has_retry_reached(parent) && !self.restores_element(value) {
+        if self.is_written_by_retry(value) {
             sometimes!("late insertion found retried");
             return None;
         }
@@ -200,18 +200,19 @@ impl<'a> Translation<'a> {
         Some(self.write_element(value, value, list))
     }
 
-    /// Whether a difference adds back what a late change had removed. Its retry has found that element still in place,
-    /// and has inserted nothing.
-    fn restores_element(&mut self, value: Serial) -> bool {
-        let is_insertion = self.old.slot_of(value) == value;
-        let is_inserted_by_both = is_insertion && (!self.change.is_difference || !self.found.slots(value).is_empty());
-        if self.change.has_other_attempt || is_inserted_by_both {
+    /// Whether the other attempt of this request has put the value into its array.
+    fn is_written_by_retry(&mut self, value: Serial) -> bool {
+        if !self.has_retry_reached(self.old.container(value)) {
             return false;
         }
 
-        let written = Shown::new(self.old, &[value]);
-        let mut others = self.old.children(self.old.container(value)).filter(|other| *other != value);
-        others.any(|other| !self.old.is_live(other) && Shown::new(self.old, &[other]).reads_like(&written))
+        let is_insertion = self.old.slot_of(value) == value;
+        let is_inserted_by_both =
+            is_insertion && (!self.change.inserts_difference || !self.found.slots(value).is_empty());
+
+        // A PUT can add back what a late change had removed. Its retry has found that element still in place, and has
+        // inserted nothing.
+        self.change.has_other_attempt || is_inserted_by_both || !self.found.has_removed_equal(value)
     }
 
     /// Sets an existing element. That wins against its concurrent removal, so it may have to be inserted again.
@@ -221,7 +222,7 @@ impl<'a> Translation<'a> {
 
         // One body of a PUT can replace an element on one server, and insert it on another.
         if !self.old.is_loser(value) && self.remaining_slot(slot).is_none() {
-            let is_retried = self.has_retry_reached(self.old.container(value)) && !self.restores_element(value);
+            let is_retried = self.is_written_by_retry(value);
             let is_adopted = (is_retried || self.may_be_copied) && self.found.adopt_equal(value).is_some();
             if is_retried || is_adopted {
                 return None;
@@ -257,7 +258,7 @@ impl<'a> Translation<'a> {
 
         // The first elements of a list derive their identities from their order.
         if !self.is_own(self.old.container(value)) && !self.old.is_loser(value) {
-            self.draft.identify(id, self.found.old.replayed_identity(self.old.slot_of(value)));
+            self.draft.identify(id, self.found.old.replayed_identity(value));
         }
         id
     }
@@ -342,12 +343,21 @@ impl<'a> Translation<'a> {
         }
 
         sometimes!("late write stranded");
-        let (target, slots) = self.place_of_loser(old.slot_of(removed));
+        let slot = old.slot_of(removed);
+        let (mut target, slots) = self.place_of_loser(slot);
         let listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         for value in ViewReader::new(self.found.old.state()).as_conflict(&[removed]) {
             // Another node may have replayed an earlier edit of this value, and so have written the copy.
-            if !listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
-                self.draft.put_losing_value(target.clone(), &value);
+            if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
+                continue;
+            }
+
+            // With its identity, the conflict stays at the element if another late edit brings that back.
+            let id = self.draft.put_losing_value(target.clone(), &value);
+            if matches!(target.key, OpKey::After(_)) && !self.change.keeps_receipt {
+                self.draft.identify(id, old.identity(slot));
+                self.positions.insert(slot, (target.container, id));
+                target.key = OpKey::Element(id);
             }
         }
     }
@@ -371,20 +381,27 @@ impl<'a> Translation<'a> {
         }
         let positions = containers.iter().flat_map(|list| self.present.tree.slots(*list));
         let removed = positions.filter(|position| !self.present.has_live_value(*position));
-        (Target { container, key: OpKey::After(None) }, removed.collect())
+        let removed = removed.collect();
+        (self.after_predecessor(slot, container), removed)
     }
 
-    /// The target that sets an old element, unless that is removed.
+    /// The target that sets an old element, unless that is removed and has left no conflict.
     fn element(&mut self, slot: Serial) -> Option<Target> {
         if let Some(&(container, id)) = self.positions.get(&slot) {
             return Some(Target { container, key: OpKey::Element(id) });
         }
-        self.found.live_slots(slot).first().map(|slot| self.present.target(*slot))
+
+        let slots = self.found.slots(slot);
+        let live = slots.iter().copied().find(|slot| self.present.has_live_value(*slot));
+        let kept =
+            live.or_else(|| self.present.stranded_values(&slots).next().map(|value| self.present.slot_of(value)));
+        kept.map(|slot| self.present.target(slot))
     }
 
     /// The target after the nearest predecessor of an old position that still exists.
     fn after_predecessor(&mut self, position: Serial, list: Id) -> Target {
-        // A position of this change directly follows the one that it names. Others can have come before an older one.
+        // A position that this change has created names its left neighbour. An older position may have got a new
+        // neighbour since, which only a search finds.
         let mut nearest = None;
         let named = self.old.follows(position);
         if self.is_own(position) {

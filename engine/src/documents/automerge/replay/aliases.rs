@@ -1,0 +1,117 @@
+//! Finds the elements that a retry has inserted under other identities.
+//!
+//! A PUT derives the identity of a new element from its left neighbour. So if a client sends one PUT to two servers
+//! with different arrays, equal elements can get different identities. The replay then *adopts* the cluster's element
+//! as an *alias* of the late one, instead of inserting a second.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::old_log::OldLog;
+use crate::documents::automerge::identity::Digest;
+use crate::documents::automerge::op::Id;
+use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::read::Shown;
+use crate::documents::automerge::tree::TreeRef;
+
+/// The aliases of one replay, and what it has computed about the old lists.
+#[derive(Debug, Default)]
+pub(super) struct Aliases {
+    by_insertion: BTreeMap<Serial, Id>,
+    adopted: BTreeSet<Id>,
+    known_identities: BTreeMap<AliasSearch, BTreeSet<Digest>>,
+    /// How many removed values of each shape an old list has.
+    removed_shapes: BTreeMap<Serial, BTreeMap<Digest, usize>>,
+}
+
+/// The elements of one present state that the old log does not know, by their shape and in list order.
+#[derive(Default)]
+pub(super) struct UnknownElements(BTreeMap<AliasSearch, BTreeMap<Digest, VecDeque<Serial>>>);
+
+/// All insertions that agree in this can adopt the same elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct AliasSearch {
+    old_list: Serial,
+    has_other_attempt: bool,
+}
+
+impl Aliases {
+    pub(super) fn get(&self, insertion: Serial) -> Option<Id> {
+        self.by_insertion.get(&insertion).copied()
+    }
+
+    /// Adopts the first unknown element of the present `lists` that was written like the old value, and returns its slot.
+    pub(super) fn adopt(
+        &mut self,
+        log: &OldLog,
+        written: Serial,
+        present: TreeRef<'_>,
+        lists: &[Serial],
+        unknown: &mut UnknownElements,
+    ) -> Option<Serial> {
+        let old = log.tree();
+        let insertion = old.slot_of(written);
+        if old.is_loser(written) || (written == insertion && self.by_insertion.contains_key(&insertion)) {
+            return None;
+        }
+
+        let search = AliasSearch { old_list: old.container(insertion), has_other_attempt: is_attempt(log, insertion) };
+        let known = self.known_identities.entry(search).or_insert_with(|| search.known_identities(log));
+        let by_shape = unknown.0.entry(search).or_insert_with(|| unknown_elements(log, present, lists, known));
+        let equal = by_shape.get_mut(&old.first_shape(written).unwrap_or_default())?;
+
+        while let Some(slot) = equal.pop_front() {
+            if self.adopted.insert(present.id(slot)) {
+                self.by_insertion.insert(insertion, present.id(slot));
+                return Some(slot);
+            }
+        }
+        None
+    }
+
+    /// Whether the old list of a value has another, equal one that is removed.
+    pub(super) fn has_removed_equal(&mut self, old: TreeRef<'_>, value: Serial) -> bool {
+        let shape_of = |value: Serial| Shown::new(old, &[value]).shape();
+        let removed = self.removed_shapes.entry(old.container(value)).or_insert_with_key(|list| {
+            let mut counts = BTreeMap::new();
+            for removed in old.children(*list).filter(|other| !old.is_live(*other)) {
+                *counts.entry(shape_of(removed)).or_default() += 1;
+            }
+            counts
+        });
+
+        let itself = usize::from(!old.is_live(value));
+        removed.get(&shape_of(value)).is_some_and(|count| *count > itself)
+    }
+}
+
+impl AliasSearch {
+    /// The identities of the old elements that are certainly not the searched one. Two attempts of a request can each
+    /// have inserted it.
+    fn known_identities(self, log: &OldLog) -> BTreeSet<Digest> {
+        let old = log.tree();
+        let may_be_same = |slot: Serial| is_attempt(log, slot) || (self.has_other_attempt && !old.has_live_value(slot));
+        old.slots(self.old_list).filter(|slot| !may_be_same(*slot)).flat_map(|slot| log.identities(slot)).collect()
+    }
+}
+
+fn unknown_elements(
+    log: &OldLog,
+    present: TreeRef<'_>,
+    lists: &[Serial],
+    known: &BTreeSet<Digest>,
+) -> BTreeMap<Digest, VecDeque<Serial>> {
+    let mut by_shape: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+    for slot in lists.iter().flat_map(|list| present.tree.live_slots(*list)) {
+        for value in present.live_values(slot) {
+            if !log.is_live(present.id(value)) && !known.contains(&present.identity(slot)) {
+                by_shape.entry(present.first_shape(value).unwrap_or_default()).or_default().push_back(slot);
+            }
+        }
+    }
+    by_shape
+}
+
+/// Whether the old log has two attempts of the request that has inserted an element.
+fn is_attempt(log: &OldLog, insertion: Serial) -> bool {
+    log.change_of(insertion).is_some_and(|change| change.has_other_attempt)
+}

@@ -71,6 +71,12 @@ impl Reading {
         if is_retried && !(deleters.is_empty() && merged.conflicts.is_empty()) {
             return Ok(());
         }
+
+        // A conflict shows the editing side's copy. If a new document has got the same array, that is no conflict.
+        let has_equal_copy = !recreators.is_empty() && history.nodes_with(&[Verb::PutList]).len() > 1;
+        if has_equal_copy && history.len() > 3 && self.conflicts.is_empty() {
+            return ensure(self.value == merged.value, "the values differ");
+        }
         self.check_values(merged, history)
     }
 

@@ -107,6 +107,11 @@ impl Horizon {
 }
 
 impl ReplayRecord {
+    /// The actor and sequence number of the first covered change. The replay of a replay keeps that first.
+    pub(crate) fn first_original(&self) -> Option<(ActorBytes, u64)> {
+        self.changes.first().map(|(actor, done)| (*actor, done.fields))
+    }
+
     /// Adds the progress of some actors. Those that the record has keep their order.
     pub(crate) fn cover(&mut self, changes: impl IntoIterator<Item = (ActorBytes, Replayed)>) {
         for (actor, progress) in changes {

@@ -65,6 +65,12 @@ fn elements_that_share_an_identity_merge_alike_after_a_trim() {
 }
 
 #[test]
+fn two_late_attempts_of_a_put_insert_each_element_once() {
+    let verbs = [Verb::AppendOnce, Verb::PutOnce];
+    assert_chosen_merge(&[Return::Apart, Return::AtOnce], 3, |history| history.has_exactly(&verbs));
+}
+
+#[test]
 fn a_restored_element_keeps_the_conflict_of_its_removal() {
     let verbs = [Verb::RemoveFirst, Verb::EditFirst, Verb::ReplaceFirst];
     assert_chosen_merge(&[Return::Apart, Return::AtOnce], 3, |history| history.has_exactly(&verbs));

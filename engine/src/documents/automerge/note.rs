@@ -106,6 +106,11 @@ impl Note {
         ]
     }
 
+    /// Whether the change inserts elements that are removed together with those of its other attempts.
+    pub(super) fn pairs_elements(&self) -> bool {
+        self.receipt.is_some() && self.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)))
+    }
+
     /// Removes the selected ids wherever the note only mentions an operation, and needs no effect of it.
     pub(super) fn remove_mentions(&mut self, is_selected: impl Fn(Id) -> bool) {
         self.roles.retain(|(_, role)| !matches!(role, OpRole::Shows(position) if is_selected(*position)));

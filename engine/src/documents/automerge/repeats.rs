@@ -32,7 +32,7 @@ use super::op::{Author, Id};
 use super::replay::replayed_request;
 use super::state::DocumentState;
 use crate::documents::ChangeHeader;
-use crate::documents::lineage::{EditHash, KeyHash};
+use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash, ReplayRecord};
 use crate::time::Wall;
 
 /// Identifies a request: the hashes of its idempotency key and of its edit.
@@ -80,8 +80,8 @@ struct KeyedChange {
     wall: Wall,
     /// The number of its insertions into arrays that existed.
     insertions: usize,
-    /// It replays one late change, and gives each element the identity that it had there.
-    is_exact_replay: bool,
+    /// The author and sequence number of the late change that it replays, with the same identity for each element.
+    original: Option<(Author, u64)>,
     /// Whether the server derived the insertions by comparing the client's array with its own, as for a PUT. They may
     /// then be copies of elements that it had not received yet.
     is_difference: bool,
@@ -179,8 +179,11 @@ impl Repeats {
     /// Ranks a doubled value. A value that no attempt has written gets `None`, which sorts first.
     fn precedence(&self, value: Id) -> Option<Precedence> {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
+
+        // All releases must rank alike, and earlier ones take no replay for a difference.
+        let ranks_as_copy = attempt.is_difference && attempt.original.is_none();
         Some(Precedence {
-            copied_at: attempt.is_difference.then_some(*earliest),
+            copied_at: ranks_as_copy.then_some(*earliest),
             insertions: attempt.insertions,
             tie_break: Reverse(attempt.first),
         })
@@ -212,16 +215,19 @@ impl KeyedChange {
     fn new(note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
-        let is_exact_replay = replayed_request(note, first).is_some();
 
-        let has_explicit_insertion = note.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)));
-        let is_difference = note.replays.is_none() && !has_explicit_insertion;
-        Self { stamp: Arc::clone(stamp), first, wall, insertions: insertions.count(), is_exact_replay, is_difference }
+        let replayed = replayed_request(note, first);
+        let original = replayed.and(note.replays.as_ref()).and_then(ReplayRecord::first_original);
+
+        // The replay of an earlier release does not show what kind of request it repeats.
+        let is_of_client = note.replays.is_none() || replayed.is_some_and(|request| request.hashes().1 != DERIVED_KEY);
+        let is_difference = is_of_client && !note.pairs_elements();
+        Self { stamp: Arc::clone(stamp), first, wall, insertions: insertions.count(), original, is_difference }
     }
 
-    /// The elements of two exact replays unite, so only other attempts can insert one twice.
-    const fn may_double(&self, other: &Self) -> bool {
-        !self.is_exact_replay || !other.is_exact_replay
+    /// The elements of two replays of one change unite, so only other attempts can insert one twice.
+    fn may_double(&self, other: &Self) -> bool {
+        self.original.is_none() || self.original != other.original
     }
 
     fn wrote(&self, id: Id) -> bool {

@@ -26,6 +26,7 @@ pub(super) enum Verb {
     Append,
     AppendOnce,
     PutList,
+    PutOnce,
     Insert,
     EditFirst,
     ReplaceFirst,
@@ -46,7 +47,7 @@ pub(super) fn start() -> Value {
 }
 
 impl Verb {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Set,
         Self::Unset,
         Self::SetInside,
@@ -58,6 +59,7 @@ impl Verb {
         Self::Append,
         Self::AppendOnce,
         Self::PutList,
+        Self::PutOnce,
         Self::Insert,
         Self::EditFirst,
         Self::ReplaceFirst,
@@ -78,6 +80,7 @@ impl Verb {
             Self::Append
             | Self::AppendOnce
             | Self::PutList
+            | Self::PutOnce
             | Self::Insert
             | Self::EditFirst
             | Self::ReplaceFirst
@@ -104,6 +107,9 @@ impl Verb {
             Self::Append => patch("add", "/list/-", json!({"id": mark})),
             Self::AppendOnce => patch("add", "/list/0", json!({"id": "once"})),
             Self::PutList => Edit::MergePatch(json!({"list": [{"id": "put"}, {"id": "a"}, {"id": "b"}]})),
+            Self::PutOnce => {
+                Edit::MergePatch(json!({"list": [{"id": "once"}, {"id": "next"}, {"id": "a"}, {"id": "b"}]}))
+            }
             Self::Insert => patch("add", "/list/1", json!({"id": mark})),
             Self::EditFirst => patch("add", "/list/0/x", json!(mark)),
             Self::ReplaceFirst => patch("replace", "/list/0", json!({"id": mark})),
@@ -118,7 +124,7 @@ impl Verb {
 
     fn options(self) -> EditOptions {
         let mut options = EditOptions::default();
-        if matches!(self, Self::AddOnce | Self::AppendOnce) {
+        if matches!(self, Self::AddOnce | Self::AppendOnce | Self::PutOnce) {
             options.key = Some(IdempotencyKey::new(format!("{self:?}").as_bytes()));
         }
         if self == Self::Expire {

@@ -14,10 +14,10 @@ use super::histories::{CLUSTER, History, Verb};
 use crate::replication::cluster::Cluster;
 
 /// The edits that choose a position in the array.
-const PLACING: [Verb; 6] =
-    [Verb::Append, Verb::AppendOnce, Verb::PutList, Verb::Insert, Verb::MoveFirst, Verb::ReplaceFirst];
+const PLACING: [Verb; 7] =
+    [Verb::Append, Verb::AppendOnce, Verb::PutList, Verb::PutOnce, Verb::Insert, Verb::MoveFirst, Verb::ReplaceFirst];
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Reading {
     /// Null if the document does not exist.
     value: Value,
@@ -67,9 +67,18 @@ impl Reading {
         ensure(self.listed.iter().all(|value| value.is_null() && has_late_delete), "an edit is listed")?;
 
         // Two attempts of a request count once, even if a merge shows the second after the first was removed.
-        let is_retried = [Verb::AddOnce, Verb::AppendOnce].iter().any(|verb| history.nodes_with(&[*verb]).len() > 1);
+        let is_retried =
+            [Verb::AddOnce, Verb::AppendOnce, Verb::PutOnce].iter().any(|verb| history.nodes_with(&[*verb]).len() > 1);
         if is_retried && !(deleters.is_empty() && merged.conflicts.is_empty()) {
             return Ok(());
+        }
+
+        // If one attempt of a PUT adds a removed element back, a merge goes by the times of both. A trim drops the time,
+        // so a replay may keep the element.
+        let has_removal = !history.nodes_with(&[Verb::RemoveFirst, Verb::ReplaceFirst]).is_empty();
+        if has_removal && history.nodes_with(&[Verb::PutOnce]).len() > 1 && merged.count_of_first() == 0 {
+            ensure(self.count_of_first() <= 1, "an element is doubled")?;
+            return self.without_first().check_values(merged, history);
         }
 
         // A conflict shows the editing side's copy. If a new document has got the same array, that is no conflict.
@@ -93,6 +102,19 @@ impl Reading {
 
     fn has(&self, mark: &str) -> bool {
         self.to_string().contains(mark)
+    }
+
+    /// How often the array has the element that was its first at the start.
+    fn count_of_first(&self) -> usize {
+        self.value["list"].as_array().into_iter().flatten().filter(|element| element["id"] == "a").count()
+    }
+
+    fn without_first(&self) -> Self {
+        let mut reading = self.clone();
+        if let Some(Value::Array(elements)) = reading.value.get_mut("list") {
+            elements.retain(|element| element["id"] != "a");
+        }
+        reading
     }
 
     /// The value without the winners of conflicts.

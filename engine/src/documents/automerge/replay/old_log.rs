@@ -257,7 +257,7 @@ impl LateChange {
             !increments.is_empty() || added.iter().any(|value| matches!(tree.datum(*value), Datum::Counter(_)));
         let mut values = added.iter().filter(|value| tree.is_value(**value));
         let keeps_receipt = counts
-            || receipts::pairs_elements(&note)
+            || note.pairs_elements()
             || !values.any(|value| receipts::may_need_common_identity(tree, *value, is_own));
 
         let derived = || Receipt::from_hashes(derived_key(&stamp.author, held.header.seq), DERIVED_KEY);
@@ -306,7 +306,7 @@ impl LateChange {
 
     /// The actor and sequence number of its first original, which all replays of that share.
     pub(super) fn name(&self) -> (Author, u64) {
-        self.record.changes.first().map_or((self.actor(), self.seq()), |(actor, done)| (*actor, done.fields))
+        self.record.first_original().unwrap_or((self.actor(), self.seq()))
     }
 
     /// The values and markers that it has added or incremented.

@@ -11,7 +11,7 @@
 //! the late change alone.
 
 use super::links;
-use crate::documents::automerge::note::{Note, OpRole};
+use crate::documents::automerge::note::Note;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::pool::Serial;
 use crate::documents::automerge::retries::Receipt;
@@ -29,11 +29,6 @@ pub(in crate::documents::automerge) fn replayed_request(note: &Note, first: Id) 
     let has_link = keys.iter().any(|(key, edit)| *edit == DERIVED_KEY && links::leads_to(key, first));
     let &(key, edit) = keys.first()?;
     has_link.then(|| Receipt::from_hashes(key, edit))
-}
-
-/// Whether a change has inserted elements that pair with those of its other attempts.
-pub(super) fn pairs_elements(note: &Note) -> bool {
-    note.receipt.is_some() && note.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)))
 }
 
 /// Whether the replay of a value may state a common identity: that of its own element, or of an older one that it has

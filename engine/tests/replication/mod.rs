@@ -20,6 +20,7 @@ mod range;
 mod repeats;
 mod replays;
 mod retention;
+mod retried_puts;
 mod returning;
 mod returns;
 mod review;

@@ -1,8 +1,8 @@
 //! Late increments count once, however many there are and whatever interrupts their replay. A replay overwrites nothing
 //! that its author had not seen, and the old log stays until each of its writes is accounted for.
 
-use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope};
-use knot_engine::{EditOptions, EditRequest, Table, Wall};
+use knot_engine::Table;
+use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_measure::sampled;
 use knot_testkit::Disk;
 use serde_json::json;
@@ -73,28 +73,6 @@ fn any_late_increment_counts_once_beside_its_retry() {
     count(&mut cluster, 1, 2..5, true);
     count(&mut cluster, 0, 5..9, true);
     assert_visits(cluster, 600);
-}
-
-#[test]
-fn a_large_put_and_its_retry_insert_each_element_once() {
-    let mut cluster = Cluster::new(3);
-    cluster.patch(0, &page(), json!({"list": []}));
-    cluster.run(1_000);
-    cluster.partition(&[LATE]);
-
-    // The two attempts follow different elements, so none of their identities agree.
-    let append = json!([{"op": "add", "path": "/list/-", "value": 0}]);
-    cluster.edit(LATE, &page(), Edit::JsonPatch(append)).unwrap();
-    let list = json!((0..10_000).collect::<Vec<_>>());
-    for node in [LATE, 0] {
-        let request = EditRequest::new(page(), Edit::Put(json!({"list": list})));
-        let options = EditOptions::default().with_key(IdempotencyKey::new(b"once"));
-        cluster.nodes[node].engine.edit_with(request, options, Wall(1), cluster.now);
-    }
-
-    leave_behind(&mut cluster, &[LATE], &page());
-    cluster.converge();
-    cluster.assert_all_read(&page(), &Ok(json!({"list": list, "count": 49})));
 }
 
 #[test]

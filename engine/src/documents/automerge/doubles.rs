@@ -138,9 +138,8 @@ fn is_stale(state: &DocumentState, value: Serial, doubles: &[Serial]) -> bool {
 }
 
 fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
-    let values = std::iter::once(value).chain(tree.ancestors(value)).filter(|value| tree.is_value(*value));
     let name = |slot: Serial| {
         if tree.is_position(slot) { SlotName::Element(tree.identity(slot)) } else { SlotName::Field(tree.name(slot)) }
     };
-    values.map(|value| name(tree.slot_of(value))).collect()
+    tree.slots_around(value).map(name).collect()
 }

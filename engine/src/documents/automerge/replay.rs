@@ -21,6 +21,7 @@
 //! | [`old_log`] | says what each late change has done |
 //! | [`fate`] | decides whether a change is replayed, skipped or listed |
 //! | [`counterparts`] | finds an old value or position in the present document |
+//! | [`retried_puts`] | finds the requests whose retries may have copied late elements |
 //! | [`aliases`] | finds the elements that a retry has inserted under other identities |
 //! | [`links`] | records which new operations stand for a late change |
 //! | [`translation`] | applies the table above |
@@ -40,6 +41,7 @@ mod fields;
 mod links;
 mod old_log;
 mod receipts;
+mod retried_puts;
 mod translation;
 mod unseen;
 
@@ -54,6 +56,7 @@ pub use self::fields::Additions;
 use self::old_log::LateChange;
 pub(crate) use self::old_log::OldLog;
 pub(super) use self::receipts::replayed_request;
+use self::retried_puts::RetriedPuts;
 use self::translation::Translation;
 use super::state::DocumentState;
 use super::{AutomergeDocument, Plan};
@@ -153,8 +156,7 @@ struct ReplayCursor {
     last_replayed: Option<usize>,
     /// A late delete of what the present document shows.
     delete: Option<usize>,
-    /// The last PUT or merge patch that its client has also sent to another server.
-    last_retried_difference: Option<usize>,
+    retried_puts: RetriedPuts,
 }
 
 /// One slice of a replay. A method returns `None` if the content has become unusable.
@@ -196,9 +198,7 @@ impl Replay {
             *cursor = ReplayCursor::default();
         }
         if cursor.next == 0 {
-            let is_retried = |change: &LateChange| change.is_retried_in(present) || change.has_other_attempt;
-            cursor.last_retried_difference =
-                old.changes().iter().rposition(|change| change.inserts_difference && is_retried(change));
+            cursor.retried_puts = RetriedPuts::new(old, present);
         }
 
         let latest = destination.modified();
@@ -278,8 +278,8 @@ impl Slice<'_> {
         let record = self.record_of(change);
         let present = &*self.destination.document()?.built.state();
         let counterparts = Counterparts::new(self.old, present, &mut self.cursor.traces);
-        let may_be_copied = Some(change.index) < self.cursor.last_retried_difference;
-        let (mut drafted, copied) = Translation::new(change, counterparts, self.permit, may_be_copied).run();
+        let (mut drafted, copied) =
+            Translation::new(change, counterparts, self.permit, &self.cursor.retried_puts).run();
         drafted.name_original(change, record);
         planted!(self.permit.faults, ReplayUnkeyed, drafted.forget_receipt());
         planted!(self.permit.faults, ReplayUnrecorded, drafted.forget_record());

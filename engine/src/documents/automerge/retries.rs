@@ -120,6 +120,12 @@ impl Receipts {
         self.attempts.get(&receipt.key).into_iter().flatten().filter(|attempt| attempt.edit == receipt.edit).count()
     }
 
+    /// Whether both requests are remembered, and `one` has arrived first. Its server then had not seen `other`.
+    pub(super) fn has_arrived_before(&self, one: &Receipt, other: &Receipt) -> bool {
+        let arrival = |receipt: &Receipt| Some(self.attempts.get(&receipt.key)?.first()?.number);
+        arrival(one).zip(arrival(other)).is_some_and(|(one, other)| one < other)
+    }
+
     pub(super) fn keys_with_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &KeyHash> {
         let mut first = KeyHash::default();
         first[..prefix.len()].copy_from_slice(prefix);

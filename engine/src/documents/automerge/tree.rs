@@ -670,6 +670,12 @@ impl<'a> TreeRef<'a> {
         Target { container: self.id(self.container(slot)), key }
     }
 
+    /// The slot of a value, and then that of each container around it.
+    pub(super) fn slots_around(self, value: Serial) -> impl Iterator<Item = Serial> {
+        let values = std::iter::once(value).chain(self.tree.ancestors(value));
+        values.filter(move |value| self.is_value(*value)).map(move |value| self.slot_of(value))
+    }
+
     /// Whether the tree has this value at the address.
     pub(super) fn is_at(self, value: Serial, at: Address) -> bool {
         if !self.is_value(value) || self.container(value) != at.container {

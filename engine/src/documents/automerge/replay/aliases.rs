@@ -24,14 +24,26 @@ pub(super) struct Aliases {
 }
 
 /// The elements of one present state that the old log does not know, by their shape and in list order.
-#[derive(Default)]
-pub(super) struct UnknownElements(BTreeMap<AliasSearch, BTreeMap<Digest, VecDeque<Serial>>>);
+pub(super) struct UnknownElements<'a> {
+    present: TreeRef<'a>,
+    by_search: BTreeMap<AliasSearch, BTreeMap<Digest, VecDeque<Serial>>>,
+}
+
+/// Which equal elements can be an alias.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Candidates {
+    /// The retry's body had the array, so one of them stands for the late element.
+    All,
+    /// The body may have lacked the array. An equal element can then be another client's append.
+    InsertedByPut,
+}
 
 /// All insertions that agree in this can adopt the same elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct AliasSearch {
     old_list: Serial,
     has_other_attempt: bool,
+    candidates: Candidates,
 }
 
 impl Aliases {
@@ -44,23 +56,29 @@ impl Aliases {
         &mut self,
         log: &OldLog,
         written: Serial,
-        present: TreeRef<'_>,
+        candidates: Candidates,
         lists: &[Serial],
-        unknown: &mut UnknownElements,
+        unknown: &mut UnknownElements<'_>,
     ) -> Option<Serial> {
         let old = log.tree();
+        let present = unknown.present;
         let insertion = old.slot_of(written);
         if old.is_loser(written) || (written == insertion && self.by_insertion.contains_key(&insertion)) {
             return None;
         }
 
-        let search = AliasSearch { old_list: old.container(insertion), has_other_attempt: is_attempt(log, insertion) };
+        let search = AliasSearch {
+            old_list: old.container(insertion),
+            has_other_attempt: is_attempt(log, insertion),
+            candidates,
+        };
         let known = self.known_identities.entry(search).or_insert_with(|| search.known_identities(log));
-        let by_shape = unknown.0.entry(search).or_insert_with(|| unknown_elements(log, present, lists, known));
+        let by_shape = unknown.by_search.entry(search).or_insert_with(|| unknown_elements(log, present, lists, known));
         let equal = by_shape.get_mut(&old.first_shape(written).unwrap_or_default())?;
 
         while let Some(slot) = equal.pop_front() {
-            if self.adopted.insert(present.id(slot)) {
+            let is_candidate = candidates == Candidates::All || is_inserted_by_put(present, slot);
+            if is_candidate && self.adopted.insert(present.id(slot)) {
                 self.by_insertion.insert(insertion, present.id(slot));
                 return Some(slot);
             }
@@ -81,6 +99,12 @@ impl Aliases {
 
         let itself = usize::from(!old.is_live(value));
         removed.get(&shape_of(value)).is_some_and(|count| *count > itself)
+    }
+}
+
+impl<'a> UnknownElements<'a> {
+    pub(super) const fn new(present: TreeRef<'a>) -> Self {
+        Self { present, by_search: BTreeMap::new() }
     }
 }
 
@@ -109,6 +133,13 @@ fn unknown_elements(
         }
     }
     by_shape
+}
+
+/// Whether an element's identity derives from its left neighbour. False if a trim has dropped that neighbour.
+fn is_inserted_by_put(tree: TreeRef<'_>, slot: Serial) -> bool {
+    let neighbour = tree.follows(slot).map(|before| tree.identity(before)).unwrap_or_default();
+    let mut shapes = tree.live_values(slot).filter_map(|value| tree.first_shape(value));
+    shapes.any(|shape| tree.identity(slot) == Digest::following(neighbour, shape, 0))
 }
 
 /// Whether the old log has two attempts of the request that has inserted an element.

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::aliases::{Aliases, UnknownElements};
+use super::aliases::{Aliases, Candidates, UnknownElements};
 use super::links::{self, Link};
 use super::old_log::{LateChange, OldLog};
 use crate::documents::automerge::op::Id;
@@ -52,7 +52,7 @@ pub(super) struct Counterparts<'a> {
     /// The results of [`Counterparts::containers`].
     containers: BTreeMap<Serial, Serials>,
     lists: BTreeMap<Serial, ListIndex>,
-    unknown: UnknownElements,
+    unknown: UnknownElements<'a>,
 }
 
 /// What only a pass over a present list can find.
@@ -96,14 +96,14 @@ impl Trace {
 }
 
 impl<'a> Counterparts<'a> {
-    pub(super) fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
+    pub(super) const fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
         Self {
             old,
             present,
             traces,
             containers: BTreeMap::new(),
             lists: BTreeMap::new(),
-            unknown: UnknownElements::default(),
+            unknown: UnknownElements::new(present.trees.merged()),
         }
     }
 
@@ -183,7 +183,7 @@ impl<'a> Counterparts<'a> {
             slots.extend(self.insertions_in(*list, slot));
         }
         if slots.is_empty() && self.trace_of(slot).is_some_and(|trace| trace.has_aliases) {
-            slots.extend(self.adopt_equal(slot));
+            slots.extend(self.adopt_equal(slot, Candidates::All));
         }
         slots
     }
@@ -226,10 +226,9 @@ impl<'a> Counterparts<'a> {
     }
 
     /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
-    pub(super) fn adopt_equal(&mut self, written: Serial) -> Option<Serial> {
-        let tree = self.tree();
+    pub(super) fn adopt_equal(&mut self, written: Serial, candidates: Candidates) -> Option<Serial> {
         let lists = self.containers(self.old.tree().container(written));
-        let adopted = self.traces.aliases.adopt(self.old, written, tree, &lists, &mut self.unknown)?;
+        let adopted = self.traces.aliases.adopt(self.old, written, candidates, &lists, &mut self.unknown)?;
 
         self.traces.changes.entry(self.old.change_of(written)?.index).or_default().has_unlinked_values = true;
         Some(adopted)

@@ -34,7 +34,6 @@ pub(in crate::documents::automerge) fn replayed_request(note: &Note, first: Id) 
 /// Whether the replay of a value may state a common identity: that of its own element, or of an older one that it has
 /// to bring back. `is_own` selects the operations of the value's change.
 pub(super) fn may_need_common_identity(tree: TreeRef<'_>, value: Serial, is_own: impl Fn(Serial) -> bool) -> bool {
-    let path = std::iter::once(value).chain(tree.ancestors(value)).filter(|value| tree.is_value(*value));
-    let mut positions = path.map(|value| tree.slot_of(value)).filter(|slot| tree.is_position(*slot));
+    let mut positions = tree.slots_around(value).filter(|slot| tree.is_position(*slot));
     positions.any(|position| !is_own(position) || tree.has(position, Flag::Tagged))
 }

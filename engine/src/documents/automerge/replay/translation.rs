@@ -10,9 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Permit;
+use super::aliases::Candidates;
 use super::counterparts::Counterparts;
 use super::draft::{Draft, Drafted};
 use super::old_log::LateChange;
+use super::retried_puts::RetriedPuts;
 use super::unseen::UnseenSearch;
 use crate::documents::automerge::history::VectorClock;
 use crate::documents::automerge::op::{Atom, Id, OpKey, Target};
@@ -33,8 +35,7 @@ pub(super) struct Translation<'a> {
     is_retried: bool,
     /// See [`Permit::yields`].
     yields: bool,
-    /// The retry of a later PUT may have brought this change's elements along in its body.
-    may_be_copied: bool,
+    retried_puts: &'a RetriedPuts,
     /// The new id of each container that this change creates.
     containers: BTreeMap<Serial, Id>,
     /// The list and the id of each position that this change has placed.
@@ -48,7 +49,7 @@ impl<'a> Translation<'a> {
         change: &'a LateChange,
         mut found: Counterparts<'a>,
         permit: &Permit,
-        may_be_copied: bool,
+        retried_puts: &'a RetriedPuts,
     ) -> Self {
         let is_retried = change.is_retried_in(found.present);
         if is_retried {
@@ -63,7 +64,7 @@ impl<'a> Translation<'a> {
             found,
             is_retried,
             yields: permit.yields,
-            may_be_copied,
+            retried_puts,
             containers: BTreeMap::new(),
             positions: BTreeMap::new(),
             copied: BTreeSet::new(),
@@ -185,6 +186,7 @@ impl<'a> Translation<'a> {
         }
         if self.is_written_by_retry(value) {
             sometimes!("late insertion found retried");
+            self.remove_overtaking_copy(value);
             return None;
         }
 
@@ -194,10 +196,48 @@ impl<'a> Translation<'a> {
             return Some(self.write(value, self.present.target(slot)));
         }
 
-        if self.may_be_copied && self.found.adopt_equal(value).is_some() {
+        if self.adopt_copy(value).is_some() {
             return None;
         }
         Some(self.write_element(value, value, list))
+    }
+
+    /// Finds the element that the retry of a later PUT has brought along in its body.
+    fn adopt_copy(&mut self, value: Serial) -> Option<Serial> {
+        if !self.retried_puts.has_any_after(self.change) {
+            return None;
+        }
+        let candidates =
+            if self.next_retried_put(value).is_some() { Candidates::All } else { Candidates::InsertedByPut };
+        self.found.adopt_equal(value, candidates)
+    }
+
+    /// If the retry of a later PUT has overtaken that of this JSON Patch, each has inserted the element. Removes the
+    /// PUT's copy, as a [correction](crate::documents::automerge::repeats) does after a merge.
+    fn remove_overtaking_copy(&mut self, value: Serial) {
+        let Some(put) = self.next_retried_put(value) else { return };
+        let has_overtaken = self.found.present.receipts.has_arrived_before(&put.receipt, &self.change.receipt);
+        if !has_overtaken || self.change.inserts_difference || !self.old.is_live(value) {
+            return;
+        }
+
+        // Nothing is lost if the patch's own element remains, and nobody has edited the copy.
+        let own = self.found.live_slots(value);
+        let Some(copy) = self.adopt_copy(value) else { return };
+        let values = self.present.live_descending(&[copy]);
+        let is_unedited = |copy: &Serial| {
+            !self.present.has(*copy, Flag::Contested)
+                && Some(Shown::new(self.present, &[*copy]).shape()) == self.old.first_shape(value)
+        };
+        if !own.is_empty() && !own.contains(&copy) && values.iter().all(is_unedited) {
+            for copy in values {
+                self.draft.overwrite(copy);
+            }
+        }
+    }
+
+    fn next_retried_put(&self, element: Serial) -> Option<&'a LateChange> {
+        self.retried_puts.next_into(self.found.old, self.old.container(element), self.change)
     }
 
     /// Whether the other attempt of this request has put the value into its array.
@@ -222,9 +262,11 @@ impl<'a> Translation<'a> {
 
         // One body of a PUT can replace an element on one server, and insert it on another.
         if !self.old.is_loser(value) && self.remaining_slot(slot).is_none() {
-            let is_retried = self.is_written_by_retry(value);
-            let is_adopted = (is_retried || self.may_be_copied) && self.found.adopt_equal(value).is_some();
-            if is_retried || is_adopted {
+            if self.is_written_by_retry(value) {
+                self.found.adopt_equal(value, Candidates::All);
+                return None;
+            }
+            if self.adopt_copy(value).is_some() {
                 return None;
             }
         }

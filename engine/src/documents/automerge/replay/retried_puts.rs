@@ -1,0 +1,52 @@
+//! Finds the late PUTs and merge patches whose retries may have copied earlier late elements.
+//!
+//! For example, a client appends `x` on a partitioned server, and then PUTs `[x, y]` there. It retries that PUT in the
+//! cluster, which inserts both elements. The replay of the append must not insert `x` again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::old_log::{LateChange, OldLog};
+use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::state::DocumentState;
+use crate::documents::automerge::tree::TreeRef;
+
+/// The indexes of those late changes.
+#[derive(Debug, Default)]
+pub(super) struct RetriedPuts {
+    last: Option<usize>,
+    /// By the path of each array into which they have inserted. Their bodies certainly had those arrays.
+    by_array: BTreeMap<Vec<String>, BTreeSet<usize>>,
+}
+
+impl RetriedPuts {
+    pub(super) fn new(old: &OldLog, present: &DocumentState) -> Self {
+        let tree = old.tree();
+        let is_retried = |change: &LateChange| change.is_retried_in(present) || change.has_other_attempt;
+
+        let mut puts = Self::default();
+        for change in old.changes().iter().filter(|change| change.inserts_difference && is_retried(change)) {
+            let positions = change.added.iter().filter(|added| tree.is_position(**added));
+            for list in positions.map(|position| tree.container(*position)).collect::<BTreeSet<_>>() {
+                puts.by_array.entry(path(tree, list)).or_default().insert(change.index);
+            }
+            puts.last = Some(change.index);
+        }
+        puts
+    }
+
+    pub(super) fn has_any_after(&self, change: &LateChange) -> bool {
+        Some(change.index) < self.last
+    }
+
+    /// The first one after a change that has inserted into this old list.
+    pub(super) fn next_into<'a>(&self, old: &'a OldLog, list: Serial, after: &LateChange) -> Option<&'a LateChange> {
+        let index = self.by_array.get(&path(old.tree(), list))?.range(after.index + 1..).next()?;
+        Some(&old.changes()[*index])
+    }
+}
+
+/// The names of the fields around a list. Indexes do not matter, because a body has all of an array or none of it.
+fn path(tree: TreeRef<'_>, list: Serial) -> Vec<String> {
+    let fields = tree.slots_around(list).filter(|slot| !tree.is_position(*slot));
+    fields.map(|field| tree.name(field).to_owned()).collect()
+}

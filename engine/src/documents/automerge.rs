@@ -101,7 +101,6 @@ use self::legacy::Joined;
 use self::op::Op;
 pub use self::plan::Plan;
 use self::plan::Style;
-use self::replay::Draft;
 use self::retries::Receipt;
 use self::rows::Encoded;
 use self::source::{HeldChange, Source};
@@ -587,17 +586,8 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
 
 /// Removes what only a second replay of a late change keeps alive; see [`doubles`].
 fn stale_doubles_removal(state: &mut DocumentState, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
-    let mut stale = doubles::take_stale(state);
-    stale.retain(|value| may_correct(&Actor(state.trees.pool.id(*value).author.to_vec().into())));
-    if stale.is_empty() {
-        return None;
-    }
-
-    let mut draft = Draft::new(state);
-    for value in stale {
-        draft.overwrite(value);
-    }
-    let plan = Some(Plan::from_draft(draft.finish().into_correction()));
+    let drafted = doubles::take_correction(state, |value| may_correct(&Actor(value.author.to_vec().into())))?;
+    let plan = Some(Plan::from_draft(drafted));
     Some(Correction { edit: Edit::MergePatch(Map::new().into()), plan, key: None, editor: None, wall: Wall::default() })
 }
 

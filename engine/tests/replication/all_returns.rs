@@ -20,6 +20,11 @@ fn all_histories_of_three_edits_merge_alike_if_servers_return_at_once() {
 }
 
 #[test]
+fn all_histories_of_three_edits_merge_alike_if_servers_share_the_first() {
+    assert_all_merge(&[Return::Parted], 3, 1_000);
+}
+
+#[test]
 fn all_histories_of_three_edits_merge_alike_before_a_purge() {
     assert_all_merge(&[Return::Soon], 3, 1_000);
 }

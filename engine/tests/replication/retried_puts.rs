@@ -21,6 +21,13 @@ fn put(fields: Value) -> Request {
 
 /// The sorted list after the return.
 fn merge(late: &[Request], in_cluster: &[Request]) -> Vec<u32> {
+    let mut value = after_return(late, in_cluster).read(0, &page()).unwrap();
+    let mut list: Vec<u32> = serde_json::from_value(value["list"].take()).unwrap();
+    list.sort_unstable();
+    list
+}
+
+fn after_return(late: &[Request], in_cluster: &[Request]) -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.patch(0, &page(), json!({"list": [], "other": []}));
     cluster.run(1_000);
@@ -39,9 +46,7 @@ fn merge(late: &[Request], in_cluster: &[Request]) -> Vec<u32> {
 
     let value = cluster.read(0, &page());
     cluster.assert_all_read(&page(), &value);
-    let mut list: Vec<u32> = serde_json::from_value(value.unwrap()["list"].take()).unwrap();
-    list.sort_unstable();
-    list
+    cluster
 }
 
 #[test]
@@ -76,4 +81,14 @@ fn equal_appends_stay_beside_a_put_of_another_array() {
 fn an_append_counts_once_if_the_put_has_changed_only_another_array() {
     let put = put(json!({"list": [1], "other": [2]}));
     assert_eq!(merge(&[append(1, None), put.clone()], &[put]), [1]);
+}
+
+#[test]
+fn an_edit_of_an_element_stays_out_of_its_replacement() {
+    let put = put(json!({"list": [{"id": "old"}]}));
+    let edit = Edit::JsonPatch(json!([{"op": "add", "path": "/list/0/done", "value": true}]));
+    let replace = Edit::JsonPatch(json!([{"op": "replace", "path": "/list/0", "value": {"id": "new"}}]));
+
+    let mut cluster = after_return(&[put.clone(), (edit, None)], &[put, (replace, None)]);
+    assert_eq!(cluster.contested(0, &page()), [json!({"id": "new"}), json!({"id": "old", "done": true})]);
 }

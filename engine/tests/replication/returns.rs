@@ -7,6 +7,7 @@
 mod histories;
 mod readings;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use knot_engine::documents::DocumentId;
@@ -33,12 +34,19 @@ pub(super) enum Return {
     Together,
     /// They cannot reach each other, and replay at the same time.
     AtOnce,
+    /// Like `AtOnce`, but they have exchanged their first edit, so both replay that.
+    Parted,
     /// Like `Apart`, but the cluster edits after its trim, so it still has its tombstones.
     Soon,
 }
 
 impl Return {
-    pub(super) const ALL: [Self; 4] = [Self::Apart, Self::Together, Self::AtOnce, Self::Soon];
+    pub(super) const ALL: [Self; 5] = [Self::Apart, Self::Together, Self::AtOnce, Self::Parted, Self::Soon];
+
+    /// Whether one of the servers has seen an edit of the other.
+    const fn shares_edits(self) -> bool {
+        matches!(self, Self::Together | Self::Parted)
+    }
 
     /// Leaves out what another history or kind covers. If the servers cannot reach each other, it does not matter which
     /// edits first.
@@ -47,6 +55,7 @@ impl Return {
             Self::Together => true,
             Self::Apart | Self::Soon => history.nodes().is_sorted(),
             Self::AtOnce => history.nodes().is_sorted() && history.nodes().any(|node| node == 2),
+            Self::Parted => history.nodes().eq([1, 1, 2]),
         }
     }
 }
@@ -68,6 +77,17 @@ fn elements_that_share_an_identity_merge_alike_after_a_trim() {
 fn two_late_attempts_of_a_put_insert_each_element_once() {
     let verbs = [Verb::AppendOnce, Verb::PutOnce];
     assert_chosen_merge(&[Return::Apart, Return::AtOnce], 3, |history| history.has_exactly(&verbs));
+}
+
+#[test]
+fn a_removal_reaches_both_replays_of_a_value() {
+    let of_element = [Verb::PutList, Verb::RemoveFirst, Verb::EditFirst];
+    let of_field = [Verb::ReplaceObject, Verb::RemoveObject, Verb::SetInside];
+    let of_life = [Verb::Recreate, Verb::AddOnce];
+    let of_edit = [Verb::EditFirst, Verb::RemoveFirst, Verb::Append];
+    assert_chosen_merge(&[Return::Parted], 3, |history| {
+        [&of_element[..], &of_field, &of_edit, &of_life].iter().any(|verbs| history.has_exactly(verbs))
+    });
 }
 
 #[test]
@@ -106,7 +126,7 @@ fn run(histories: &[History], kind: Return, trims: bool) -> Vec<Reading> {
     }
     cluster.run(1_000);
 
-    cluster.split(if kind == Return::Together { &[&AWAY] } else { &[&[1], &[2]] });
+    cluster.split(if kind.shares_edits() { &[&AWAY] } else { &[&[1], &[2]] });
     cluster.run(60_000);
     for node in AWAY {
         cluster.force_leave(CLUSTER, node);
@@ -118,7 +138,13 @@ fn run(histories: &[History], kind: Return, trims: bool) -> Vec<Reading> {
         pad(&mut cluster, &ids, padding);
     }
     for (history, id) in histories.iter().zip(&ids) {
-        send(&mut cluster, history, id);
+        send(&mut cluster, history, id, if kind == Return::Parted { 0..1 } else { 0..history.len() });
+    }
+    if kind == Return::Parted {
+        cluster.split(&[&[1], &[2]]);
+        for (history, id) in histories.iter().zip(&ids) {
+            send(&mut cluster, history, id, 1..history.len());
+        }
     }
     if kind == Return::Soon {
         // The servers are members again before the tombstones are old enough for a purge.
@@ -132,8 +158,8 @@ fn run(histories: &[History], kind: Return, trims: bool) -> Vec<Reading> {
     ids.iter().map(|id| Reading::new(&mut cluster, id)).collect()
 }
 
-fn send(cluster: &mut Cluster, history: &History, id: &DocumentId) {
-    for (node, request, options) in history.requests(id) {
+fn send(cluster: &mut Cluster, history: &History, id: &DocumentId, steps: Range<usize>) {
+    for (node, request, options) in history.requests(id, steps) {
         cluster.nodes[node].engine.edit_with(request, options, Wall(1), cluster.now);
         // An edit of something that its own side has removed fails, on both clusters alike.
         cluster.answer(node, |event| matches!(event, Event::Edited(..)).then_some(()));
@@ -157,7 +183,7 @@ fn pad(cluster: &mut Cluster, ids: &[DocumentId], changes: usize) {
 
 fn bring_back(cluster: &mut Cluster, kind: Return, ids: &[DocumentId]) {
     cluster.heal();
-    if matches!(kind, Return::Together | Return::AtOnce) {
+    if matches!(kind, Return::Together | Return::AtOnce | Return::Parted) {
         // Each server fetches the documents, and is partitioned again before it replays.
         for (node, other) in [(1, 2), (2, 1)] {
             cluster.partition(&[other]);

@@ -92,6 +92,13 @@ pub(super) struct Life {
 /// The stamps that a snapshot keeps.
 pub(super) type Stamps = Vec<(ChangeHash, Stamp)>;
 
+impl Stamp {
+    /// The life that this change has created.
+    pub(super) fn begun_life(&self) -> Option<&Arc<Life>> {
+        self.lives.iter().find(|life| life.root.author == self.author && life.seq == self.progress.seq)
+    }
+}
+
 impl VectorClock {
     /// For the clock of the latest change: whether that has seen all others.
     pub(super) fn has_no_exceptions(&self) -> bool {
@@ -260,9 +267,14 @@ impl History {
 
     /// Whether the change with the operation `by` has seen `id`. It searches all changes since the cut.
     pub(super) fn has_seen(&self, by: Id, id: Id) -> bool {
-        let own = self.stamps.values().flatten().filter(|stamp| stamp.author == by.author);
-        let stamp = own.filter(|stamp| stamp.progress.last_op >= by.counter).min_by_key(|stamp| stamp.progress);
-        stamp.is_some_and(|stamp| self.sees(&stamp.clock, id))
+        self.clock_of(by).is_some_and(|clock| self.sees(clock, id))
+    }
+
+    /// The clock of the change with this operation. It searches all changes since the cut.
+    pub(super) fn clock_of(&self, id: Id) -> Option<&VectorClock> {
+        let own = self.stamps.values().flatten().filter(|stamp| stamp.author == id.author);
+        let stamp = own.filter(|stamp| stamp.progress.last_op >= id.counter).min_by_key(|stamp| stamp.progress)?;
+        Some(&stamp.clock)
     }
 
     /// The changes since the cut that none of these has seen.

@@ -111,6 +111,11 @@ impl Note {
         self.receipt.is_some() && self.roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_)))
     }
 
+    /// Whether the change writes a value that reads only list as a conflict.
+    pub(super) fn has_losers(&self) -> bool {
+        self.roles.iter().any(|(_, role)| *role == OpRole::Loses)
+    }
+
     /// Removes the selected ids wherever the note only mentions an operation, and needs no effect of it.
     pub(super) fn remove_mentions(&mut self, is_selected: impl Fn(Id) -> bool) {
         self.roles.retain(|(_, role)| !matches!(role, OpRole::Shows(position) if is_selected(*position)));

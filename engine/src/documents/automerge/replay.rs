@@ -275,7 +275,14 @@ impl Slice<'_> {
             self.write(ReplayWrite { record: Some(&ReplayRecord::default()), ..by });
         }
 
-        let record = self.record_of(change);
+        // A creation covers the deleted lives before it at once. If another node replays one of them concurrently, a
+        // correction can then tell that it has ended.
+        let mut record = self.record_of(change);
+        if change.created.is_some() {
+            let is_original = |actor: &ActorBytes| *actor == change.name().0;
+            record.cover(self.cursor.unrecorded.changes.iter().copied().filter(|(actor, _)| !is_original(actor)));
+        }
+
         let present = &*self.destination.document()?.built.state();
         let counterparts = Counterparts::new(self.old, present, &mut self.cursor.traces);
         let (mut drafted, copied) =

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::doubles::Doubles;
+use super::doubles::{Doubles, ReplayedChange};
 use super::history::{AuthorPrefix, History, Life, Stamp, all_lives, lives_left};
 use super::note::{self, Note};
 use super::op::{Author, Id, author};
@@ -324,10 +324,23 @@ impl DocumentState {
     }
 
     fn track_doubles(&mut self, change: &AppliedChange<'_>) {
-        let AppliedChange { stamp, first, note, .. } = *change;
-        if let Some(request) = note.and_then(|note| replayed_request(note, first)) {
-            let (key, _) = request.hashes();
-            self.doubles.handle_replay(key, first, stamp.progress.last_op, &|id| self.history.sees(&stamp.clock, id));
+        let AppliedChange { stamp, first, note, increment, .. } = *change;
+        if let Some(note) = note
+            && let Some(receipt) = replayed_request(note, first)
+            && let Some(record) = &note.replays
+            && let Some(original) = record.first_original()
+        {
+            let (request, _) = receipt.hashes();
+            let incremented = increment.map(|increment| increment.counter);
+            let replay = ReplayedChange { first, last_op: stamp.progress.last_op, request, original, incremented };
+            self.doubles.handle_replay(replay, record, &|id| self.history.sees(&stamp.clock, id));
+            if let Some(life) = stamp.begun_life() {
+                self.doubles.handle_creation(life.root, first);
+            }
+        }
+
+        if self.repeats.is_correction(first) && note.is_some_and(Note::has_losers) {
+            self.doubles.handle_correction(first, stamp.progress.last_op);
         }
         if !stamp.clock.has_no_exceptions() {
             self.doubles.handle_concurrent_change();

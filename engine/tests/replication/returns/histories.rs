@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Ttl};
@@ -154,9 +155,10 @@ impl History {
             && fields.len() <= 1
     }
 
-    pub(super) fn requests(&self, id: &DocumentId) -> Vec<(usize, EditRequest, EditOptions)> {
+    pub(super) fn requests(&self, id: &DocumentId, steps: Range<usize>) -> Vec<(usize, EditRequest, EditOptions)> {
         let mut requests = Vec::new();
-        for (step, &(node, verb)) in self.0.iter().enumerate() {
+        for step in steps {
+            let (node, verb) = self.0[step];
             if verb == Verb::Recreate {
                 requests.push((node, EditRequest::new(id.clone(), Edit::Delete), EditOptions::default()));
             }

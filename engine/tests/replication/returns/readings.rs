@@ -49,7 +49,7 @@ impl Reading {
         let has_expired = !history.nodes_with(&[Verb::Expire]).is_empty();
         let deleters = history.nodes_with(&[Verb::Delete]);
         let is_gone = has_expired || (may_purge && deleters.contains(&CLUSTER));
-        for (node, mark) in history.last_marks(kind == Return::Together) {
+        for (node, mark) in history.last_marks(kind.shares_edits()) {
             let is_kept = self.has(&mark) || (is_gone && node == CLUSTER);
             ensure(is_kept || !merged.has(&mark), "a write is lost")?;
         }

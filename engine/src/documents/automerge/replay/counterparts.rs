@@ -166,6 +166,10 @@ impl<'a> Counterparts<'a> {
             return exact;
         }
 
+        // An element that was written with other contents has replaced this one.
+        if old.is_position(old.slot_of(value)) {
+            candidates.retain(|candidate| tree.shape(*candidate) == old.shape(value));
+        }
         candidates.retain(|candidate| self.is_alike(value, *candidate) && !self.old.is_live(tree.id(*candidate)));
         candidates
     }

@@ -130,7 +130,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Copies values that read as one, so that they remain a conflict after this change has removed them.
-    pub(super) fn keep_as_loser(&mut self, group: &[Serial]) {
+    pub(in crate::documents::automerge) fn keep_as_loser(&mut self, group: &[Serial]) {
         let Some(first) = group.first() else { return };
         for value in ViewReader::new(self.state).as_conflict(group) {
             self.put_losing_value(self.target_of(*first), &value);

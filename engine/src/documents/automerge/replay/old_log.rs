@@ -248,8 +248,7 @@ impl LateChange {
         let is_own = |serial: Serial| tree.id(serial).author == first.author && tree.id(serial) >= first;
         overwritten.retain(|value| !is_own(*value));
 
-        let own_life = stamp.lives.iter().find(|life| life.root.author == stamp.author && life.seq == held.header.seq);
-        let created = own_life.and_then(|life| tree.pool.serial(life.root));
+        let created = stamp.begun_life().and_then(|life| tree.pool.serial(life.root));
 
         // Only a receipt makes two increments count once, or pairs an element with that of a retry.
         let note = note_of(held)?;

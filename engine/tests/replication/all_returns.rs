@@ -25,6 +25,11 @@ fn all_histories_of_three_edits_merge_alike_if_servers_share_the_first() {
 }
 
 #[test]
+fn all_histories_of_three_edits_merge_alike_if_the_first_is_replayed_already() {
+    assert_all_merge(&[Return::PartedInTurn], 3, 1_000);
+}
+
+#[test]
 fn all_histories_of_three_edits_merge_alike_before_a_purge() {
     assert_all_merge(&[Return::Soon], 3, 1_000);
 }

@@ -36,16 +36,23 @@ pub(super) enum Return {
     AtOnce,
     /// Like `AtOnce`, but they have exchanged their first edit, so both replay that.
     Parted,
+    /// Like `Parted`, but one after the other, so the second builds on the replay of the first.
+    PartedInTurn,
     /// Like `Apart`, but the cluster edits after its trim, so it still has its tombstones.
     Soon,
 }
 
 impl Return {
-    pub(super) const ALL: [Self; 5] = [Self::Apart, Self::Together, Self::AtOnce, Self::Parted, Self::Soon];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Apart, Self::Together, Self::AtOnce, Self::Parted, Self::PartedInTurn, Self::Soon];
 
     /// Whether one of the servers has seen an edit of the other.
     const fn shares_edits(self) -> bool {
-        matches!(self, Self::Together | Self::Parted)
+        matches!(self, Self::Together) || self.shares_only_first()
+    }
+
+    const fn shares_only_first(self) -> bool {
+        matches!(self, Self::Parted | Self::PartedInTurn)
     }
 
     /// Leaves out what another history or kind covers. If the servers cannot reach each other, it does not matter which
@@ -55,7 +62,7 @@ impl Return {
             Self::Together => true,
             Self::Apart | Self::Soon => history.nodes().is_sorted(),
             Self::AtOnce => history.nodes().is_sorted() && history.nodes().any(|node| node == 2),
-            Self::Parted => history.nodes().eq([1, 1, 2]),
+            Self::Parted | Self::PartedInTurn => history.nodes().eq([1, 1, 2]),
         }
     }
 }
@@ -85,7 +92,7 @@ fn a_removal_reaches_both_replays_of_a_value() {
     let of_field = [Verb::ReplaceObject, Verb::RemoveObject, Verb::SetInside];
     let of_life = [Verb::Recreate, Verb::AddOnce];
     let of_edit = [Verb::EditFirst, Verb::RemoveFirst, Verb::Append];
-    assert_chosen_merge(&[Return::Parted], 3, |history| {
+    assert_chosen_merge(&[Return::Parted, Return::PartedInTurn], 3, |history| {
         [&of_element[..], &of_field, &of_edit, &of_life].iter().any(|verbs| history.has_exactly(verbs))
     });
 }
@@ -138,9 +145,9 @@ fn run(histories: &[History], kind: Return, trims: bool) -> Vec<Reading> {
         pad(&mut cluster, &ids, padding);
     }
     for (history, id) in histories.iter().zip(&ids) {
-        send(&mut cluster, history, id, if kind == Return::Parted { 0..1 } else { 0..history.len() });
+        send(&mut cluster, history, id, if kind.shares_only_first() { 0..1 } else { 0..history.len() });
     }
-    if kind == Return::Parted {
+    if kind.shares_only_first() {
         cluster.split(&[&[1], &[2]]);
         for (history, id) in histories.iter().zip(&ids) {
             send(&mut cluster, history, id, 1..history.len());

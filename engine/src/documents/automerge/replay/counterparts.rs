@@ -68,6 +68,14 @@ impl Traces {
     /// Call for a change that an earlier replay has covered.
     pub(super) fn follow_links(&mut self, change: &LateChange, present: &DocumentState) {
         let links = links::find(&present.receipts, change.name());
+
+        // If other late creations have begun all that the document shows, this one was skipped as deleted.
+        let is_of_other =
+            |root: &Serial| links::sole_creator(&present.receipts, present.trees.pool.id(*root)).is_some();
+        if change.created.is_some() && links.is_empty() && present.roots.shown.iter().all(is_of_other) {
+            return;
+        }
+
         let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
         let has_aliases = links.is_empty() || (is_retried && change.inserts_difference);
         let trace = Trace { has_unlinked_values: links.is_empty() || is_retried, has_aliases, is_fresh: false, links };
@@ -122,8 +130,18 @@ impl<'a> Counterparts<'a> {
         shown.find(|shown| self.is_same_life(root, *shown) || trace.is_some_and(|trace| has_arrived_in(*shown, trace)))
     }
 
+    /// Whether a present top-level map shows an old life, and no concurrent one.
+    pub(super) fn shows_only(&self, root: Serial, shown: Serial) -> bool {
+        let has_begun_it = |creation: &LateChange| {
+            self.root(root) == Some(shown)
+                && links::sole_creator(&self.present.receipts, self.tree().id(shown))
+                    == Some(links::name_hash(creation.name()))
+        };
+        self.is_same_life(root, shown) || self.old.creation_of(root).is_some_and(has_begun_it)
+    }
+
     /// Whether an old and a present top-level map come from one change.
-    pub(super) fn is_same_life(&self, root: Serial, shown: Serial) -> bool {
+    fn is_same_life(&self, root: Serial, shown: Serial) -> bool {
         // A base of release 0.1.0 gives all that it holds one nameless life.
         let ids = [self.old.tree().id(root), self.tree().id(shown)];
         let may_be_in_base = self.old.creation_of(root).is_none() && ids[0].counter >= ids[1].counter;

@@ -4,6 +4,8 @@
 //! or the same node after a crash. So each replay stores a *link* in the document: from the name of its original to
 //! the range of its own ids. A change writes one value into a field or element, so the range identifies each value.
 //!
+//! A creation has a second link, to the root of the life that it has begun or joined.
+//!
 //! Earlier releases refuse a note with a new field. A link therefore has the form of a derived idempotency key, which
 //! they store, and keep in their snapshots:
 //!
@@ -18,6 +20,8 @@ use std::ops::RangeInclusive;
 use crate::documents::automerge::op::{Author, Id};
 use crate::documents::automerge::retries::Receipts;
 use crate::documents::lineage::{KeyHash, derived_key};
+
+type NameHash = [u8; 4];
 
 #[derive(Clone, Debug)]
 pub(super) struct Link {
@@ -45,6 +49,19 @@ pub(super) fn find(receipts: &Receipts, name: (Author, u64)) -> Vec<Link> {
     receipts.keys_with_prefix(&name_hash(name)).filter_map(parse).collect()
 }
 
+/// The late creation whose replay has begun the life with this root, unless another has joined that life. It searches all
+/// keys.
+pub(super) fn sole_creator(receipts: &Receipts, root: Id) -> Option<NameHash> {
+    let author = author_hash(&root.author);
+    let is_to_root = |link: Link| link.author == author && link.counters == (root.counter..=root.counter);
+    let to_root = receipts.keys_with_prefix(&[]).filter(|key| parse(key).is_some_and(is_to_root));
+    let [key] = to_root.collect::<Vec<_>>()[..] else { return None };
+
+    // A creation that has joined the life has its operations by another author.
+    let name: NameHash = *key.first_chunk()?;
+    receipts.keys_with_prefix(&name).filter_map(parse).all(|link| link.author == author).then_some(name)
+}
+
 /// Whether a key is a link whose range has this id.
 pub(super) fn leads_to(key: &KeyHash, id: Id) -> bool {
     parse(key).is_some_and(|link| link.contains(id))
@@ -61,7 +78,7 @@ fn parse(key: &KeyHash) -> Option<Link> {
 }
 
 /// The end of the change's derived key, because its start would find that key itself.
-fn name_hash((actor, seq): (Author, u64)) -> [u8; 4] {
+pub(super) fn name_hash((actor, seq): (Author, u64)) -> NameHash {
     derived_key(&actor, seq).last_chunk().copied().unwrap_or_default()
 }
 

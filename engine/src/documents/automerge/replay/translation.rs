@@ -101,7 +101,7 @@ impl<'a> Translation<'a> {
 
         let clock = Some(&self.change.stamp.clock);
         let replaced = self.found.old.replaced_by(root);
-        let is_replaced = |shown: &Serial| replaced.iter().any(|root| self.found.is_same_life(*root, *shown));
+        let is_replaced = |shown: &Serial| replaced.iter().any(|root| self.found.shows_only(*root, *shown));
         if !present.roots.shown.iter().all(is_replaced) {
             self.draft.join_life();
             let old = self.old.tree;

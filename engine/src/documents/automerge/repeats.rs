@@ -171,6 +171,12 @@ impl Repeats {
         Some(Repeat { pair: self.pairs.get(index)?.clone() })
     }
 
+    /// The pairs of the attempt that begins with this operation.
+    pub(super) fn pairs_with(&self, first: Id) -> impl Iterator<Item = Repeat> {
+        let pairs = self.pairs.iter().filter(move |pair| pair.iter().any(|attempt| attempt.first == first));
+        pairs.map(|pair| Repeat { pair: pair.clone() })
+    }
+
     fn attempt_of(&self, operation: Id) -> Option<&DatedAttempt> {
         let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
         found.attempt.wrote(operation).then_some(found)

@@ -35,9 +35,7 @@ use crate::documents::{Edit, IdempotencyKey, pointer_push};
 impl Repeat {
     /// The edit that removes the surplus elements, and the key that lets it happen once.
     pub(in crate::documents::automerge) fn removal(&self, state: &DocumentState) -> Option<(Edit, IdempotencyKey)> {
-        let tree = state.trees.merged();
-        let paths = self.paths_to_elements(tree);
-        let mut search = SurplusSearch { repeat: self, state, tree, paths, pointer: String::new(), found: Vec::new() };
+        let mut search = SurplusSearch::new(self, state);
         search.visit_object(&mut state.view());
         if search.found.is_empty() {
             return None;
@@ -57,6 +55,26 @@ impl Repeat {
         // From the end, so that no removal shifts a later one.
         let operations = search.found.iter().rev().map(|(pointer, _)| json!({ "op": "remove", "path": pointer }));
         Some((Edit::JsonPatch(operations.collect()), key))
+    }
+
+    /// Each value that one attempt has copied, with its original. The two can be in different arrays. Leaves out
+    /// the pairs of which a client has chosen one.
+    pub(in crate::documents::automerge) fn copies(&self, state: &DocumentState) -> Vec<(Serial, Serial)> {
+        let search = SurplusSearch::new(self, state);
+        let tree = search.tree;
+
+        let mut equals: BTreeMap<Option<Digest>, BTreeSet<Id>> = BTreeMap::new();
+        let values = search.paths.iter().flat_map(|container| tree.tree.children(*container));
+        for element in values.filter(|value| tree.is_position(tree.slot_of(*value))) {
+            equals.entry(tree.first_shape(element)).or_default().insert(tree.id(element));
+        }
+
+        let [one, other] = &self.pair;
+        let links = equals.values().flat_map(|equal| search.links_between(one, other, equal));
+        let links = links.filter_map(|(copy, original)| tree.find(copy).zip(tree.find(original)));
+        links
+            .filter(|&(copy, original)| !search.is_preferred(copy, original) && !search.is_preferred(original, copy))
+            .collect()
     }
 
     /// The containers around each element that an attempt has written.
@@ -82,7 +100,12 @@ struct SurplusSearch<'a> {
     found: Vec<(String, Vec<Id>)>,
 }
 
-impl SurplusSearch<'_> {
+impl<'a> SurplusSearch<'a> {
+    fn new(repeat: &'a Repeat, state: &'a DocumentState) -> Self {
+        let tree = state.trees.merged();
+        Self { repeat, state, tree, paths: repeat.paths_to_elements(tree), pointer: String::new(), found: Vec::new() }
+    }
+
     fn visit_object(&mut self, object: &mut Object<'_>) {
         object.open_where(|slots| {
             slots.iter().flat_map(|slot| self.tree.values(*slot)).any(|value| self.paths.contains(&value))
@@ -248,6 +271,13 @@ impl SurplusSearch<'_> {
         let was_lacking =
             !self.has_seen(copier, id) || (self.has_seen_removal(copier, id) && holder.wall <= copier.wall);
         was_held && was_lacking
+    }
+
+    /// Whether a client has seen both values, and has removed only the `other`.
+    fn is_preferred(&self, value: Serial, other: Serial) -> bool {
+        let DocumentState { history, repeats, .. } = self.state;
+        let mut removals = self.tree.removers(other).filter(|by| !repeats.is_correction(*by));
+        self.tree.is_live(value) && removals.any(|by| history.has_seen(by, self.tree.id(value)))
     }
 
     fn has_seen(&self, attempt: &KeyedChange, operation: Id) -> bool {

@@ -51,8 +51,12 @@ impl Aliases {
         self.by_insertion.get(&insertion).copied()
     }
 
-    /// Adopts the first unknown element of the present `lists` that was written like the old value, and returns its slot.
-    pub(super) fn adopt(
+    pub(super) fn set(&mut self, insertion: Serial, element: Id) {
+        self.by_insertion.insert(insertion, element);
+    }
+
+    /// Finds the first unknown element of the present `lists` that was written like the old value, and reserves its slot.
+    pub(super) fn reserve_equal(
         &mut self,
         log: &OldLog,
         written: Serial,
@@ -79,7 +83,6 @@ impl Aliases {
         while let Some(slot) = equal.pop_front() {
             let is_candidate = candidates == Candidates::All || is_inserted_by_put(present, slot);
             if is_candidate && self.adopted.insert(present.id(slot)) {
-                self.by_insertion.insert(insertion, present.id(slot));
                 return Some(slot);
             }
         }

@@ -250,10 +250,17 @@ impl<'a> Counterparts<'a> {
     /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
     pub(super) fn adopt_equal(&mut self, written: Serial, candidates: Candidates) -> Option<Serial> {
         let lists = self.containers(self.old.tree().container(written));
-        let adopted = self.traces.aliases.adopt(self.old, written, candidates, &lists, &mut self.unknown)?;
-
-        self.traces.changes.entry(self.old.change_of(written)?.index).or_default().has_unlinked_values = true;
+        let adopted = self.traces.aliases.reserve_equal(self.old, written, candidates, &lists, &mut self.unknown)?;
+        self.adopt(written, adopted);
         Some(adopted)
+    }
+
+    /// Takes a present element as the counterpart of the one with this old value.
+    pub(super) fn adopt(&mut self, written: Serial, element: Serial) {
+        self.traces.aliases.set(self.old.tree().slot_of(written), self.tree().id(element));
+        if let Some(change) = self.old.change_of(written) {
+            self.traces.changes.entry(change.index).or_default().has_unlinked_values = true;
+        }
     }
 
     /// See [`Aliases::has_removed_equal`].

@@ -141,6 +141,11 @@ impl OldLog {
         private.map(|(_, value)| self.replayed_identity(*value)).chain([self.tree().identity(slot)])
     }
 
+    /// The elements that a change or a concurrent attempt of its request has copied, each with its original.
+    pub(super) fn copies_by_attempts(&self, change: &LateChange) -> Vec<(Serial, Serial)> {
+        self.state.repeats.pairs_with(change.first).flat_map(|repeat| repeat.copies(&self.state)).collect()
+    }
+
     /// Whether the log has this value, and has not overwritten it.
     pub(super) fn is_live(&self, id: Id) -> bool {
         self.tree().find(id).is_some_and(|value| self.tree().is_live(value))

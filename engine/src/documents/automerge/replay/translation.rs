@@ -87,6 +87,10 @@ impl<'a> Translation<'a> {
         for &(counter, by) in &change.increments {
             self.increment(counter, by);
         }
+
+        if self.is_retried && change.has_other_attempt {
+            self.remove_copies_of_other_attempt();
+        }
         (self.draft.finish(), self.copied)
     }
 
@@ -221,19 +225,47 @@ impl<'a> Translation<'a> {
             return;
         }
 
-        // Nothing is lost if the patch's own element remains, and nobody has edited the copy.
         let own = self.found.live_slots(value);
-        let Some(copy) = self.adopt_copy(value) else { return };
-        let values = self.present.live_descending(&[copy]);
-        let is_unedited = |copy: &Serial| {
-            !self.present.has(*copy, Flag::Contested)
-                && Some(Shown::new(self.present, &[*copy]).shape()) == self.old.first_shape(value)
-        };
-        if !own.is_empty() && !own.contains(&copy) && values.iter().all(is_unedited) {
-            for copy in values {
-                self.draft.overwrite(copy);
+        if let Some(copy) = self.adopt_copy(value)
+            && !own.is_empty()
+            && !own.contains(&copy)
+        {
+            self.remove_copy(&self.present.live_descending(&[copy]), value);
+        }
+    }
+
+    /// If both attempts of a PUT are late, the replay of the first may have copied elements that only the second's
+    /// server held. Their replays are not concurrent, so no correction would remove those copies.
+    fn remove_copies_of_other_attempt(&mut self) {
+        for (copy, original) in self.found.old.copies_by_attempts(self.change) {
+            let [copies, originals] = [copy, original].map(|value| self.found.values(value));
+            let is_remaining = |value: &Serial| self.present.is_live(*value) && !self.draft.overwrites(*value);
+            let Some(kept) = originals.into_iter().find(is_remaining) else { continue };
+
+            let element = self.present.slot_of(kept);
+            let is_same_array = self.found.containers(self.old.container(copy)).contains(&self.present.container(kept));
+            let is_same_element = self.found.slots(self.old.slot_of(copy)).contains(&element);
+            if is_same_array && !is_same_element && self.remove_copy(&copies, copy) {
+                self.found.adopt(copy, element);
             }
         }
+    }
+
+    /// Removes the present values of a copied element, and returns true, if they still read as the old value was
+    /// written. That loses nothing while the original remains.
+    fn remove_copy(&mut self, copies: &[Serial], written: Serial) -> bool {
+        let is_unedited = |copy: &Serial| {
+            !self.present.has(*copy, Flag::Contested)
+                && Some(Shown::new(self.present, &[*copy]).shape()) == self.old.first_shape(written)
+        };
+        if !copies.iter().all(is_unedited) {
+            return false;
+        }
+
+        for copy in copies {
+            self.draft.overwrite(*copy);
+        }
+        true
     }
 
     fn next_retried_put(&self, element: Serial) -> Option<&'a LateChange> {

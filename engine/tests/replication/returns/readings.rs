@@ -66,6 +66,11 @@ impl Reading {
         let has_late_delete = deleters.iter().any(|node| *node != CLUSTER);
         ensure(self.listed.iter().all(|value| value.is_null() && has_late_delete), "an edit is listed")?;
 
+        // Edits that both sides have deleted are not replayed, so a third side revives the document without them.
+        if has_late_delete && deleters.contains(&CLUSTER) && history.len() > 3 {
+            return ensure(self.value.is_null() == merged.value.is_null(), "the document's existence differs");
+        }
+
         // Two attempts of a request count once, even if a merge shows the second after the first was removed.
         let is_retried =
             [Verb::AddOnce, Verb::AppendOnce, Verb::PutOnce].iter().any(|verb| history.nodes_with(&[*verb]).len() > 1);

@@ -39,7 +39,7 @@ pub(crate) use self::fencing::Fenced;
 pub(crate) use self::findings::{ContainerEvent, Findings, Loss, report_leak};
 pub(crate) use self::inspector::Inspector;
 use self::operator::Evictor;
-pub(crate) use self::request::{Answer, HTTP_PORT, Request, TOKEN, is_refusal, path, rows};
+pub(crate) use self::request::{Answer, HTTP_PORT, Heard, Request, TOKEN, is_refusal, path, rows};
 pub(crate) use self::retention::force_leave;
 pub(crate) use self::schedule::{Command, Schedule};
 pub(crate) use self::site::SharedSite;

@@ -27,6 +27,7 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId, Span};
 use crate::membership::{Departures, Member, Record, STRANGERS_MAX, Status};
+use crate::replication::archive::ClusterIdentity;
 use crate::replication::{Newcomer, Sum};
 use crate::retention::{Damaged, HistoryStatus, Unplaced};
 use crate::seal::{ClusterKey, KeyId, KeyRing};
@@ -116,6 +117,13 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.record.cluster
+    }
+
+    /// What a backup of this node begins with.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_identity(&self) -> ClusterIdentity {
+        ClusterIdentity { id: self.record.cluster, secret: self.record.secret }
     }
 
     /// The configured name. It affects the cluster id only at the first start.

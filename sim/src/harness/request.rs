@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use knot_engine::documents::Edit;
-use knot_engine::{EditRequest, EtagMatch, Precondition};
+use knot_engine::{EditRequest, EtagMatch, Instant, Precondition};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -18,6 +18,14 @@ pub(crate) const HTTP_PORT: u16 = 3_000;
 /// The admin token of every machine.
 pub(crate) const TOKEN: &str = "a-token-of-more-than-thirty-two-characters";
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The start of an endless response.
+#[derive(Debug)]
+pub(crate) struct Heard {
+    pub(crate) text: String,
+    /// When its last bytes arrived.
+    pub(crate) last_at: Instant,
+}
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
@@ -115,15 +123,22 @@ impl Request {
     }
 
     /// Returns the part of an endless response that arrives within `lasting`, or `None` unless its status is 200.
-    pub(crate) async fn listen(&self, site: &SharedSite, node: usize, lasting: Duration) -> Option<String> {
+    pub(crate) async fn listen(&self, site: &SharedSite, node: usize, lasting: Duration) -> Option<Heard> {
         let mut reply = Vec::new();
-        let read = async { self.send(site, node).await?.read_to_end(&mut reply).await };
+        let mut last_at = site.now();
+        let read = async {
+            let mut stream = self.send(site, node).await?;
+            while stream.read_buf(&mut reply).await? > 0 {
+                last_at = site.now();
+            }
+            io::Result::Ok(())
+        };
         // The events before an error count.
         let _ = tokio::time::timeout(lasting, read).await;
 
         let reply = String::from_utf8_lossy(&reply);
         let (_, body) = reply.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
-        Some(chunks(body).collect())
+        Some(Heard { text: chunks(body).collect(), last_at })
     }
 
     async fn send(&self, site: &SharedSite, node: usize) -> io::Result<Box<dyn Stream>> {

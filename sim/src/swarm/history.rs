@@ -219,6 +219,8 @@ pub(crate) struct WindowSession {
     /// The reader has asked only for the documents that lack mark 1 or have mark 2.
     pub(crate) is_filtered: bool,
     pub(crate) events: Vec<FeedEvent>,
+    /// Some of the events arrived after the list had been requested.
+    pub(crate) has_later_events: bool,
     /// The whole collection during that pause, in key order.
     pub(crate) rows: Value,
     /// The number of documents with an array, as the machine has counted them during that pause.

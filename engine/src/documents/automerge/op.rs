@@ -82,6 +82,11 @@ impl Id {
         self.author.first_chunk().map(|node| NodeId(*node).to_string()).unwrap_or_default()
     }
 
+    /// Whether this is the operation `first`, or a later one of the same author.
+    pub(super) fn is_since(self, first: Self) -> bool {
+        self.author == first.author && self.counter >= first.counter
+    }
+
     /// The id of a later operation in the same change.
     pub(super) fn plus(self, operations: u32) -> Option<Self> {
         Some(Self { counter: self.counter.checked_add(operations)?, author: self.author })

@@ -27,12 +27,15 @@ fn check_window(session: &WindowSession, verdicts: &mut Verdicts) {
     let WindowSession { step, at, .. } = session;
     let held = held_by_reader(session);
     let first = first_in_list(session);
-    if held.as_ref() == Some(&first) {
-        verdicts.hold(Promise::Feeds);
-    } else {
-        let what = format!("the first of {} are {first:?}, and their reader has {held:?}", step.collection);
-        verdicts.breach(Promise::Feeds, *at, step.node, &what);
-    }
+
+    // The lists are equal although a document was created and deleted between them. The reader may have stopped before
+    // the delete reached it.
+    let is_unlisted = |key: &str| rows(&session.rows).all(|row| row["key"] != key);
+    let is_short_lived = session.has_later_events && held.iter().flatten().any(|(key, _)| is_unlisted(key));
+    let excuse = is_short_lived.then_some("a document existed only between two lists");
+
+    let what = format!("the first of {} are {first:?}, and their reader has {held:?}", step.collection);
+    verdicts.judge(Promise::Feeds, held.as_ref() == Some(&first), excuse, *at, step.node, &what);
 }
 
 fn check_count(session: &WindowSession, verdicts: &mut Verdicts) {

@@ -24,7 +24,8 @@ pub(super) async fn follow(client: &Client, node: usize, collection: &str, view:
     }
 
     let at = client.now();
-    let events = parse(&request.listen(&client.site, node, FOLLOWS_FOR).await.unwrap_or_default());
+    let heard = request.listen(&client.site, node, FOLLOWS_FOR).await;
+    let events = heard.map(|heard| parse(&heard.text)).unwrap_or_default();
     let is_complete = events.iter().any(|event| event.name == "snapshot-end");
     client.history.lock().feeds.push(FeedSession { collection: collection.to_owned(), view, node, at, events });
     is_complete

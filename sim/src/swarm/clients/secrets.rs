@@ -61,7 +61,7 @@ pub(super) async fn peek(client: &Client, step: &Step) {
     let request = client.with_credential(step, Request::get(&path));
 
     let received = match step.view {
-        View::Feed => request.listen(&client.site, step.node, FOLLOWS_FOR).await,
+        View::Feed => request.listen(&client.site, step.node, FOLLOWS_FOR).await.map(|heard| heard.text),
         View::All | View::Matching | View::Conflicts | View::One => {
             client.send(step.node, &request).await.ok().map(|body| body.to_string())
         }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::Client;
 use super::feed::{FOLLOWS_FOR, parse};
-use crate::harness::Request;
+use crate::harness::{Heard, Request};
 use crate::swarm::history::WindowSession;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::scenario::Step;
@@ -22,6 +22,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// The collection, as the requests beside the feed have shown it.
 struct Listing {
+    asked_at: Instant,
     page: Value,
     /// The number of documents that have an array.
     count: u64,
@@ -44,19 +45,30 @@ pub(super) async fn follow(client: &Client, step: &Step) {
 
     let path = format!("/api/documents/{collection}");
     let results = tokio::join!(listen(client, node, &request, ends_at), list_and_count(client, node, &path, ends_at));
-    let (Some(stream), Some(Listing { mut page, count })) = results else { return };
+    let (Some(stream), Some(Listing { asked_at, mut page, count })) = results else { return };
     if !is_whole_and_unchanged(client, node, &path, &page).await {
         return;
     }
 
-    let events = parse(&stream);
+    let events = parse(&stream.text);
+    let has_later_events = stream.last_at >= asked_at;
     let rows = page["data"].take();
-    let session = WindowSession { step: step.clone(), at, size: SIZE, is_descending, is_filtered, events, rows, count };
+    let session = WindowSession {
+        step: step.clone(),
+        at,
+        size: SIZE,
+        is_descending,
+        is_filtered,
+        events,
+        has_later_events,
+        rows,
+        count,
+    };
     client.history.lock().windows.push(session);
 }
 
 /// Returns the text of the feed, unless the connection has ended before `ends_at`.
-async fn listen(client: &Client, node: usize, request: &Request, ends_at: Instant) -> Option<String> {
+async fn listen(client: &Client, node: usize, request: &Request, ends_at: Instant) -> Option<Heard> {
     let stream = request.listen(&client.site, node, FOLLOWS_FOR).await;
     if client.now() < ends_at {
         return None;
@@ -67,6 +79,7 @@ async fn listen(client: &Client, node: usize, request: &Request, ends_at: Instan
 /// Returns `None` if a request fails, or if the feed has too little time left to deliver the listed state.
 async fn list_and_count(client: &Client, node: usize, path: &str, ends_at: Instant) -> Option<Listing> {
     sleep(3 * PAUSE).await;
+    let asked_at = client.now();
     let page = client.get(node, path).await.ok()?;
 
     sleep(PAUSE).await;
@@ -76,7 +89,7 @@ async fn list_and_count(client: &Client, node: usize, path: &str, ends_at: Insta
     if client.now() + PAUSE >= ends_at {
         return None;
     }
-    Some(Listing { page, count })
+    Some(Listing { asked_at, page, count })
 }
 
 /// Whether the page has the whole collection, and a second list still equals it.

@@ -135,16 +135,8 @@ impl<'a> StaleSearch<'a> {
         let doubles = &state.doubles;
         for creation in doubles.joining_creations.iter().filter_map(|first| doubles.replay_with(*first)) {
             let Some(clock) = state.history.clock_of(creation.first) else { continue };
-            let is_earlier = |id: Id| id != creation.first && state.history.sees(clock, id);
-            let is_skipped = |replay: &&ReplayedChange| {
-                let was_replayed_before =
-                    is_earlier(replay.first) || doubles.is_known_by_other_replay(replay.first, is_earlier);
-                let is_covered = doubles.is_known_by_other_replay(replay.first, |id| id == creation.first);
-                is_covered && !was_replayed_before && replay.original != creation.original
-            };
-
-            let skipped: Vec<_> = doubles.replays.values().filter(is_skipped).collect();
-            for value in skipped.into_iter().flat_map(|replay| values_of(tree, replay)) {
+            let skipped = doubles.replays.values().filter(|replay| has_skipped(state, creation, clock, replay));
+            for value in skipped.flat_map(|replay| values_of(tree, replay)) {
                 if tree.is_live(value) && self.is_in_shown_container(value) {
                     self.remove(value, &[clock]);
                 }
@@ -267,4 +259,16 @@ fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
         if tree.is_position(slot) { SlotName::Element(tree.identity(slot)) } else { SlotName::Field(tree.name(slot)) }
     };
     tree.slots_around(value).map(name).collect()
+}
+
+/// Whether a replayed creation, which has this clock, covers the original of another replay without having seen any
+/// replay of it.
+fn has_skipped(state: &DocumentState, creation: &ReplayedChange, clock: &VectorClock, replay: &ReplayedChange) -> bool {
+    let is_covered = state.doubles.is_known_by_other_replay(replay.first, |id| id == creation.first);
+    if !is_covered || replay.original == creation.original {
+        return false;
+    }
+
+    let is_earlier = |id: Id| id != creation.first && state.history.sees(clock, id);
+    !is_earlier(replay.first) && !state.doubles.is_known_by_other_replay(replay.first, is_earlier)
 }

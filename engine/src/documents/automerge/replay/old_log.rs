@@ -295,8 +295,7 @@ impl LateChange {
         let first = Id { counter: u32::try_from(held.header.start_op).ok()?, author: stamp.author };
         let added = added_by(tree, first, stamp.progress.last_op);
         let Journal { mut overwritten, increments } = journal;
-        let is_own = |serial: Serial| tree.id(serial).author == first.author && tree.id(serial) >= first;
-        overwritten.retain(|value| !is_own(*value));
+        overwritten.retain(|value| !tree.id(*value).is_since(first));
 
         let created = stamp.begun_life().and_then(|life| tree.pool.serial(life.root));
 

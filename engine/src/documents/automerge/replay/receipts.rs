@@ -24,8 +24,7 @@ pub(super) fn is_kept(tree: TreeRef<'_>, note: &Note, first: Id, added: &[Serial
     }
 
     // A replay states the identity of each element that it inserts, or that it has to bring back around a value.
-    let is_own = |position: Serial| tree.id(position).author == first.author && tree.id(position) >= first;
-    let may_be_common = |position: Serial| !is_own(position) || tree.has(position, Flag::Tagged);
+    let may_be_common = |position: Serial| !tree.id(position).is_since(first) || tree.has(position, Flag::Tagged);
     let values = added.iter().filter(|value| tree.is_value(**value));
     let slots = values.flat_map(|value| tree.slots_around(*value));
     !slots.filter(|slot| tree.is_position(*slot)).any(may_be_common)

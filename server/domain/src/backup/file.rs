@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 
 use flate2::Compression;
 use flate2::bufread::{DeflateDecoder, DeflateEncoder};
-use knot_engine::archive::{self, ArchiveEntry};
+use knot_engine::archive::{self, ArchiveEntry, ClusterIdentity};
 use knot_node::handle::{Handle, ServerEngine};
 use knot_node::storage::StoreSnapshot;
 use serde::{Deserialize, Serialize};
@@ -71,32 +71,44 @@ pub struct Contents {
 pub struct Backup {
     manifest: Manifest,
     snapshot: Box<dyn StoreSnapshot>,
+    /// The cluster of the running server.
+    cluster: Option<ClusterIdentity>,
 }
 
 impl Backup {
     /// Takes a snapshot of the storage. `now` is in Unix milliseconds.
     pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
-        let manifest = handle
+        let (manifest, cluster) = handle
             .query(move |engine, at| {
                 let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
-                Manifest::from_engine(engine, now, is_empty_joiner || engine.is_partial(at))
+                let manifest = Manifest::from_engine(engine, now, is_empty_joiner || engine.is_partial(at));
+                (manifest, engine.cluster_identity())
             })
             .await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
-        Ok(Self::of(manifest, snapshot))
+        Ok(Self { manifest, snapshot, cluster: Some(cluster) })
     }
 
     /// Wraps a snapshot. The simulator uses this, because it has the store but no accounts.
     #[doc(hidden)]
     #[must_use]
     pub const fn of(manifest: Manifest, snapshot: Box<dyn StoreSnapshot>) -> Self {
-        Self { manifest, snapshot }
+        Self { manifest, snapshot, cluster: None }
     }
 
     /// Writes the whole backup, and blocks the thread until that is done.
     pub fn write(self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<Contents, BackupError> {
         let mut writer = BackupWriter::new(to, &self.manifest, encryption)?;
-        archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| writer.push(&entry))?;
+        let mut is_empty = true;
+        archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| {
+            is_empty = false;
+            writer.push(&entry)
+        })?;
+
+        // A new server answers requests before its first commit, which names the cluster, is durable.
+        if is_empty && let Some(cluster) = self.cluster {
+            writer.push(&ArchiveEntry::Cluster(cluster))?;
+        }
         writer.finish()
     }
 }

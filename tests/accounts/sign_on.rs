@@ -44,11 +44,25 @@ fn groups_come_from_the_userinfo_of_the_same_user() {
     let without_groups = json!({"sub": "1"});
     provider.try_sign_on(&admin, &without_groups).expect_error(503, "userinfo");
 
-    provider.userinfo = Some(staff_with("sub", "2".into()));
+    provider.userinfo = Some(staff_with("sub", "2".into()).to_string());
     provider.try_sign_on(&admin, &without_groups).expect_error(503, "another user");
 
-    provider.userinfo = Some(staff_with("address", "Perth".into()));
+    provider.userinfo = Some(staff_with("address", "Perth".into()).to_string());
     provider.sign_on(&admin, &without_groups);
+}
+
+#[test]
+fn signed_userinfo_names_no_other_issuer_or_client() {
+    let (_server, admin, mut provider) = start("Administrator");
+    let without_groups = json!({"sub": "1"});
+
+    for (claim, own) in [("iss", provider.issuer()), ("aud", "knot".to_owned())] {
+        provider.userinfo = Some(provider.sign(&staff_with(claim, "other".into())));
+        provider.try_sign_on(&admin, &without_groups).expect_error(503, "another issuer or client");
+
+        provider.userinfo = Some(provider.sign(&staff_with(claim, own.into())));
+        provider.sign_on(&admin, &without_groups);
+    }
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub struct Provider {
     pub header: Value,
     pub signing_key: &'static str,
     /// With `None`, that endpoint refuses every request.
-    pub userinfo: Option<Value>,
+    pub userinfo: Option<String>,
 }
 
 impl Provider {
@@ -83,6 +83,13 @@ impl Provider {
         client.post("/api/auth/sso/finish", &proof)
     }
 
+    /// Returns a JSON Web Token with exactly these claims.
+    pub fn sign(&self, claims: &Value) -> String {
+        let text = [&self.header, claims].map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes())).join(".");
+        let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.signing_key.as_bytes()), text.as_bytes());
+        format!("{text}.{}", BASE64URL_NOPAD.encode(signature.as_ref()))
+    }
+
     /// Serves until the runtime is dropped.
     fn serve(self, claims: Value) -> Runtime {
         let runtime = Runtime::new().unwrap();
@@ -93,7 +100,7 @@ impl Provider {
         let routes = Router::new()
             .route("/.well-known/openid-configuration", get(Json(self.metadata.clone())))
             .route("/keys", get(Json(self.keys.clone())))
-            .route("/userinfo", get(self.userinfo.clone().map(Json).ok_or(StatusCode::UNAUTHORIZED)))
+            .route("/userinfo", get(self.userinfo.clone().ok_or(StatusCode::UNAUTHORIZED)))
             .route("/token", post(|form: String| async move { Json(self.issue(&claims, parameter(&form, "code"))) }));
         runtime.spawn(async move { axum::serve(listener, routes).await.unwrap() });
         runtime
@@ -105,11 +112,8 @@ impl Provider {
             json!({"iss": self.issuer(), "aud": "knot", "iat": now_s, "exp": now_s + 3_600, "nonce": nonce});
         claims.as_object_mut().unwrap().extend(given.as_object().unwrap().clone());
 
-        let text = [&self.header, &claims].map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes())).join(".");
-        let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.signing_key.as_bytes()), text.as_bytes());
-
         let mut tokens = self.tokens.clone();
-        tokens["id_token"] = format!("{text}.{}", BASE64URL_NOPAD.encode(signature.as_ref())).into();
+        tokens["id_token"] = self.sign(&claims).into();
         tokens
     }
 }

@@ -26,6 +26,8 @@ use crate::transport::Transport;
 
 /// How long the provider's endpoints and keys are reused. A signature that fails fetches them at once.
 const DISCOVERY_AGE_MAX: Duration = Duration::from_secs(300);
+/// How errors name that endpoint.
+const USERINFO: &str = "its userinfo endpoint";
 /// The lengths that RFC 7636 allows for a verifier.
 const VERIFIER_BYTES: std::ops::RangeInclusive<usize> = 43..=128;
 
@@ -197,15 +199,27 @@ impl Provider {
 
     /// The response is JSON or a signed token, and must be about the user of the `known` claims.
     async fn fetch_userinfo(&self, url: &str, tokens: &Tokens, known: &Claims) -> Result<Claims, ProviderError> {
-        const WHAT: &str = "its userinfo endpoint";
-        let body = self.transport.get(url, Some(&tokens.access_token)).await.map_err(failed(WHAT))?;
-        let claims = Claims::new(match serde_json::from_slice(&body) {
-            Ok(claims) => claims,
-            Err(_) => self.verify_signature(String::from_utf8_lossy(&body).trim(), WHAT).await?.claims.into(),
-        });
+        let body = self.transport.get(url, Some(&tokens.access_token)).await.map_err(failed(USERINFO))?;
+        let claims = match serde_json::from_slice(&body) {
+            Ok(claims) => Claims::new(claims),
+            Err(_) => self.read_signed_userinfo(String::from_utf8_lossy(&body).trim(), known).await?,
+        };
 
         if claims.text("sub") != known.text("sub") {
-            return Err(ProviderError::Failed(format!("{WHAT} has described another user")));
+            return Err(ProviderError::Failed(format!("{USERINFO} has described another user")));
+        }
+        Ok(claims)
+    }
+
+    /// A signed response need not name its issuer and audience, but must not name others.
+    async fn read_signed_userinfo(&self, token: &str, known: &Claims) -> Result<Claims, ProviderError> {
+        let claims = Claims::new(self.verify_signature(token, USERINFO).await?.claims.into());
+
+        let has_other_issuer = claims.get("iss").is_some() && claims.get("iss") != known.get("iss");
+        let names_this_client = claims.texts("aud").contains(&self.registration.client_id.as_str());
+        let has_other_audience = claims.get("aud").is_some() && !names_this_client;
+        if has_other_issuer || has_other_audience {
+            return Err(ProviderError::Failed(format!("{USERINFO} has named another issuer or client")));
         }
         Ok(claims)
     }

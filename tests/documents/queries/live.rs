@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::time::Instant;
 
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
 use steps::queries::{Condition, Documents, SortField, change, conditions, matching, order, parameter, path, sort};
 use support::client::{Event, Events};
-use support::{Client, Server, Setup};
+use support::{Client, START_TIMEOUT, Server, Setup};
 
 use super::reads;
 
@@ -40,9 +41,16 @@ impl Reader {
         let limit = self.window.as_ref().map_or(usize::MAX, |(_, limit)| *limit);
         self.window.iter().for_each(|(order, _)| sort(&mut expected, order));
         expected.truncate(limit);
+
+        let began = Instant::now();
         while self.result() != expected {
             let Event { name, data, .. } = self.events.next().expect("the feed is open");
-            assert!(name != "heartbeat", "{:?} {:?}: {:?}", self.conditions, self.window, self.held);
+            if name == "heartbeat" {
+                // It may have been waiting since before the last write.
+                assert!(began.elapsed() < START_TIMEOUT, "{:?} {:?}: {:?}", self.conditions, self.window, self.held);
+                continue;
+            }
+
             let text = |field: &str| data[field].as_str().unwrap_or_default().to_owned();
             if name == "change" && data["deleted"] == false {
                 self.held.insert(text("key"), (data["value"].clone(), text("rank")));

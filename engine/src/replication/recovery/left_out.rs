@@ -91,8 +91,13 @@ impl LogComparison<'_> {
             return false;
         }
 
-        // The document stays deleted, or a concurrent creation had already outlived the deletes.
-        if self.new.is_deleted() || !self.old.is_deleted() {
+        // A concurrent creation had already outlived the deletes.
+        if !self.old.is_deleted() {
+            return true;
+        }
+
+        // The document stays deleted, unless the next sync brings the replay of a late creation by another copy.
+        if self.new.is_deleted() && !self.headers().any(|header| self.is_creation(header)) {
             return true;
         }
 

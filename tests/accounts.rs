@@ -2,5 +2,6 @@
 
 mod api;
 mod grants;
+mod revocations;
 mod sign_on;
 mod users;

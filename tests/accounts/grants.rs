@@ -306,7 +306,8 @@ fn concurrent_edits_of_a_role_merge_into_grants_that_were_written() {
     servers[1].restart();
     users.iter().for_each(|user| user.set_grants(&servers[1].client(), edits[1]));
     servers[0].restart();
-    let merged = [&["read a", "write a x"][..], &["read a", "write a x", "write gone"]];
+    // Ann's role had a grant for `a x`. Its removal beats the concurrent change of its access.
+    let merged = [&["read a"][..], &["read a", "write a x", "write gone"]];
     for server in &servers {
         for (user, merged) in users.iter().zip(merged) {
             wait_for("both edits are merged", SPREAD_TIMEOUT, || {

@@ -1,5 +1,7 @@
 //! Which responses of an identity provider admit a user. The TypeScript client's tests log in at a real provider.
 
+mod links;
+
 use serde_json::{Value, json};
 use steps::provider::Provider;
 use support::{Client, Server, Setup, free_port};

@@ -3,6 +3,7 @@
 mod changes;
 mod factors;
 mod limits;
+mod logins;
 mod signup;
 
 use serde_json::json;

@@ -74,12 +74,29 @@ impl Provider {
 
     /// Returns the response to the second half of the login.
     pub fn try_sign_on(&self, client: &Client, claims: &Value) -> Reply {
+        self.try_link(client, claims, None, str::to_owned)
+    }
+
+    /// Like [`Provider::try_sign_on`], with the password of an account to link. `between` runs after the first half, and
+    /// returns the secret to use.
+    pub fn try_link(
+        &self,
+        client: &Client,
+        claims: &Value,
+        link: Option<Value>,
+        between: impl FnOnce(&str) -> String,
+    ) -> Reply {
         let _serving = self.clone().serve(claims.clone());
         let client = client.with_token(None);
 
-        let application = json!({"return_to": format!("{}/application", self.issuer())});
+        let mut application = json!({"return_to": format!("{}/application", self.issuer())});
+        if let Some(link) = link {
+            application["link"] = link;
+        }
         let attempt = client.post("/api/auth/sso", &application).expect(200).json();
-        let proof = json!({"secret": attempt["secret"], "code": parameter(attempt["url"].as_str().unwrap(), "nonce")});
+
+        let secret = between(attempt["secret"].as_str().unwrap());
+        let proof = json!({"secret": secret, "code": parameter(attempt["url"].as_str().unwrap(), "nonce")});
         client.post("/api/auth/sso/finish", &proof)
     }
 

@@ -57,3 +57,26 @@ pub fn pair(second: Option<&releases::Release>) -> Vec<Server> {
     setups[1].binary = second.map(|release| release.binary.clone());
     cluster::start(setups)
 }
+
+/// Runs `first` on the first of two servers and `second` on the other, each while its peer is down. Then lets them sync.
+pub fn partitioned<A, B>(
+    servers: &mut [Server],
+    first: impl FnOnce(&Client) -> A,
+    second: impl FnOnce(&Client) -> B,
+) -> (A, B) {
+    cluster::wait_until_equal(&*servers, cluster::JOIN_TIMEOUT);
+    servers[1].kill();
+    let first = first(&servers[0].client());
+
+    servers[0].kill();
+    servers[1].restart();
+    let second = second(&servers[1].client());
+
+    servers[0].restart();
+    cluster::wait_until_equal(&*servers, cluster::JOIN_TIMEOUT);
+    // This route waits until the server's accounts reflect all that it has stored.
+    for server in servers {
+        server.client().get("/api/tokens").expect(404);
+    }
+    (first, second)
+}

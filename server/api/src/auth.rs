@@ -87,3 +87,16 @@ pub struct SessionInfo {
     /// When the session ends.
     pub expires_at: String,
 }
+
+/// The body of `POST /api/auth/delete`, which deletes the caller's account.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AccountDeletion {
+    /// A user of single sign-on omits it, and must have logged in within five minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<SecretText>,
+    /// The code of the second factor, if the user has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<SecretText>,
+}

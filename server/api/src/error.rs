@@ -33,7 +33,7 @@ pub struct ErrorBody {
     #[serde(default)]
     #[schemars(!default)]
     pub hint: String,
-    /// With 409: the quota that the write would exceed, `documents` or `bytes`.
+    /// With 409: the quota that the write would exceed, `documents`, `bytes` or `history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub quota: Option<String>,

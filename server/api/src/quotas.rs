@@ -41,4 +41,12 @@ pub struct QuotaInfo {
     pub bytes: u64,
     /// Null if their size is unlimited.
     pub max_bytes: Option<u64>,
+    /// The stored changes of these documents, including deleted ones. Omitted if their size is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub history_bytes: Option<u64>,
+    /// Beyond this, the server takes only deletes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub max_history_bytes: Option<u64>,
 }

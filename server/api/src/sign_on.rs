@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::SecretText;
+use crate::auth::PasswordLogin;
 
 /// The response of `GET /api/auth/methods`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +25,18 @@ pub struct LoginMethods {
 pub struct SignOnRequest {
     /// Where the browser takes the code: a URL in the server's `applications`, or `http://127.0.0.1:PORT/`.
     pub return_to: String,
+    /// The password of an existing account. The login then links that account, which loses its password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<PasswordLogin>,
+}
+
+/// The body of `PUT /api/users/{user_id}/sso`, with which a manager links an account.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SignOnLink {
+    /// The claim `sub` that the provider sends for this user.
+    pub subject: String,
 }
 
 /// The response of `POST /api/auth/sso`.

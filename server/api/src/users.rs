@@ -65,6 +65,9 @@ pub struct UserInfo {
     /// What the identity provider has called the user at their last login. Omitted if that is unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub sso_name: String,
+    /// The identity provider's permanent id for the user. Omitted for a user with a password.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sso_subject: String,
 }
 
 /// The body of `POST /api/users`, which requires `username` and `password`, and of `PUT /api/users/{user_id}`, which

@@ -2,6 +2,7 @@
 //!
 //! - Updates are minimal merge patches, so concurrent edits merge.
 //! - The [`Directory`] enforces rules that span records, such as unique names.
+//! - Of concurrent changes to one right, the narrower wins; see the module `rights`.
 //! - Revocation and deletion set fields that are never cleared.
 //! - [`Secret`]s are stored as hashes.
 //!
@@ -28,6 +29,7 @@ mod password;
 pub(crate) mod permission;
 pub(crate) mod quota;
 pub(crate) mod refusal;
+pub(crate) mod rights;
 mod role;
 pub(crate) mod secret;
 mod session;
@@ -45,6 +47,8 @@ pub use self::administration::factors::{Enrolment, FactorStatus, Factors};
 #[doc(hidden)]
 pub use self::administration::invitations::{Invitation, Invitations, NewInvitation};
 pub use self::administration::restore::{PORTABLE, Restored, is_portable, portable_value};
+#[doc(hidden)]
+pub use self::administration::self_deletion::SelfDeletion;
 pub use self::administration::setup::SETUP_MS;
 #[doc(hidden)]
 pub use self::administration::shares::{ListedShare, ListedShares, NamedReceiver, Shares};
@@ -74,6 +78,8 @@ pub use self::permission::{Permission, Permissions};
 pub use self::quota::Area;
 pub use self::quota::Quota;
 pub use self::refusal::Refusal;
+#[doc(hidden)]
+pub use self::rights::Restrictions;
 pub use self::role::{ADMINISTRATOR, Group, NAME_BYTES_MAX, Role};
 pub use self::secret::Secret;
 pub use self::session::{SESSION_MS, Session, SessionKey};

@@ -48,6 +48,18 @@ pub enum GrantDefect {
     ClaimsKept,
     /// A login takes a blocked user for a new one.
     BlockIgnored,
+    /// Rights merge like the fields of any document.
+    WiderWins,
+    /// A revocation that changes nothing on its server is not recorded.
+    UnseenGrantKept,
+    /// The rehash of an old password can replace a new one.
+    RehashCompetes,
+    /// A share stays in effect after the sign-on of its giver has lapsed.
+    LapseIgnored,
+    /// A sign-on ignores a mapped role that does not exist.
+    MissingRoleIgnored,
+    /// A block ends only the sessions that its server has seen.
+    UnseenSessionKept,
 }
 
 thread_local! {

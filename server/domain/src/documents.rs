@@ -10,6 +10,7 @@
 //! | `holdings` | which documents this server or leaf can answer for |
 //! | `list`, `feed` | pages of a collection; the stream of changes |
 //! | `search`, `indexes` | the query language; what narrows a query |
+//! | `versions` | which earlier versions a share gives |
 //! | `listed` | edits that an operator must apply or dismiss |
 //!
 //! Single, bulk and large writes, dry runs, page saves, restores and applied edits all go through `write`. A leaf runs
@@ -41,6 +42,8 @@ pub mod listed;
 pub mod rules;
 #[doc(hidden)]
 pub mod search;
+#[doc(hidden)]
+pub mod versions;
 #[doc(hidden)]
 pub mod write;
 

@@ -40,6 +40,7 @@ use crate::accounts::administration::factors::Factors;
 use crate::accounts::administration::invitations::Invitations;
 use crate::accounts::administration::restore::Restorer;
 use crate::accounts::administration::roles::Roles;
+use crate::accounts::administration::self_deletion::SelfDeletion;
 use crate::accounts::administration::setup::Setup;
 use crate::accounts::administration::shares::Shares;
 use crate::accounts::administration::sign_on::{SignOn, SignOnSettings};
@@ -57,6 +58,7 @@ use crate::accounts::authentication::uses::TokenUses;
 use crate::accounts::indexer::Indexer;
 use crate::accounts::maintenance::Maintenance;
 use crate::accounts::maintenance::hashes::HashSweep;
+use crate::accounts::rights::Restrictions;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{
     Access, AccountError, Caller, Directory, Grants, Group, LoginFrom, NewToken, NewUser, Passwords, Refusal, Restored,
@@ -94,6 +96,7 @@ pub struct Accounts {
     shares: Arc<Shares>,
     users: Arc<Users>,
     sign_up: SignUp,
+    self_deletion: SelfDeletion,
     sign_on: SignOn,
     factors: Factors,
     roles: Roles,
@@ -129,11 +132,12 @@ impl Accounts {
 
         // Administration.
         let shares = Arc::new(Shares::new(&store, &clock, &audit));
-        let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &shares, &defects));
+        let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &sessions, &shares, &defects));
         let invitations = Invitations::new(&store, &clock, &audit);
 
         Self {
             sign_up: SignUp::new(&store, &audit, &credentials, &sessions, &logins, &users, invitations),
+            self_deletion: SelfDeletion::new(&store, &sessions, &logins, &users),
             sign_on: SignOn::new(&store, &clock, &audit, &sessions, &logins, &users),
             factors: Factors::new(&store, &clock, &audit, &credentials, &sessions, &logins, &users),
             documents: DocumentWriter::new(&store, &audit),
@@ -170,6 +174,13 @@ impl Accounts {
     #[must_use]
     pub fn signing_up(self, role: Option<String>, per_hour: u32) -> Self {
         Self { sign_up: self.sign_up.with_open_role(role, per_hour), ..self }
+    }
+
+    /// Sets whether users may delete their own account.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allowing_self_deletion(self, is_allowed: bool) -> Self {
+        Self { self_deletion: self.self_deletion.with_allowed(is_allowed), ..self }
     }
 
     /// Lets users log in at an identity provider, and with a password only if `takes_passwords`.
@@ -409,6 +420,18 @@ impl Accounts {
         self.sessions.revoke(by, user, session).await
     }
 
+    /// Like [`Accounts::sessions`]. The caller must be that user, or a manager with all of the user's rights.
+    #[doc(hidden)]
+    pub async fn sessions_for(&self, by: &Caller, user: &str) -> Result<Vec<Session>, AccountError> {
+        self.sessions.list_for(by, user).await
+    }
+
+    /// Ends all sessions of the user except the caller's, also those that this server has not seen.
+    #[doc(hidden)]
+    pub async fn revoke_sessions(&self, by: &Caller, user: &str) -> Result<(), AccountError> {
+        self.sessions.revoke_all(by, user).await
+    }
+
     /// When the caller's credential expires, in Unix milliseconds. `Caller` does not identify its token, so this uses
     /// the earliest expiry among the user's tokens.
     pub async fn right_expires_at(&self, caller: &Caller) -> Result<Option<i64>, AccountError> {
@@ -466,7 +489,7 @@ impl Accounts {
 
     /// Renames a token or replaces its scopes. Only its owner may do that.
     pub async fn change_token(&self, by: &Caller, id: &str, change: TokenChange) -> Result<(), AccountError> {
-        self.tokens.change(by, id, change, |_| Ok(None)).await
+        self.tokens.change(by, id, change, Restrictions::default(), |_| Ok(None)).await
     }
 
     /// Like [`Accounts::change_token`], and replaces the token's grants unless `grants` is `None`. Once a token has
@@ -478,7 +501,7 @@ impl Accounts {
         change: TokenChange,
         grants: Option<Grants>,
     ) -> Result<(), AccountError> {
-        self.tokens.change(by, id, change, |_| Ok(grants)).await
+        self.tokens.change(by, id, change, Restrictions::default(), |_| Ok(grants)).await
     }
 
     /// Like [`Accounts::change_token_with_grants`], but computes the grants from the present ones, under the write lock.
@@ -488,9 +511,10 @@ impl Accounts {
         by: &Caller,
         id: &str,
         change: TokenChange,
+        named: Restrictions,
         grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
     ) -> Result<(), AccountError> {
-        self.tokens.change(by, id, change, grants).await
+        self.tokens.change(by, id, change, named, grants).await
     }
 
     /// Revokes a token permanently. The caller must be its owner, or have `ManageUsers` and all of the owner's
@@ -555,7 +579,7 @@ impl Accounts {
     ///
     /// This does not ask for the caller's password. For a request of a user, call [`Accounts::change_user_confirmed`].
     pub async fn change_user(&self, by: &Caller, id: &str, change: UserChange) -> Result<(), AccountError> {
-        self.users.change(by, id, Confirmation::Given, |_, _| Ok(change)).await
+        self.users.change(by, id, Confirmation::Given, Restrictions::default(), |_, _| Ok(change)).await
     }
 
     /// Like [`Accounts::change_user`], but computes the change under the write lock.
@@ -565,7 +589,7 @@ impl Accounts {
         id: &str,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
-        self.users.change(by, id, Confirmation::Given, change).await
+        self.users.change(by, id, Confirmation::Given, Restrictions::default(), change).await
     }
 
     /// Like [`Accounts::change_user_by`], but callers need their `password` to change their own password, names or keys.
@@ -577,23 +601,33 @@ impl Accounts {
         password: Option<(&Secret, &LoginFrom)>,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
+        self.update_user(by, id, password, Restrictions::default(), change).await
+    }
+
+    /// Like [`Accounts::change_user_confirmed`], and records the `named` restrictions even if they change nothing here.
+    #[doc(hidden)]
+    pub async fn update_user(
+        &self,
+        by: &Caller,
+        id: &str,
+        password: Option<(&Secret, &LoginFrom)>,
+        named: Restrictions,
+        change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
+    ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
 
         let uses_sign_on = self.directory().uses_sign_on(id);
-        let is_confirmed = if uses_sign_on {
+        let confirmation = if uses_sign_on {
             // Such a user has no password, so a recent login stands in for it.
-            self.sessions.has_just_signed_on(by).await?
+            if self.sessions.has_just_signed_on(by).await? { Confirmation::Given } else { Confirmation::Missing }
         } else if by.user() == Some(id)
             && let Some((password, from)) = password
         {
-            self.logins.confirm(id, password, from).await?;
-            true
+            Confirmation::Password(self.logins.confirm(id, password, from).await?.credential)
         } else {
-            false
+            Confirmation::Missing
         };
-
-        let confirmation = if is_confirmed { Confirmation::Given } else { Confirmation::Missing };
-        self.users.change(by, id, confirmation, change).await
+        self.users.change(by, id, confirmation, named, change).await
     }
 
     /// The operations on shares.
@@ -608,6 +642,11 @@ impl Accounts {
         &self.sign_up
     }
 
+    #[doc(hidden)]
+    pub fn self_deletion(&self) -> &SelfDeletion {
+        &self.self_deletion
+    }
+
     /// Deletes the user, and ends the user's tokens, sessions and shares.
     pub async fn delete_user(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.users.delete(by, id).await
@@ -620,7 +659,7 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Role) -> Result<Role, Refusal>,
     ) -> Result<String, AccountError> {
-        self.roles.put_role(by, id, |role, grants| Ok((change(role)?, grants))).await
+        self.roles.put_role(by, id, Restrictions::default(), |role, grants| Ok((change(role)?, grants))).await
     }
 
     /// Like [`Accounts::put_role`], and also changes the role's grants. The caller must hold every document that the
@@ -631,7 +670,19 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
-        self.roles.put_role(by, id, change).await
+        self.roles.put_role(by, id, Restrictions::default(), change).await
+    }
+
+    /// Like [`Accounts::put_role_with_grants`], and records the `named` restrictions even if they change nothing here.
+    #[doc(hidden)]
+    pub async fn update_role(
+        &self,
+        by: &Caller,
+        id: &str,
+        named: Restrictions,
+        change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
+    ) -> Result<(), AccountError> {
+        self.roles.put_role(by, Some(id), named, change).await.map(drop)
     }
 
     /// Marks the role as deleted. Users keep its id, but it grants nothing.
@@ -646,7 +697,19 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Group) -> Result<Group, Refusal>,
     ) -> Result<String, AccountError> {
-        self.roles.put_group(by, id, change).await
+        self.roles.put_group(by, id, Restrictions::default(), change).await
+    }
+
+    /// Like [`Accounts::put_group`], and records the `named` restrictions even if they change nothing here.
+    #[doc(hidden)]
+    pub async fn update_group(
+        &self,
+        by: &Caller,
+        id: &str,
+        named: Restrictions,
+        change: impl FnOnce(Group) -> Result<Group, Refusal>,
+    ) -> Result<(), AccountError> {
+        self.roles.put_group(by, Some(id), named, change).await.map(drop)
     }
 
     /// Marks the group as deleted. Users keep its id, but it has no effect.

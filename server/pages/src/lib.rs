@@ -38,6 +38,7 @@ mod profile;
 mod record;
 mod roles;
 mod route;
+mod sessions;
 mod setup;
 mod shares;
 mod sign_on;
@@ -81,6 +82,7 @@ fn pages() -> Vec<Page> {
         leaves::pages(),
         users::pages(),
         invitations::pages(),
+        sessions::pages(),
         shares::pages(),
         groups::pages(),
         roles::pages(),

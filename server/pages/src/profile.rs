@@ -11,7 +11,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{
-    Caller, Directory, FactorStatus, PASSWORD_CHARS_MIN, Refusal, Session, User, UserChange, time_zones,
+    Caller, Directory, FactorStatus, PASSWORD_CHARS_MIN, Refusal, User, UserChange, time_zones,
 };
 use knot_routes::api::auth::login_from;
 use knot_routes::api::error::{self, ApiError};
@@ -20,17 +20,14 @@ use knot_routes::api::state::Shared;
 
 use super::form::Fields;
 use super::leaves::LeafTable;
-use super::listing::{Column, Listing, SortKey};
 use super::merge::{Baseline, Submission, Values, to_values, with_changes};
-use super::moment::Moment;
 use super::page::{LOGIN, PageError, Problem, Shell, show_as};
 use super::record::{invalid_field, plain_text};
 use super::route::{Page, get, page, post};
+use super::sessions::{self, SessionTable};
 use super::setup::password_mismatch;
 use super::users::change_of;
 
-const COLUMNS: &[Column] =
-    &[("agent", "Browser"), ("address", "Address"), ("began", "Started"), ("ends", "Expires"), ("", "Actions")];
 /// These fields stay unchanged if a form lacks them, as the form of an earlier release does.
 const OPTIONAL_FIELDS: [&str; 3] = ["preferred_shell", "github_username", "ssh_public_key"];
 
@@ -38,31 +35,10 @@ pub(crate) fn pages() -> Vec<Page> {
     vec![
         page("/profile", LOGIN, get(profile).post(change)).preserving_input(),
         page("/profile/password", LOGIN, post(change_password)),
+        page("/profile/delete", LOGIN, post(delete_account)),
+        page("/profile/sessions/end", LOGIN, post(end_session)),
         page("/profile/sessions/{id}/end", LOGIN, post(end_session)),
     ]
-}
-
-struct SessionRow {
-    id: String,
-    address: String,
-    agent: String,
-    began: Moment,
-    ends: Moment,
-    /// Whether the request uses this session.
-    is_this: bool,
-}
-
-impl SessionRow {
-    fn new(session: Session, by: &Caller, now: i64) -> Self {
-        Self {
-            is_this: by.session() == Some(&session.id),
-            id: session.id,
-            address: session.address,
-            agent: browser(&session.agent).to_owned(),
-            began: Moment::new(session.created_at, now),
-            ends: Moment::new(session.expires_at, now),
-        }
-    }
 }
 
 #[derive(Template)]
@@ -73,8 +49,10 @@ struct Profile {
     username: String,
     user: User,
     roles: Vec<String>,
-    list: Listing,
-    rows: Vec<SessionRow>,
+    sessions: SessionTable,
+    /// The origin of single sign-on, if the server has that.
+    sign_on_url: Option<String>,
+    may_delete: bool,
     leaves: LeafTable,
     password_min: usize,
     /// `None` for a user without a password, and on a leaf.
@@ -97,16 +75,7 @@ impl Profile {
             (directory.username(&user).into_owned(), user, roles)
         };
 
-        let now = api.accounts.now();
-        let mut list = Listing::new("/profile", uri, COLUMNS);
-        let sessions = list.arrange(api.accounts.sessions(id).await?, |session, column| match column {
-            "address" => SortKey::text(&session.address),
-            "began" => SortKey::Number(session.created_at),
-            "ends" => SortKey::Number(session.expires_at),
-            _ => SortKey::text(browser(&session.agent)),
-        });
-        let rows = sessions.into_iter().map(|session| SessionRow::new(session, by, now)).collect();
-
+        let sessions = SessionTable::new(api, by, id, "/profile", uri).await?;
         let leaves = LeafTable::section(api, by, Some(id)).await?;
         let has_password = !api.accounts.is_leaf() && !api.accounts.directory().uses_sign_on(id);
         let factor = if has_password { Some(api.accounts.factors().status(id).await?) } else { None };
@@ -118,8 +87,9 @@ impl Profile {
             username,
             user,
             roles,
-            list,
-            rows,
+            sessions,
+            sign_on_url: api.accounts.sign_on().settings().ok().map(|settings| settings.url.clone()),
+            may_delete: api.accounts.self_deletion().is_allowed() && !api.accounts.is_leaf(),
             leaves,
             password_min: PASSWORD_CHARS_MIN,
             factor,
@@ -142,19 +112,6 @@ impl Profile {
     fn refused(self, problem: Problem) -> Response {
         show_as(problem.status, &Self { problem: Some(problem), ..self })
     }
-}
-
-/// Names the browser of a `User-Agent` header. The order matters, because user agents also name other browsers.
-fn browser(agent: &str) -> &str {
-    const NAMES: [(&str, &str); 6] = [
-        ("Edg/", "Edge"),
-        ("Firefox/", "Firefox"),
-        ("HeadlessChrome/", "Headless Chrome"),
-        ("Chrome/", "Chrome"),
-        ("Safari/", "Safari"),
-        ("curl/", "curl"),
-    ];
-    NAMES.into_iter().find(|(mark, _)| agent.contains(mark)).map_or(agent, |(_, name)| name)
 }
 
 async fn profile(
@@ -245,27 +202,30 @@ async fn end_session(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
-    Path(id): Path<String>,
+    id: Option<Path<String>>,
 ) -> Result<Response, PageError> {
     let user = by.user().ok_or(Refusal::Unknown("user"))?;
-    match api.accounts.revoke_session(&by, user, &id).await {
-        Ok(()) => Ok(Redirect::to("/profile?done=session-ended").into_response()),
-        Err(error) => {
-            Ok(Profile::new(&api, shell, &by, &Uri::default()).await?.refused(Problem::from_error(&error.into())))
-        }
+    match sessions::revoke(&api, &by, user, id.as_ref().map(|id| id.as_str())).await {
+        Ok(done) => Ok(Redirect::to(&format!("/profile?done={done}")).into_response()),
+        Err(error) => Ok(Profile::new(&api, shell, &by, &Uri::default()).await?.refused(Problem::from_error(&error))),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn delete_account(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let fields = Fields::read(&api, &headers, body).await?;
+    let password = fields.current_password();
+    let code = fields.optional_secret("code");
 
-    #[test]
-    fn detects_browser_names() {
-        let chrome =
-            "Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0 Safari/537.36";
-        assert_eq!(browser(chrome), "Chrome");
-        assert_eq!(browser(&format!("{chrome} Edg/140.0")), "Edge");
-        assert_eq!(browser("knot/0.1"), "knot/0.1");
-    }
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let Err(error) = api.accounts.self_deletion().delete(&by, password.as_ref(), code.as_ref(), &from).await else {
+        return Ok(Redirect::to("/login").into_response());
+    };
+    Ok(Profile::new(&api, shell, &by, &Uri::default()).await?.refused(Problem::from_error(&error.into())))
 }

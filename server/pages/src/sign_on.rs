@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use knot_domain::accounts::{Destination, Refusal, Secret, SignOn};
+use knot_domain::accounts::{Destination, LoginAttempt, Refusal, Secret, SignOn};
 use knot_node::handle::CausalContext;
 use knot_routes::api::auth::login_from;
 use knot_routes::api::guard::{Peer, cookie};
@@ -22,7 +22,7 @@ use super::causal;
 use super::form::Fields;
 use super::guard::local_path;
 use super::login::{logged_in, refused, with_session};
-use super::page::{PageError, Problem, Shell, show};
+use super::page::{PageError, Problem, Shell, show, show_as};
 use super::route::{Page, get, page};
 
 /// The time that a user has at the provider.
@@ -31,6 +31,7 @@ const LOGIN_SECONDS: u32 = 900;
 pub(crate) fn pages() -> Vec<Page> {
     vec![
         page("/login/sso", Needs::Nothing, get(begin)),
+        page("/login/sso/link", Needs::Nothing, get(account_form).post(begin_for_account)),
         page(SignOn::CALLBACK, Needs::Nothing, get(callback)),
         page("/login/link", Needs::Nothing, get(link_form).post(redeem_link)),
     ]
@@ -43,6 +44,24 @@ struct CommandConsent {
     shell: Shell,
     url: String,
     code: String,
+}
+
+/// Asks for the password of the account that the sign-on will link.
+#[derive(Template)]
+#[template(path = "sign_on_link.html")]
+struct AccountForm {
+    shell: Shell,
+    problem: Option<Problem>,
+    provider: String,
+    /// Where the login continues. The content security policy lets no form redirect to the provider.
+    url: Option<String>,
+}
+
+impl AccountForm {
+    fn new(api: &Shared, shell: Shell) -> Result<Self, Refusal> {
+        let provider = api.accounts.sign_on().settings()?.name.clone();
+        Ok(Self { shell: shell.anonymous(), problem: None, provider, url: None })
+    }
 }
 
 /// The page of a leaf's login link. It is a form, because a preview of the link must not spend the code.
@@ -98,9 +117,39 @@ async fn begin(
         return Ok(Redirect::to(&format!("{origin}/login/sso?moved&next={}", encode(next))).into_response());
     }
 
-    let begun = sign_on.begin(next, &login_from(&api, peer.as_deref(), &headers)).await?;
+    let begun = sign_on.begin(next, None, &login_from(&api, peer.as_deref(), &headers)).await?;
     let login_cookie = LoginCookie::new(origin, &begun.secret.digest());
     Ok(login_cookie.set(begun.secret.reveal(), LOGIN_SECONDS, Redirect::to(&begun.url)))
+}
+
+async fn account_form(State(api): State<Shared>, Extension(shell): Extension<Shell>) -> Result<Response, PageError> {
+    Ok(show(&AccountForm::new(&api, shell)?))
+}
+
+async fn begin_for_account(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let fields = Fields::read(&api, &headers, body).await?;
+    let form = AccountForm::new(&api, shell)?;
+    let code = fields.optional_secret("code");
+    let account = LoginAttempt { name: fields.text("name"), password: fields.secret("password"), code };
+
+    let sign_on = api.accounts.sign_on();
+    match sign_on.begin("/profile", Some(&account), &login_from(&api, peer.as_deref(), &headers)).await {
+        Ok(begun) => {
+            let login_cookie = LoginCookie::new(&sign_on.settings()?.url, &begun.secret.digest());
+            let onward = show(&AccountForm { url: Some(begun.url), ..form });
+            Ok(login_cookie.set(begun.secret.reveal(), LOGIN_SECONDS, onward))
+        }
+        Err(error) => {
+            let problem = Problem::from_error(&error.into());
+            Ok(show_as(problem.status, &AccountForm { problem: Some(problem), ..form }))
+        }
+    }
 }
 
 async fn callback(

@@ -51,6 +51,7 @@ pub mod recovery;
 mod reload;
 mod roles;
 pub mod rules;
+mod sessions;
 mod set_change;
 pub mod shares;
 mod sign_on;
@@ -95,6 +96,7 @@ fn operations() -> Vec<Operation> {
     ];
     operations.extend(status::operations());
     operations.extend(auth::operations());
+    operations.extend(sessions::operations());
     operations.extend(sign_on::operations());
     operations.extend(factors::operations());
     operations.extend(users::operations());

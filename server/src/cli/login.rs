@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use hyper::{Method, StatusCode};
-use knot_api::auth::{LoggedIn, SignUpRequest};
+use knot_api::auth::{LoggedIn, PasswordLogin, SignUpRequest};
 use knot_api::cluster::{MemberInfo, MemberList, MemberStatus};
 use knot_api::users::WhoAmI;
 use knot_api::{SecretText, build};
@@ -33,6 +33,9 @@ pub(super) struct LoginArgs {
     /// Log in through single sign-on, in a browser
     #[arg(long, conflicts_with_all = ["name", "password_stdin"])]
     sso: bool,
+    /// Link this account to single sign-on, which then replaces its password
+    #[arg(long, conflicts_with = "sso")]
+    link: bool,
     #[command(flatten)]
     password: PasswordArgs,
     #[command(flatten)]
@@ -76,12 +79,16 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     let Some(name) = &args.name else { return login_with_sign_on(&client, &args.client).await };
 
     let password = args.password.ask(&format!("Password for {name} at {}: ", client.url()))?;
-    let answer = with_password(&client, name, password).await?;
+    let answer = if args.link {
+        with_sign_on(&client, Some(build!(PasswordLogin { email: name.clone(), password }))).await?
+    } else {
+        with_password(&client, name, password).await?
+    };
     finish_login(&client, &args.client, name, &answer).await
 }
 
 async fn login_with_sign_on(client: &Client, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = with_sign_on(client).await?;
+    let answer = with_sign_on(client, None).await?;
     let me = get::<WhoAmI>(&client.pinned().with_token(answer.token.reveal())?, "/api/users/whoami").await?;
     let name = me.user.as_ref().map_or(&answer.user_id, |user| &user.username);
     finish_login(client, args, &printable(name), &answer).await

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
+use knot_api::auth::{AccountDeletion, SessionInfo};
 use knot_api::documents::percent_encode;
+use knot_api::sign_on::SignOnLink;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserRequest, WhoAmI};
 use knot_api::{Success, build};
 use knot_domain::accounts::ADMINISTRATOR;
@@ -14,6 +16,7 @@ use knot_domain::accounts::ADMINISTRATOR;
 use super::client::{Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
 use super::factor;
+use super::login::methods::post_with_code;
 use super::named_record::NamedRecord;
 use super::output::{print, print_pretty, print_table, printable, table, yes_or_no};
 use super::password::{PasswordArgs, ask_current};
@@ -73,6 +76,33 @@ pub(super) enum UserCommand {
         user: String,
         #[command(flatten)]
         password: PasswordArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// List the logins of a user
+    Sessions {
+        /// Name, email or id
+        user: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// End the logins of a user, except the one of this command
+    Logout {
+        /// Name, email or id
+        user: String,
+        /// End only the login with this id
+        #[arg(long, value_name = "ID")]
+        session: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Link a user to single sign-on, which replaces their password or their earlier link
+    Link {
+        /// Name, email or id
+        user: String,
+        /// The claim `sub` that the identity provider sends for this user
+        #[arg(long, allow_hyphen_values = true)]
+        subject: String,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -143,6 +173,8 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot user update bob --add-role Reader --remove-group web
   knot user update ann --ssh-key ~/.ssh/id_ed25519.pub
   knot user update bob --active false
+  knot user sessions bob
+  knot user logout bob
   knot user recover ann";
 const RECOVER_EXAMPLES: &str = "EXAMPLES:
   knot user recover ann
@@ -184,14 +216,63 @@ pub(super) async fn run(command: UserCommand) -> Result<(), CliError> {
             let password = Some(password.ask_new(&format!("New password for {user}: "))?);
             update_user(&api, &client, &user, &build!(UserRequest { password }), "set the password of").await
         }
-        UserCommand::Delete { user, client } => {
-            let api = Client::from_args(&client)?;
-            let path = format!("/api/users/{}", find_user(&api, &user).await?.user_id);
-            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
-            answer.print_or(&client, format_args!("deleted the user {user}"))
-        }
+        UserCommand::Sessions { user, client } => list_sessions(&user, &client).await,
+        UserCommand::Logout { user, session, client } => end_sessions(&user, session.as_deref(), &client).await,
+        UserCommand::Link { user, subject, client } => link(&user, subject, &client).await,
+        UserCommand::Delete { user, client } => delete(&user, &client).await,
         UserCommand::Recover { user, password, client } => recover(&user, password, &client).await,
     }
+}
+
+async fn list_sessions(user: &str, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let path = format!("/api/users/{}/sessions", find_user(&client, user).await?.user_id);
+    let sessions = get::<Vec<SessionInfo>>(&client, &path).await?;
+    if args.json {
+        return print(sessions.json());
+    }
+
+    let mut shown = table(&["ID", "ADDRESS", "STARTED", "EXPIRES", "CURRENT", "CLIENT"]);
+    for SessionInfo { session_id, ip, created_at, expires_at, current, user_agent, .. } in sessions.iter() {
+        shown.add_row([session_id, ip, created_at, expires_at, yes_or_no(*current), user_agent].map(printable));
+    }
+    print_table(shown)
+}
+
+async fn end_sessions(user: &str, session: Option<&str>, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let all = format!("/api/users/{}/sessions", find_user(&client, user).await?.user_id);
+    let (path, ended) = match session {
+        Some(id) => (format!("{all}/{}", percent_encode(id)), "a login"),
+        None => (all, "the logins"),
+    };
+
+    let answer = send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await?;
+    answer.print_or(args, format_args!("ended {ended} of the user {user}"))
+}
+
+async fn link(user: &str, subject: String, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let path = format!("/api/users/{}/sso", find_user(&client, user).await?.user_id);
+    let answer = send::<Success>(&client, Method::PUT, &path, &build!(SignOnLink { subject })).await?;
+    answer.print_or(args, format_args!("linked the user {user}"))
+}
+
+async fn delete(user: &str, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let found = find_user(&client, user).await?;
+
+    let path = format!("/api/users/{}", found.user_id);
+    let answer = match send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await {
+        // A user who is no manager may still be allowed to delete their own account.
+        Err(ClientError::Refused { status: StatusCode::FORBIDDEN, .. }) if found.current => {
+            let password = if found.sso { None } else { Some(ask_current()?) };
+            let request = |code| build!(AccountDeletion { password: password.clone(), code });
+            post_with_code(&client, "/api/auth/delete", request).await?
+        }
+        answer => answer?,
+    };
+    answer.print_or(args, format_args!("deleted the user {user}"))
 }
 
 /// Makes the user an active administrator, with a new password and no second factor.

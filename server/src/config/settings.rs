@@ -55,6 +55,8 @@ pub struct Settings {
     pub signup_role: Option<String>,
     /// The sign-ups without an invitation that this server takes in an hour.
     pub signups_per_hour: u32,
+    /// Whether users may delete their own account.
+    pub self_deletion: bool,
     /// How much of this server one user may use.
     pub user_limits: UserLimits,
     /// `[server.oidc]`.
@@ -114,6 +116,7 @@ impl Settings {
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
                 .filter(|name| !name.is_empty()),
             signups_per_hour: given.number("server.accounts.signups_per_hour", COUNTS)?.unwrap_or(SIGNUPS_PER_HOUR),
+            self_deletion: given.flag("server.accounts.self_deletion")?.unwrap_or(false),
             user_limits,
             cors_origins: given.texts("server.cors_origins", cors::origin)?.unwrap_or_default(),
             max_feeds: given.number("server.max_feeds", 1..=FEEDS_MAX)?.unwrap_or(FEEDS),
@@ -153,6 +156,7 @@ impl Settings {
             catch_up_kbps,
             signup_role,
             signups_per_hour,
+            self_deletion,
             user_limits,
             sign_on,
             passwords,
@@ -171,6 +175,7 @@ impl Settings {
             ("catch_up_kbps", catch_up_kbps.is_some()),
             ("signup_role", signup_role.is_some()),
             ("signups_per_hour", *signups_per_hour != SIGNUPS_PER_HOUR),
+            ("self_deletion", *self_deletion),
             ("user_requests", user_limits.requests_per_second != defaults.requests_per_second),
             ("user_queries", user_limits.queries != defaults.queries),
             ("user_feeds", user_limits.feeds != defaults.feeds),
@@ -225,6 +230,7 @@ impl From<Config> for Settings {
             catch_up_kbps: None,
             signup_role: None,
             signups_per_hour: SIGNUPS_PER_HOUR,
+            self_deletion: false,
             user_limits: UserLimits::default(),
             sign_on: None,
             passwords: true,
@@ -323,6 +329,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.cluster.catch_up_kbps" "KNOT_CLUSTER_CATCH_UP_KBPS" Number "kilobits a second that repairs may fetch from other zones (no cap)",
     "server.accounts.signup_role" "KNOT_ACCOUNTS_SIGNUP_ROLE" Text "lets visitors sign up into this role (none)",
     "server.accounts.signups_per_hour" "KNOT_ACCOUNTS_SIGNUPS_PER_HOUR" Number "sign-ups that this server takes in an hour, a tenth from one address (100)",
+    "server.accounts.self_deletion" "KNOT_ACCOUNTS_SELF_DELETION" Flag "let users delete their own account (false)",
     "server.accounts.user_requests" "KNOT_ACCOUNTS_USER_REQUESTS" Number "requests a second for a user without Read Documents or Edit Documents (200)",
     "server.accounts.user_queries" "KNOT_ACCOUNTS_USER_QUERIES" Number "queries of one user that run at once (2)",
     "server.accounts.user_feeds" "KNOT_ACCOUNTS_USER_FEEDS" Number "change feeds and live pages that one user may have open (1000)",

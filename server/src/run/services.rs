@@ -96,6 +96,7 @@ pub(super) fn accounts(
         .retaining(config.retention.clone(), config.login_history)
         .adding_starter_records(wiring.adds_starter_records)
         .signing_up(settings.signup_role.clone(), settings.signups_per_hour)
+        .allowing_self_deletion(settings.self_deletion)
         .limiting_users(settings.user_limits);
     if let Some(sign_on) = &settings.sign_on {
         let provider = identity_provider(sign_on, platform.network.clone())?;

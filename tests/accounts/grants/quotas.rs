@@ -2,13 +2,14 @@
 
 use std::thread;
 
+use knot_engine::{Random, Seed};
 use serde_json::json;
 use steps::grants::{USE_TOKENS, User, add_grant, ann_with, grant, keys, leaf_setup, put, share, used, wait_for_keys};
-use steps::leaves::fixture::{Cluster, path, wait_for_status};
+use steps::leaves::fixture::{Cluster, TIMEOUT, path, wait_for_status};
 use steps::operate::Shell;
 use steps::schemas::INCREMENT;
 use support::accounts::{log_in, standalone};
-use support::{Server, wait_until};
+use support::{Server, wait_for, wait_until};
 
 use super::MERGE;
 use crate::documents::schemas::{JSON_PATCH, bulk, post_form};
@@ -169,4 +170,32 @@ fn the_command_line_and_the_pages_set_and_show_quotas() {
     let form = "name=web&grant_collection=a&grant_prefix=&grant_access=write&grant_documents=&grant_bytes=2+KiB";
     post_form(&admin, "/roles", form).expect(303);
     shell.expect("knot role show web", 0, "write+bytes=2048:a");
+}
+
+#[test]
+fn history_counts_across_restarts_until_it_is_purged() {
+    let mut server = standalone();
+    let ann = ann_with(&server.client(), &grant("a:", 5, 1_000));
+    let drawing = path("todos/a:drawing");
+    let mut random = Random::new(&Seed::from([1; 32]), "drawings");
+    for _ in 0..20 {
+        let noise: String = (0..550_000).map(|_| char::from(b'a' + u8::try_from(random.below(26)).unwrap())).collect();
+        assert!(server.client().put(&drawing, &json!({"png": noise})).status < 300);
+        used(&ann.client);
+    }
+    ann.client.delete(&drawing).expect(200);
+
+    let history_bytes = || ann.client.get("/api/quotas").json()["data"][0]["history_bytes"].as_u64().unwrap();
+    let counted = history_bytes();
+    assert!((11_000_000..11_100_000).contains(&counted), "{counted}");
+    assert_eq!(put(&ann.client, "a:1").expect_error(409, "10000000 bytes").json()["quota"], "history");
+
+    server.kill();
+    server.restart();
+    assert_eq!(history_bytes(), counted);
+
+    server.kill();
+    server.setup.variables.push(("KNOT_HISTORY", "2s".to_owned()));
+    server.restart();
+    wait_for("the purge frees the room", TIMEOUT, || (put(&ann.client, "a:1").status == 201).then_some(()));
 }

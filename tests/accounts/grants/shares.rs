@@ -211,3 +211,37 @@ fn the_command_line_and_the_page_share_and_revoke() {
     post(&format!("/shares/{}/revoke", received["share_id"].as_str().unwrap()), "").expect(303);
     assert!(shares(&bob, "received").is_empty());
 }
+
+#[test]
+fn a_share_hides_what_was_removed_before_it() {
+    let server = standalone();
+    let [ann, bob] = ["ann", "bob"].map(|name| User::new(&server.client(), name, &[], &[OWN]));
+    let [gone, kept] = [SECRET, "kept"].map(|key| path(&format!("todos/{}:{key}", ann.id)));
+    for (document, title) in [(&kept, SECRET), (&kept, "bank"), (&gone, SECRET)] {
+        assert!(ann.client.put(document, &json!({"title": title})).status < 300);
+    }
+    ann.client.delete(&gone).expect(200);
+    share(&ann.client, "bob", "write", "{user_id}:");
+
+    let (snapshot, end) = bob.client.changes("?collection=todos", &[]).snapshot();
+    let [only] = &snapshot[..] else { panic!("{snapshot:?}") };
+    assert!(kept.ends_with(only.data["key"].as_str().unwrap()));
+    let forged = end.id.unwrap().replacen(&format!("-{}", end.data["sequence"]), "-1", 1);
+    bob.client.changes(&format!("?collection=todos&since={forged}"), &[]).expect("reset");
+
+    bob.client.put(&kept, &json!({"title": "done"})).expect(200);
+    let versions = |document: &str| -> Vec<String> {
+        let history = bob.client.get(&format!("{document}/history")).json();
+        history["data"].as_array().unwrap().iter().map(|change| change["hash"].as_str().unwrap().to_owned()).collect()
+    };
+    let statuses = |user: &User, document: &str| -> Vec<u16> {
+        versions(document).iter().map(|hash| user.client.get(&format!("{document}?at={hash}")).status).collect()
+    };
+    assert_eq!(statuses(&ann, &kept), [200, 200, 200]);
+    assert_eq!(statuses(&bob, &kept), [403, 200, 200]);
+    assert!(!statuses(&bob, &gone).contains(&200));
+
+    let comparison = format!("/documents/global/todos/{}:kept?from=start&to={}", ann.id, versions(&kept)[0]);
+    assert!(ann.client.get(&comparison).text().contains(SECRET));
+    bob.client.get(&comparison).expect(403);
+}

@@ -12,6 +12,7 @@
 //! it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use knot_engine::documents::DocumentId;
 
@@ -22,6 +23,7 @@ use super::grant::{Grant, Grants, USER_ID};
 use super::permission::{Permission, Permissions};
 use super::quota::{Allowance, Area, Quota};
 use super::refusal::Refusal;
+use super::share::DocumentShare;
 use super::token::TokenScope;
 use crate::defects::planted;
 
@@ -37,6 +39,17 @@ pub struct Access {
     shareable: Coverage,
     /// Empty if no quota binds the caller.
     allowances: BTreeSet<Allowance>,
+    /// `None` without shares.
+    shared: Option<Arc<SharedDocuments>>,
+}
+
+/// Tells which documents a user has only through shares, and since when.
+#[derive(Debug, PartialEq, Eq)]
+struct SharedDocuments {
+    /// The documents of each share, with its time in Unix milliseconds.
+    shares: Vec<(Area, i64)>,
+    /// What the user could read without them.
+    own: Coverage,
 }
 
 /// The documents that one source of rights, or a combination of sources, allows.
@@ -58,12 +71,48 @@ impl Access {
             shareable = shareable.intersection(&in_scope.readable);
         }
 
-        Self { scopes: caller.limits.clone(), caller, rights, has_grants, shareable, allowances: BTreeSet::new() }
+        Self {
+            scopes: caller.limits.clone(),
+            caller,
+            rights,
+            has_grants,
+            shareable,
+            allowances: BTreeSet::new(),
+            shared: None,
+        }
     }
 
     /// Adds the quotas of the user's grants. They do not bind a caller whose permission covers all documents.
     pub(super) fn limited_by(self, allowances: BTreeSet<Allowance>) -> Self {
         if self.caller.permissions.has(Permission::EditDocuments) { self } else { Self { allowances, ..self } }
+    }
+
+    /// Notes which documents come only from `shares`, and not from the user's `own` grants.
+    pub(super) fn with_shares<'a>(
+        mut self,
+        own: impl Iterator<Item = &'a Grant> + Clone,
+        shares: impl Iterator<Item = &'a DocumentShare>,
+    ) -> Self {
+        let shares: Vec<_> =
+            shares.map(|share| (Area::from_grant(&share.grant, &share.giver), share.created_at)).collect();
+        if !shares.is_empty() {
+            let own = DocumentRights::new(self.caller.permissions, own, self.caller.user()).readable;
+            self.shared = Some(Arc::new(SharedDocuments { shares, own }));
+        }
+        self
+    }
+
+    pub(crate) fn has_shares(&self) -> bool {
+        self.shared.is_some()
+    }
+
+    /// If only shares give the document, the time of the earliest. The caller may not see what was removed until then.
+    pub(crate) fn shared_at(&self, id: &DocumentId) -> Option<i64> {
+        let SharedDocuments { shares, own } = self.shared.as_deref()?;
+        if own.contains(id.collection(), id.key()) {
+            return None;
+        }
+        shares.iter().filter(|(area, _)| area.contains(id)).map(|(_, at)| *at).min()
     }
 
     /// The quotas that apply to a write of this document. The write needs room under only one of them. The list is
@@ -151,7 +200,7 @@ impl Access {
         if self.may_read_system(collection) { KeySet::starting_with("") } else { self.readable().keys(collection) }
     }
 
-    /// Whether the caller may read the document, its history and its conflicts.
+    /// Whether the caller may read the document and its conflicts. A share does not give all of its versions.
     #[must_use]
     pub fn may_read(&self, id: &DocumentId) -> bool {
         self.readable().contains(id.collection(), id.key()) || self.may_read_system(id.collection())

@@ -13,6 +13,7 @@ pub(crate) mod factors;
 pub(crate) mod invitations;
 pub(crate) mod restore;
 pub(crate) mod roles;
+pub(crate) mod self_deletion;
 pub(crate) mod setup;
 pub(crate) mod shares;
 pub(crate) mod sign_on;

@@ -22,5 +22,7 @@ pub const SESSIONS: &str = "knot.sessions";
 pub const FAILURES: &str = "knot.failures";
 /// By share id: what a user gives to another user or a group, including revoked shares.
 pub const SHARES: &str = "knot.shares";
+/// By the id of a giver: the decisions about what the user shares.
+pub(crate) const SHARING: &str = "knot.sharing";
 /// By the digest of the code: invitations, including used and revoked ones.
 pub const INVITATIONS: &str = "knot.invitations";

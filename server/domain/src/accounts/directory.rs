@@ -8,6 +8,7 @@
 //! change.
 
 mod checks;
+mod sign_ons;
 mod updates;
 
 use std::borrow::Cow;
@@ -17,6 +18,7 @@ use knot_spaces::index::Known;
 use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
+use self::sign_ons::SignOns;
 use super::access::Access;
 use super::caller::{Caller, Who};
 use super::coverage::Coverage;
@@ -26,7 +28,7 @@ use super::permission::Permissions;
 use super::role::{ADMINISTRATOR, Group, Role};
 use super::share::ShareIndex;
 use super::token::{Token, TokenScope};
-use super::user::{LastSignOn, MEMBERSHIPS_MAX, User};
+use super::user::{MEMBERSHIPS_MAX, User};
 use crate::unicode::folded;
 
 /// The number of users at which a server creates no more. Replicated users are always accepted.
@@ -42,8 +44,9 @@ pub struct Directory {
     users: BTreeMap<String, User>,
     /// The time of each deletion, by user id. The records of deleted users are never purged.
     deleted_users: BTreeMap<String, i64>,
-    /// The users of single sign-on, by user id.
-    sign_ons: BTreeMap<String, LastSignOn>,
+    sign_ons: SignOns,
+    /// By user id, the ids of the decisions that have ended all of the user's sessions. No set is empty.
+    logouts: BTreeMap<String, BTreeSet<String>>,
     usernames: Names,
     emails: Names,
     roles: BTreeMap<String, Role>,
@@ -270,7 +273,7 @@ impl Directory {
     /// Whether the user with this id logs in at an identity provider, and so has no password.
     #[must_use]
     pub fn uses_sign_on(&self, id: &str) -> bool {
-        self.sign_ons.contains_key(id)
+        self.sign_ons.get(id).is_some()
     }
 
     /// For a user of single sign-on: when their last login stops counting, in Unix milliseconds.
@@ -283,6 +286,39 @@ impl Directory {
     #[doc(hidden)]
     pub fn sign_on_name(&self, id: &str) -> &str {
         self.sign_ons.get(id).map_or("", |last| &last.name)
+    }
+
+    /// The identity provider's permanent id for the user. Empty for other users.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn sign_on_subject(&self, id: &str) -> &str {
+        self.sign_ons.get(id).map_or("", |last| &last.subject)
+    }
+
+    pub(super) fn sign_ons(&self) -> &SignOns {
+        &self.sign_ons
+    }
+
+    /// Whether anything may act in the user's name: a session, a token, a leaf, a share, an invitation or a space's
+    /// guests and web ports. The user must not be blocked, and their sign-on must not have lapsed.
+    pub(crate) fn may_act(&self, user: &User) -> bool {
+        user.active && !self.sign_ons.has_lapsed(&user.id)
+    }
+
+    /// Finds a user by id, if the user [may act](Directory::may_act).
+    pub(crate) fn acting_user(&self, id: &str) -> Option<&User> {
+        self.user(id).filter(|user| self.may_act(user))
+    }
+
+    /// The ids of the decisions that a session of the user must have seen.
+    pub(super) fn logouts(&self, user: &str) -> impl Iterator<Item = &String> {
+        self.logouts.get(user).into_iter().flatten()
+    }
+
+    /// The ids of the user's roles of which this server has no record.
+    pub(super) fn unknown_roles(&self, user: &User) -> Vec<String> {
+        let is_unknown = |id: &&String| self.role(id).is_none() && !self.deleted_memberships.contains(*id);
+        user.roles.iter().filter(is_unknown).cloned().collect()
     }
 
     /// Whether a role of the user requires a second factor.
@@ -320,14 +356,14 @@ impl Directory {
         Caller { who, permissions: self.permissions(user), limits }
     }
 
-    /// Like [`Directory::caller`], by id. `None` unless the user exists and is active.
+    /// Like [`Directory::caller`], by id. `None` unless the user exists and may act.
     pub(crate) fn active_caller(
         &self,
         id: &str,
         session: Option<String>,
         limits: Option<Vec<TokenScope>>,
     ) -> Option<Caller> {
-        self.user(id).filter(|user| user.active).map(|user| self.caller(user, session, limits))
+        self.acting_user(id).map(|user| self.caller(user, session, limits))
     }
 
     /// The union of what these role ids grant. An unknown role grants nothing.
@@ -361,7 +397,9 @@ impl Directory {
     pub fn access(&self, caller: Caller) -> Access {
         let Some(user) = self.active_user(&caller) else { return Access::new(caller, &[], Coverage::default()) };
         let grants: Vec<&Grant> = self.user_grants(user).chain(self.shared_grants(user)).collect();
-        Access::new(caller, &grants, self.shares.shareable()).limited_by(self.allowances(user))
+        Access::new(caller, &grants, self.shares.shareable())
+            .limited_by(self.allowances(user))
+            .with_shares(self.user_grants(user), self.shares_in_effect(user))
     }
 
     /// Drops the ids of deleted roles and groups from a set that would otherwise exceed its limit.
@@ -372,7 +410,7 @@ impl Directory {
     }
 
     fn active_user(&self, caller: &Caller) -> Option<&User> {
-        caller.user().and_then(|id| self.user(id)).filter(|user| user.active)
+        self.acting_user(caller.user()?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Grants, as roles and tokens store them.
 //!
 //! A record holds a set of the grants' text forms: `{"grants": {"write:todos/{user_id}:": true}}`. Each grant is thus
-//! one value. Concurrent edits can add and remove whole grants, but cannot combine the parts of two.
+//! one value, and no merge can combine the parts of two into a wider one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -123,6 +123,13 @@ impl Grant {
         Self { allows_writes: false, ..self.without_quota() }
     }
 
+    /// What both allow. They must be for the same documents.
+    fn narrowed_to(&self, other: &Self) -> Self {
+        let allows_sharing = self.allows_sharing && other.allows_sharing;
+        let common = Self { allows_sharing, quota: self.quota.lowest(other.quota), ..self.clone() };
+        if self.allows_writes && other.allows_writes { common } else { common.read_only() }
+    }
+
     pub(super) fn allows_writes(&self) -> bool {
         self.allows_writes
     }
@@ -179,6 +186,20 @@ pub(super) fn patch(patch: Option<Value>, old: &Grants, new: &Grants) -> Option<
     let mut patch = patch.unwrap_or_default();
     patch[FIELD] = difference;
     Some(patch)
+}
+
+/// What both sets allow. All their grants must be for the same documents.
+pub(super) fn common(one: &Grants, other: &Grants) -> Grants {
+    let mut common = Grants::new();
+    for grant in one {
+        let narrowed: Grants = other.iter().map(|bound| grant.narrowed_to(bound)).collect();
+        if narrowed.contains(grant) {
+            common.insert(grant.clone());
+        } else {
+            common.extend(narrowed);
+        }
+    }
+    common
 }
 
 /// Enforces [`GRANTS_MAX`]. A record that a merge has taken over the limit can still lose grants.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
 use knot_node::handle::Handle;
@@ -21,6 +22,9 @@ use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 use crate::records::follower::{LoadPhase, RecordIndex};
 use crate::records::store::RecordStore;
+
+/// The longest time between two looks at the clock, which can jump.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The only writer of the [`Directory`].
 #[derive(Debug)]
@@ -109,6 +113,20 @@ impl Indexer {
             defects: defects.clone(),
             directory: RwLock::default(),
             changed_passwords: Mutex::default(),
+        }
+    }
+
+    /// Tells the directory the time, by which sign-ons lapse. It never ends.
+    pub(super) async fn follow_clock(&self) {
+        loop {
+            let now = self.clock.now();
+            if self.directory_mut().set_time(now) {
+                self.handle.rights().note(None);
+            }
+
+            let next_lapse = self.directory().sign_ons().next_lapse();
+            let until_lapse = next_lapse.map_or(Duration::MAX, |at| Duration::from_millis(at.abs_diff(now)));
+            tokio::time::sleep(until_lapse.min(CLOCK_INTERVAL)).await;
         }
     }
 

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::directory::Directory;
 use super::permission::{Permission, Permissions};
+use super::rights;
 
 /// How the server treats one system collection.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +67,8 @@ impl Kind {
     }
 
     pub(crate) fn apply(&self, directory: &mut Directory, key: &str, value: Option<&Value>) {
+        let settled = value.map(|value| rights::settled(self.collection, value));
+        let value = settled.as_deref();
         match self.index {
             Index::None => {}
             Index::ByKey => directory.set_document(self.collection, key, value),

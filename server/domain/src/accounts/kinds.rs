@@ -11,7 +11,7 @@
 //! | `affects_rights` | a change reauthorizes the owner's open streams, or all streams if there is no owner |
 
 use super::collections::{
-    FAILURES, GROUPS, INVITATIONS, PASSWORDS, ROLES, SEALED, SESSIONS, SHARES, TOKENS, USERS, USES,
+    FAILURES, GROUPS, INVITATIONS, PASSWORDS, ROLES, SEALED, SESSIONS, SHARES, SHARING, TOKENS, USERS, USES,
 };
 use super::directory::Directory;
 use super::kind::{Index, Kind, OwnedBy, Topic};
@@ -68,6 +68,7 @@ pub(crate) const KINDS: &[Kind] = &[
     },
     // Shares affect rights, but the indexer notifies their receivers' streams itself. It must also do that when only
     // the user who gave a share changes.
+    Kind { read: Some(ManageUsers), index: Index::Custom(Directory::set_sharing), ..Kind::new(SHARING) },
     Kind { read: Some(ManageUsers), index: Index::Custom(Directory::set_share), ..Kind::new(SHARES) },
     Kind { read: Some(ManageUsers), topics: &[ACCOUNT_PAGES], ..Kind::new(INVITATIONS) },
     Kind { read: None, owner: OwnedBy::Key, affects_rights: true, ..Kind::new(PASSWORDS) },

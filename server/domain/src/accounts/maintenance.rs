@@ -24,7 +24,7 @@ use serde_json::json;
 use self::expiry::{Expiry, Lifetimes};
 use self::hashes::HashSweep;
 use super::authentication::uses::{NextChecks, TokenUses};
-use super::collections::USERS;
+use super::collections::{SHARES, USERS};
 use super::directory::Directory;
 use super::error::AccountError;
 use super::names::fallback_name;
@@ -34,6 +34,7 @@ use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
 use crate::records::condition::if_unchanged;
+use crate::records::fields::revocation;
 
 /// Maintenance runs in rounds at this interval.
 const ROUND: Duration = Duration::from_secs(5);
@@ -141,6 +142,10 @@ impl Maintenance {
             tracing::debug!(%error, "cannot hide a password hash; will retry");
         }
 
+        if rank.is_lowest_of_version {
+            self.revoke_overruled_shares().await?;
+        }
+
         if !rank.is_lowest {
             return Ok(());
         }
@@ -151,6 +156,16 @@ impl Maintenance {
             self.uses.sweep(token_checks).await?;
         }
         expiry.expire().await
+    }
+
+    /// Marks the shares that have lost to a revocation, so that they expire, and earlier releases refuse them too.
+    /// Sharing again creates another record, with which this does not compete.
+    async fn revoke_overruled_shares(&self) -> Result<(), AccountError> {
+        let overruled = self.store.directory().shares().overruled().clone();
+        for id in overruled {
+            self.store.merge(SHARES, &id, revocation(self.clock.now())).await?;
+        }
+        Ok(())
     }
 
     /// Renames each user who has lost a name conflict. Only a shutdown interrupts this.

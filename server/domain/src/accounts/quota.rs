@@ -13,6 +13,11 @@ use super::grant::{Grant, USER_ID};
 use super::refusal::Refusal;
 use super::user::User;
 
+/// Trimming can leave 125 versions of a document. With a lower factor, a full area might never get room back.
+const HISTORY_FACTOR: u64 = 128;
+/// A change takes far more room than a tiny document does.
+const HISTORY_BYTES_MIN: u64 = 10_000_000;
+
 const BYTE_UNITS: [(&str, u64); 8] = [
     ("", 1),
     ("B", 1),
@@ -97,6 +102,19 @@ impl Quota {
         Ok(quota)
     }
 
+    /// The lower of each limit.
+    pub(super) fn lowest(self, other: Self) -> Self {
+        let lower = |one: Option<u64>, other: Option<u64>| one.into_iter().chain(other).min();
+        Self { documents: lower(self.documents, other.documents), bytes: lower(self.bytes, other.bytes) }
+    }
+
+    /// The limit on the stored changes of the documents, including deleted ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_bytes(self) -> Option<u64> {
+        self.bytes.map(|bytes| bytes.saturating_mul(HISTORY_FACTOR).max(HISTORY_BYTES_MIN))
+    }
+
     /// Whether neither limit exceeds that of `other`.
     fn is_within(self, other: Self) -> bool {
         self.documents.unwrap_or(u64::MAX) <= other.documents.unwrap_or(u64::MAX)
@@ -148,7 +166,7 @@ impl Directory {
 
         // A share gives one right for each grant that allows its giver to share it.
         let shares = self.shares_to(user).filter_map(move |share| Some((&share.grant, self.user(&share.giver)?)));
-        let shared = shares.filter(|(_, giver)| giver.active).flat_map(move |(given, giver)| {
+        let shared = shares.filter(|(_, giver)| self.may_act(giver)).flat_map(move |(given, giver)| {
             self.sharing_grants(giver, given).map(move |source| WriteRight { given, owner: giver, source })
         });
 

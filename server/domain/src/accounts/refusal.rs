@@ -207,6 +207,18 @@ pub enum Refusal {
     /// The operation is only for the owner of the server's machine.
     #[error("this requires the admin token")]
     NeedsAdminToken,
+    /// The caller has the document only through a share, and this version is older.
+    #[error("this version is older than the share that gives you the document")]
+    BeforeShare,
+    /// The named user already logs in with the identity that another account should be linked to.
+    #[error("this identity already belongs to the user {0}")]
+    IdentityTaken(String),
+    /// The link of an account was concurrent with another link, or with a new password.
+    #[error("the link of your account clashes with a change on another server")]
+    LinkDisputed,
+    /// `self_deletion` is off in this server's configuration.
+    #[error("users cannot delete their own account on this server")]
+    NoSelfDeletion,
 }
 
 impl Refusal {

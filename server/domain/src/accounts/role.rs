@@ -22,7 +22,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 
 /// Marks a role that requires a second factor. It is stored among the permissions, where the edits of earlier releases
 /// preserve it.
-const SECOND_FACTOR: &str = "second-factor";
+pub(super) const SECOND_FACTOR: &str = "second-factor";
 
 /// A named set of permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

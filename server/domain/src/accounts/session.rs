@@ -1,13 +1,18 @@
 //! Cluster-wide login sessions: documents `knot.sessions/{user}.{digest}`.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
+use super::rights::Decisions;
 use super::secret::Secret;
 use crate::records::fields::{self, text, time};
 
 /// A session lasts 14 days from login. Use does not extend it.
 pub const SESSION_MS: i64 = 14 * 24 * 3_600 * 1_000;
 const AGENT_BYTES_MAX: usize = 256;
+/// The right in a user's record whose decision ends all sessions.
+pub(super) const LOGOUT: &str = "logout";
 
 /// One login of a user. Times are Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,6 +126,12 @@ impl SessionKey {
     pub fn document_key(&self) -> String {
         format!("{}.{}", self.user, self.secret.digest())
     }
+}
+
+/// The ids of the decisions in a user's record that end all sessions. A block and an unblock do so too.
+pub(super) fn logouts(user: &Value) -> BTreeSet<String> {
+    let decisions = Decisions::new(user);
+    [LOGOUT, "active"].iter().flat_map(|right| decisions.about(right)).map(|decision| decision.id.to_owned()).collect()
 }
 
 #[cfg(test)]

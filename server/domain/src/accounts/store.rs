@@ -46,7 +46,11 @@ impl IndexedStore {
 
     /// Maintains the directory until shutdown.
     pub(crate) async fn follow(&self) {
-        self.records.follower().run(&self.indexer).await;
+        tokio::select! {
+            biased;
+            () = self.indexer.follow_clock() => {}
+            () = self.records.follower().run(&self.indexer) => {}
+        }
     }
 
     /// Locks the directory for reading. Hold the guard briefly: it blocks updates.
@@ -75,8 +79,7 @@ impl IndexedStore {
             None => by.permissions,
             Some(id) => {
                 let directory = self.directory();
-                let user = directory.user(id).filter(|user| user.active);
-                user.map(|user| directory.permissions(user)).unwrap_or_default()
+                directory.acting_user(id).map(|user| directory.permissions(user)).unwrap_or_default()
             }
         };
         Ok((lock, Caller { permissions, ..by.clone() }))

@@ -28,6 +28,9 @@ pub const MEMBERSHIPS_MAX: usize = 256;
 /// Such a user is active while the record lacks `active`. A first login thus need not write `active: true`, which on
 /// a partitioned server could undo a block. Earlier releases require that field, so they deny the user.
 pub(super) const SUBJECT: &str = "subject";
+/// The field that links an account to an *identity*: a hash of an issuer and a subject. Without it, the identity of a
+/// user of single sign-on is their id. It outlasts a deletion, so that the identity gets no new account.
+pub(super) const IDENTITY: &str = "identity";
 /// The field with what the provider has called the user at the last login. It is only shown.
 pub(super) const SIGN_ON_NAME: &str = "sign_on_name";
 /// The field that says when the sessions and tokens of a user of single sign-on stop working, unless the user logs in
@@ -37,21 +40,6 @@ pub(super) const CONFIRMED_UNTIL: &str = "confirmed_until";
 /// Marks a role or group that the single sign-on provider has granted: `{"id": "claim"}` instead of `{"id": true}`.
 /// The entry and its source are one value, so no merge can separate them.
 pub(super) const FROM_PROVIDER: &str = "claim";
-
-/// What the last login of a user of single sign-on has recorded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LastSignOn {
-    pub(super) confirmed_until: i64,
-    pub(super) name: String,
-}
-
-impl LastSignOn {
-    /// Returns `None` for any other stored user.
-    pub(super) fn read(user: &Value) -> Option<Self> {
-        user.get(SUBJECT)?;
-        Some(Self { confirmed_until: time(user, CONFIRMED_UNTIL).unwrap_or_default(), name: text(user, SIGN_ON_NAME) })
-    }
-}
 
 /// A user's profile, memberships and quotas. Times are Unix milliseconds. A quota of zero is unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +231,11 @@ impl User {
 pub(super) fn given_by_provider(user: &Value, field: &str) -> BTreeSet<String> {
     let entries = user[field].as_object().into_iter().flatten();
     entries.filter(|(_, source)| *source == FROM_PROVIDER).map(|(id, _)| id.clone()).collect()
+}
+
+/// The ids of the roles and groups that claims have given to a stored user.
+pub(super) fn claimed_memberships(user: &Value) -> BTreeSet<String> {
+    &given_by_provider(user, "roles") | &given_by_provider(user, "groups")
 }
 
 /// Actor names and types in the audit log.

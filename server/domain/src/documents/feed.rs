@@ -400,7 +400,7 @@ impl Feed {
             let cursor = self.cursor;
             self.changes.seek(cursor);
             self.live.skip_pending();
-            let page = self.changes.next_page(PAGE_DOCUMENTS).await?;
+            let mut page = self.changes.next_page(PAGE_DOCUMENTS).await?;
 
             // Tombstones up to `feed_start` are purged, so no page shows those deletes.
             let may_miss_deletes = cursor.max(self.snapshot_at) < page.feed_start;
@@ -411,6 +411,14 @@ impl Feed {
                 if cursor > 0 {
                     self.start_over(sequence, "the position is older than the history: later deletes were purged");
                 }
+                return Ok(());
+            }
+
+            // A share does not name what was deleted before it. If the reader might hold such a document, a new snapshot
+            // removes that without its name.
+            let last_hidden = page.changes.extract_if(.., |summary| self.was_deleted_before_share(summary)).last();
+            if last_hidden.is_some_and(|summary| summary.sequence > self.snapshot_at) {
+                self.start_over(page.latest, "the position is older than a share");
                 return Ok(());
             }
 
@@ -426,6 +434,12 @@ impl Feed {
 
         self.cursor = self.changes.cursor();
         if self.has_more { Ok(()) } else { self.end_snapshot().await }
+    }
+
+    fn was_deleted_before_share(&self, summary: &Summary) -> bool {
+        summary.deleted
+            && self.is_in_view(&summary.id)
+            && self.access.shared_at(&summary.id).is_some_and(|at| summary.modified.0 <= at)
     }
 
     async fn end_snapshot(&mut self) -> Result<(), End> {
@@ -763,8 +777,9 @@ impl Feed {
     /// A position before `purged_until` would force a reset. An event of a snapshot may be that old, so its id then
     /// names where the snapshot began, and `within` says how far it has come.
     fn event_id(&self, sequence: u64) -> EventId {
-        // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
-        let end = if self.is_selective() { self.snapshot_at.max(self.purged_until) } else { self.purged_until };
+        // A reader that resumes its snapshot needs no `leave` up to where that began, and no delete that a share hides.
+        let omits_events = self.is_selective() || self.access.has_shares();
+        let end = if omits_events { self.snapshot_at.max(self.purged_until) } else { self.purged_until };
         let view = self.view.tag();
         if (1..end).contains(&sequence) {
             EventId { position: self.runs.position(self.snapshot_at), within: Some(sequence), view }

@@ -15,11 +15,13 @@
 //! | Module | Job |
 //! |---|---|
 //! | `ledger` | counts the documents and bytes of areas |
+//! | `histories` | measures the stored changes of an area |
 //! | `locks` | holds the locks, and the room that is left |
 //! | `result` | computes what an edit makes of a value, and checks that against the schema |
 //! | `rounds` | takes the edits of a request through these steps |
 //! | `invalid` | lists the documents that break their schema |
 
+mod histories;
 mod invalid;
 mod ledger;
 mod locks;
@@ -58,6 +60,8 @@ pub enum RuleError {
     /// `unit` is `documents` or `bytes`.
     #[error("the write would exceed the quota of {limit} {unit}")]
     Quota { unit: &'static str, limit: u64 },
+    #[error("the history of these documents exceeds the quota of {limit} bytes")]
+    History { limit: u64 },
 }
 
 /// One grant with a quota, as this server counts it.
@@ -66,6 +70,8 @@ pub struct QuotaUse {
     pub area: Area,
     pub quota: Quota,
     pub used: Used,
+    /// `None` unless the quota limits the history.
+    pub history_bytes: Option<u64>,
 }
 
 /// What all writers of a server share.
@@ -105,7 +111,12 @@ impl Rules {
 
         let mut uses = Vec::new();
         for (area, quota) in quotas {
-            uses.push(QuotaUse { used: self.ledger.lock(&area).await?.used(), area, quota });
+            let mut tally = self.ledger.lock(&area).await?;
+            let history_bytes = match quota.history_bytes() {
+                Some(_) => Some(self.ledger.history_bytes(&area, &mut tally, 0).await?),
+                None => None,
+            };
+            uses.push(QuotaUse { used: tally.used(), history_bytes, area, quota });
         }
         Ok(uses)
     }

@@ -211,14 +211,6 @@ impl RecordStore {
         self.merge_in(Scope::Global, collection, key, patch).await
     }
 
-    /// Like [`RecordStore::merge`], but does nothing without a patch.
-    pub(crate) async fn merge_if(&self, collection: &str, key: &str, patch: Option<Value>) -> Result<(), RecordError> {
-        match patch {
-            Some(patch) => self.merge(collection, key, patch).await,
-            None => Ok(()),
-        }
-    }
-
     pub(crate) async fn merge_in(
         &self,
         scope: Scope,

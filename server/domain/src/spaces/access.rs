@@ -22,7 +22,7 @@ pub(super) enum Access {
 
 impl Access {
     /// The caller's level; `None` if the caller may not see the space.
-    fn for_caller(by: &Caller, record: &SpaceRecord) -> Option<Self> {
+    fn for_caller(by: &Caller, directory: &Directory, record: &SpaceRecord) -> Option<Self> {
         if by.may(Permission::ManageSpaces) {
             return Some(Self::Manager);
         }
@@ -32,17 +32,22 @@ impl Access {
             return None;
         }
         let user = by.user()?;
-        let access = if record.user_id == user { Self::Owner } else { Self::Guest };
-        record.is_for(user).then_some(access)
+        if record.user_id == user {
+            return Some(Self::Owner);
+        }
+
+        // A guest uses the space in the name of its owner.
+        let is_guest = record.is_for(user) && directory.acting_user(&record.user_id).is_some();
+        is_guest.then_some(Self::Guest)
     }
 }
 
-pub(super) fn may_see(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::for_caller(by, record).is_some()
+pub(super) fn may_see(by: &Caller, directory: &Directory, record: &SpaceRecord) -> bool {
+    Access::for_caller(by, directory, record).is_some()
 }
 
 pub(super) fn may_change(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::for_caller(by, record).is_some_and(|access| access > Access::Guest)
+    owns_or_manages(by, &record.user_id)
 }
 
 /// Where a space that the caller may see is stored.
@@ -57,7 +62,7 @@ pub(super) enum Found {
 pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found, Refusal> {
     let known = directory.spaces();
     if let Some(record) = known.records().get(id) {
-        let access = Access::for_caller(by, record).ok_or(Refusal::Unknown("space"))?;
+        let access = Access::for_caller(by, directory, record).ok_or(Refusal::Unknown("space"))?;
         return Ok(Found::Here(Box::new(record.clone()), access));
     }
     let stub = known.stub(id).filter(|stub| may_see_stub(by, stub)).ok_or(Refusal::Unknown("space"))?;
@@ -66,11 +71,15 @@ pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found
 
 /// Whether the caller owns or manages a space of another zone. A stub lists no guests.
 pub(super) fn may_see_stub(by: &Caller, stub: &Stub) -> bool {
-    by.may(Permission::ManageSpaces) || (by.may(Permission::UseSpaces) && by.user() == Some(&stub.user_id))
+    owns_or_manages(by, &stub.user_id)
+}
+
+fn owns_or_manages(by: &Caller, owner: &str) -> bool {
+    by.may(Permission::ManageSpaces) || (by.may(Permission::UseSpaces) && by.user() == Some(owner))
 }
 
 pub(super) fn may_owner_share(directory: &Directory, record: &SpaceRecord) -> bool {
-    let owner = directory.user(&record.user_id).filter(|owner| owner.active);
+    let owner = directory.acting_user(&record.user_id);
     owner.is_some_and(|owner| directory.permissions(owner).has(Permission::ShareSpaces))
 }
 

@@ -370,7 +370,7 @@ impl Operations {
             return Err(Refusal::invalid("audience", "the owner is blocked, or lacks Share Spaces").into());
         }
 
-        self.store.merge_in(record.scope(), SPACES, id, audience.patch(&record, port)).await?;
+        self.records.patch(&record, |_| Some(audience.patch(&record, port))).await?;
         let details = format!("set web port {port} of the space {} to {}", record.name, audience.name());
         self.records.audit(by, "space.web-port", details, &record).await;
         Ok(self.store.caught_up().await?)

@@ -9,21 +9,18 @@ use knot_engine::documents::Scope;
 use knot_node::handle::Stopped;
 use knot_spaces::index::{SPACE_STUBS, Stub, with_outdated_stubs};
 use knot_spaces::record::{SPACES, SpaceRecord, Wanted};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::access::{Access, Found, find};
 use super::local::LocalServer;
 use super::servers::Servers;
+use crate::accounts::rights::{self, GUESTS_ADMITTED_BY};
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Refusal};
 use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::Clock;
 use crate::records::fields::text;
-use crate::records::is_deleted;
-
-/// Whether guests may enter. The field holds the id of the owner, and counts only while that user owns the space. So it
-/// ends with a transfer even on a server of an earlier release, which keeps the field without knowing it.
-const ADMITTED_BY: &str = "guests_admitted_by";
+use crate::records::{self, is_deleted};
 
 /// What operations, streams and the reconciliation loop have in common. Its writes check no permissions.
 pub(super) struct SpaceStore {
@@ -61,8 +58,20 @@ impl SpaceStore {
     }
 
     pub(super) async fn write(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        self.store.save(record.scope(), &record.id, record).await?;
+        self.patch(record, |settled| records::patch(settled, record)).await?;
         self.write_stub(record).await
+    }
+
+    /// Writes the merge patch that `change` computes from the space's document, if it returns one.
+    pub(super) async fn patch(
+        &self,
+        record: &SpaceRecord,
+        change: impl FnOnce(&Value) -> Option<Value>,
+    ) -> Result<(), AccountError> {
+        let stored = self.store.read_in(record.scope(), SPACES, &record.id).await?.unwrap_or_else(|| json!({}));
+        let Some(patch) = change(&rights::settled(SPACES, &stored)) else { return Ok(()) };
+        let patch = rights::deciding(&self.store, SPACES, &stored, patch).finish();
+        Ok(self.store.merge_in(record.scope(), SPACES, &record.id, patch).await?)
     }
 
     /// Brings the global stub of a resident space in line with its record.
@@ -92,19 +101,12 @@ impl SpaceStore {
     /// Stores whether the record's owner admits guests.
     pub(super) async fn write_guest_choice(&self, record: &SpaceRecord, admits: bool) -> Result<(), AccountError> {
         let wanted = if admits { record.user_id.as_str() } else { "" };
-        if self.admitted_by(record).await? == wanted {
-            return Ok(());
-        }
-        Ok(self.store.merge_in(record.scope(), SPACES, &record.id, json!({ADMITTED_BY: wanted})).await?)
+        self.patch(record, |_| Some(json!({GUESTS_ADMITTED_BY: wanted}))).await
     }
 
     /// Erases the audiences of all web ports, so that a former owner's choices do not return with the space.
     pub(super) async fn close_web_ports(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        let stored = self.store.read_in(record.scope(), SPACES, &record.id).await?;
-        if stored.is_some_and(|value| value.get("web_ports").is_some()) {
-            self.store.merge_in(record.scope(), SPACES, &record.id, json!({"web_ports": null})).await?;
-        }
-        Ok(())
+        self.patch(record, |settled| settled["web_ports"].is_object().then(|| json!({"web_ports": null}))).await
     }
 
     pub(super) async fn admits_guests(&self, record: &SpaceRecord) -> Result<bool, AccountError> {
@@ -113,7 +115,7 @@ impl SpaceStore {
 
     async fn admitted_by(&self, record: &SpaceRecord) -> Result<String, AccountError> {
         let stored = self.store.read_in(record.scope(), SPACES, &record.id).await?;
-        Ok(stored.map(|value| text(&value, ADMITTED_BY)).unwrap_or_default())
+        Ok(stored.map(|value| text(&rights::settled(SPACES, &value), GUESTS_ADMITTED_BY)).unwrap_or_default())
     }
 
     pub(super) async fn audit(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {

@@ -118,7 +118,7 @@ impl Viewer {
         let servers = self.records.servers().await?;
         let directory = self.store.directory();
 
-        let records = directory.spaces().records().values().filter(|record| may_see(by, record));
+        let records = directory.spaces().records().values().filter(|record| may_see(by, &directory, record));
         let mut here: Vec<View> = records.map(|record| self.view(by, &directory, &servers, record)).collect();
         here.retain(|view| view.shown != Shown::Removed);
         here.sort_by_cached_key(|view| (view.record.name.to_lowercase(), view.owner.clone(), view.record.id.clone()));

@@ -374,7 +374,7 @@ pub(super) async fn change(
     let page = match unmerged {
         Some(UnmergedInput { typed, base }) => page.with_typed(&typed, base.as_ref()),
         None if fields.has("text") => {
-            let choices = submitted_choices(&api, &id, &fields).await;
+            let choices = submitted_choices(&api, &access, &id, &fields).await;
             page.with_submitted_text(&fields, choices)
         }
         None => page,
@@ -396,9 +396,9 @@ async fn run_action(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields)
 }
 
 /// Preserves the user's choices for disputed fields while the user fixes the text.
-async fn submitted_choices(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<DisputedField> {
+async fn submitted_choices(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Vec<DisputedField> {
     let asked = fields.with_prefix(CHOICE);
-    let theirs = if asked.is_empty() { None } else { version(api, id, fields.get("base")).await };
+    let theirs = if asked.is_empty() { None } else { version(api, by, id, fields.get("base")).await };
     let choice = |(pointer, decided): (&str, &str)| DisputedField {
         pointer: pointer.to_owned(),
         mine: Some("see the editor below".to_owned()),

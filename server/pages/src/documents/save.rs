@@ -12,7 +12,7 @@ use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, EditRequest, Etag, EtagMatch, Precondition, ReadError};
 use knot_formats::json;
 use knot_formats::three_way::{merge, put};
-use knot_routes::api::documents::heads;
+use knot_routes::api::documents;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
 use serde_json::Value;
@@ -69,7 +69,7 @@ pub(super) async fn save(
     fields: &Fields,
 ) -> Result<&'static str, SaveError> {
     let mut typed = parse(fields.get("text"))?;
-    let base = version(api, id, fields.get("base")).await;
+    let base = version(api, by, id, fields.get("base")).await;
 
     // After a dispute, the form is based on the other writer's version. So "their" values come from the base.
     for (pointer, choice) in fields.with_prefix(CHOICE) {
@@ -136,8 +136,7 @@ async fn merge_and_save(
 
 /// Writes an earlier version as a new change, unless the document has changed since the page opened.
 pub(super) async fn restore(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), SaveError> {
-    let heads = heads(api, id, fields.get("version")).await?;
-    let version = api.handle.version(id.clone(), heads).await??;
+    let version = documents::version(api, by, id, fields.get("version")).await?;
     if version.deleted {
         return Err(ApiError::VersionDeleted.into());
     }
@@ -160,9 +159,8 @@ async fn recreate(api: &Shared, by: &Access, id: &DocumentId, value: Value) -> R
 }
 
 /// The document's value at the heads `base`. Returns `None` if that version is deleted or cannot be read.
-pub(super) async fn version(api: &Shared, id: &DocumentId, base: &str) -> Option<Value> {
-    let heads = heads(api, id, base).await.ok()?;
-    let view = api.handle.version(id.clone(), heads).await.ok()?.ok()?;
+pub(super) async fn version(api: &Shared, by: &Access, id: &DocumentId, base: &str) -> Option<Value> {
+    let view = documents::version(api, by, id, base).await.ok()?;
     if view.deleted { None } else { Some(view.value) }
 }
 

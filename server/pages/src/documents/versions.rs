@@ -5,7 +5,7 @@ use axum::response::Response;
 use knot_domain::accounts::Access;
 use knot_engine::documents::DocumentId;
 use knot_formats::differences::{Difference, Differences};
-use knot_routes::api::documents::heads;
+use knot_routes::api::documents::version;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
@@ -52,8 +52,8 @@ pub(super) async fn compare(
     ensure_readable(access, &collection, &key)?;
     let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key).map_err(ApiError::from)?;
 
-    let old = Version::read(api, &id, from).await?;
-    let new = Version::read(api, &id, to).await?;
+    let old = Version::read(api, access, &id, from).await?;
+    let new = Version::read(api, access, &id, to).await?;
     let found = Differences::between(&old.value, &new.value);
 
     let row = |Difference { pointer, kind, before, after }: Difference| DifferenceRow {
@@ -89,13 +89,12 @@ struct Version {
 
 impl Version {
     /// Reads the version `name`, which is [`START`] or a list of change hashes.
-    async fn read(api: &Shared, id: &DocumentId, name: &str) -> Result<Self, ApiError> {
+    async fn read(api: &Shared, by: &Access, id: &DocumentId, name: &str) -> Result<Self, ApiError> {
         if name == START {
             return Ok(Self { value: json!({}), note: Some("The document did not exist yet.") });
         }
 
-        let heads = heads(api, id, name).await?;
-        let view = api.handle.version(id.clone(), heads).await??;
+        let view = version(api, by, id, name).await?;
         if view.deleted {
             return Ok(Self { value: json!({}), note: Some("The document was deleted.") });
         }

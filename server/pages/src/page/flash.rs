@@ -34,6 +34,7 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("password-changed", "Password changed. Your other sessions have been logged out."),
     ("factor-removed", "Second factor removed."),
     ("session-ended", "Session revoked."),
+    ("sessions-ended", "Sessions revoked."),
     ("space-created", "Space created."),
     ("space-started", SPACE_STARTING),
     ("space-stopped", SPACE_STOPPING),

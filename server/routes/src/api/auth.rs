@@ -1,4 +1,4 @@
-//! Login, sign-up, initial setup, sessions and tokens.
+//! Login, sign-up, initial setup and tokens.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use knot_api::auth::{LoggedIn, PasswordLogin, SessionInfo, SetupRequest, SignUpRequest};
+use knot_api::auth::{LoggedIn, PasswordLogin, SetupRequest, SignUpRequest};
 use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed, TokenUpdate};
 use knot_api::{SecretText, Success, build};
 use knot_domain::accounts::{
-    self, Caller, Grants, LoginAttempt, LoginFrom, NewToken, NewUser, Permission, Refusal, SESSION_MS, Secret, Session,
-    SessionKey, Token, TokenChange, Visitor,
+    self, Caller, Grants, LoginAttempt, LoginFrom, NewToken, NewUser, Permission, Refusal, Restrictions, SESSION_MS,
+    Secret, SessionKey, Token, TokenChange, Visitor,
 };
 use knot_domain::records::condition::record_etag;
 use knot_engine::Wall;
@@ -37,15 +37,6 @@ pub(super) fn operations() -> Vec<Operation> {
             .takes::<SignUpRequest>()
             .gives::<LoggedIn>(),
         post("/api/auth/logout", "Login", "Log out", Needs::Login, logout).gives::<Success>(),
-        get("/api/sessions", "Login", "List your sessions", Needs::Login, sessions).gives::<Vec<SessionInfo>>(),
-        operation::delete(
-            "/api/sessions/{session_id}",
-            "Login",
-            "Revoke one of your sessions",
-            Needs::Login,
-            end_session,
-        )
-        .gives::<Success>(),
         get("/api/tokens", "Tokens", "List your tokens", TOKENS, tokens).gives::<Vec<TokenInfo>>(),
         post("/api/tokens", "Tokens", "Create a token and return its secret", TOKENS, create_token)
             .takes::<TokenRequest>()
@@ -79,6 +70,10 @@ pub(super) fn secret_of(sent: &SecretText) -> Secret {
     Secret::new(sent.reveal())
 }
 
+pub(super) fn attempt_of(PasswordLogin { email, password, code, .. }: PasswordLogin) -> LoginAttempt {
+    LoginAttempt { name: email, password: secret_of(&password), code: code.as_ref().map(secret_of) }
+}
+
 /// Converts a secret of the domain into the type of responses.
 pub(super) fn text_of(secret: &Secret) -> SecretText {
     SecretText::new(secret.reveal())
@@ -106,9 +101,8 @@ async fn login(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let PasswordLogin { email, password, code, .. } = body::form(&api, &headers, body).await?;
+    let attempt = attempt_of(body::form(&api, &headers, body).await?);
     let from = login_from(&api, peer.as_deref(), &headers);
-    let attempt = LoginAttempt { name: email, password: secret_of(&password), code: code.as_ref().map(secret_of) };
     Ok(logged_in(&api.accounts.log_in_with(&attempt, &from).await?))
 }
 
@@ -156,34 +150,6 @@ pub(super) fn confidential(answer: &impl Serialize) -> Response {
 async fn logout(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Response, ApiError> {
     api.accounts.logout(&by).await?;
     Ok(([(header::SET_COOKIE, expired_cookie())], SUCCESS).into_response())
-}
-
-async fn sessions(
-    State(api): State<Shared>,
-    Extension(by): Extension<Caller>,
-) -> Result<axum::Json<Vec<SessionInfo>>, ApiError> {
-    let user = by.user().ok_or(Refusal::Unknown("user"))?;
-    let info = |session: Session| {
-        build!(SessionInfo {
-            current: by.session() == Some(&session.id),
-            session_id: session.id,
-            ip: session.address,
-            user_agent: session.agent,
-            created_at: timestamp::rfc3339(Wall(session.created_at)),
-            expires_at: timestamp::rfc3339(Wall(session.expires_at)),
-        })
-    };
-    Ok(axum::Json(api.accounts.sessions(user).await?.into_iter().map(info).collect()))
-}
-
-async fn end_session(
-    State(api): State<Shared>,
-    Extension(by): Extension<Caller>,
-    Path(id): Path<String>,
-) -> Result<axum::Json<Success>, ApiError> {
-    let user = by.user().ok_or(Refusal::Unknown("user"))?;
-    api.accounts.revoke_session(&by, user, &id).await?;
-    Ok(SUCCESS)
 }
 
 async fn tokens(
@@ -271,6 +237,7 @@ async fn update_token(
 ) -> Result<axum::Json<Success>, ApiError> {
     let TokenUpdate { name, scopes, grants, add_grants, remove_grants, .. } = body::form(&api, &headers, body).await?;
     let grants = grants::change(grants, &add_grants, &remove_grants)?;
+    let named = Restrictions::default().removing_grants(&grants.remove);
 
     let change = |old: Option<&Grants>| match old {
         Some(old) => grants.apply(old),
@@ -281,7 +248,7 @@ async fn update_token(
             why: "grants do not limit this token yet; send `grants`".to_owned(),
         }),
     };
-    api.accounts.change_token_by(&by, &id, TokenChange { name, scopes }, change).await?;
+    api.accounts.change_token_by(&by, &id, TokenChange { name, scopes }, named, change).await?;
     Ok(SUCCESS)
 }
 

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
@@ -20,10 +21,11 @@ use knot_domain::accounts::{Access, Permission};
 use knot_domain::collections::parse_ttl;
 use knot_domain::documents::conflicts::field_conflict;
 use knot_domain::documents::large::matches;
+use knot_domain::documents::versions::check_version;
 use knot_domain::documents::write::{Deadline, Mode, WriteOptions, Written};
 use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
 use knot_engine::membership::MEMBERS_MAX;
-use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
+use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError, VersionView};
 use knot_node::handle::Stopped;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value};
@@ -131,9 +133,14 @@ pub(super) async fn delete(State(api): State<Shared>, request: Request) -> Resul
     edit(&api, request, async |_, _, _| Ok(Edit::Delete)).await
 }
 
-pub(super) async fn get(State(api): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(super) async fn get(
+    State(api): State<Shared>,
+    Extension(by): Extension<Access>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     match resource(uri.path())? {
-        Resource::Document(id) => read(&api, id, &uri, &headers).await,
+        Resource::Document(id) => read(&api, &by, id, &uri, &headers).await,
         Resource::History(id) => history::get(&api, id, &uri).await,
     }
 }
@@ -243,14 +250,14 @@ fn write_response(Written { edited, total }: Written) -> Response {
     (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }
 
-async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
+async fn read(api: &Api, by: &Access, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
     let ReadQuery { conflicts, at, .. } = query::parse(uri)?;
     api.documents.holdings().ensure_document(&id, false).await?;
     if let Some(at) = at {
         if conflicts {
             return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());
         }
-        return read_version(api, id, &at).await;
+        return read_version(api, by, id, &at).await;
     }
 
     // Try to answer with 304 before the document is loaded.
@@ -305,9 +312,8 @@ async fn read_with_conflicts(api: &Api, id: &DocumentId) -> Result<Result<Curren
 }
 
 /// Reads the earlier version that `?at=` names.
-async fn read_version(api: &Api, id: DocumentId, at: &str) -> Result<Response, ApiError> {
-    let heads = heads(api, &id, at).await?;
-    let view = api.handle.version(id, heads).await??;
+async fn read_version(api: &Api, by: &Access, id: DocumentId, at: &str) -> Result<Response, ApiError> {
+    let view = version(api, by, &id, at).await?;
     if view.deleted {
         return Err(ApiError::VersionDeleted);
     }
@@ -324,8 +330,16 @@ async fn with_time_left(api: &Api, id: DocumentId, mut response: Response) -> Re
     Ok(response)
 }
 
+/// Reads the version that `at` names, for a caller that may read the document.
+pub async fn version(api: &Api, by: &Access, id: &DocumentId, at: &str) -> Result<VersionView, ApiError> {
+    let heads = heads(api, id, at).await?;
+    let view = api.handle.version(id.clone(), heads.clone()).await??;
+    check_version(&api.handle, by, id, &heads).await?;
+    Ok(view)
+}
+
 /// Resolves comma-separated change hashes or prefixes.
-pub async fn heads(api: &Api, id: &DocumentId, at: &str) -> Result<Vec<ChangeHash>, ApiError> {
+async fn heads(api: &Api, id: &DocumentId, at: &str) -> Result<Vec<ChangeHash>, ApiError> {
     const INVALID: RequestError =
         RequestError::BadAt("a version must be a change hash, or a prefix of at least four digits");
     const AMBIGUOUS: RequestError =

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use knot_api::groups::{GroupCreated, GroupInfo, GroupList, GroupRequest};
 use knot_api::roles::{PermissionInfo, PermissionList, RoleCreated, RoleDetails, RoleInfo, RoleList, RoleRequest};
 use knot_api::{Success, build};
-use knot_domain::accounts::{self, Caller, Directory, Grants, Group, Permission, Refusal, Role};
+use knot_domain::accounts::{self, Caller, Directory, Grants, Group, Permission, Refusal, Restrictions, Role};
 
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
@@ -139,7 +139,7 @@ async fn update_role(
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
     let request: RoleRequest = body::form(&api, &headers, body).await?;
-    api.accounts.put_role_with_grants(&by, Some(&id), role_change(request)?).await?;
+    api.accounts.update_role(&by, &id, role_restrictions(&request)?, role_change(request)?).await?;
     Ok(SUCCESS)
 }
 
@@ -150,6 +150,15 @@ async fn remove_role(
 ) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_role(&by, &id).await?;
     Ok(SUCCESS)
+}
+
+fn role_restrictions(request: &RoleRequest) -> Result<Restrictions, ApiError> {
+    let grants = grants::change(None, &request.add_grants, &request.remove_grants)?;
+    Ok(Restrictions::default()
+        .removing("permissions", &stored_permissions(request.remove_permissions.clone())?)
+        .removing_grants(&grants.remove)
+        .limiting_grants(&grants.add)
+        .requiring_factor(request.second_factor == Some(true)))
 }
 
 /// What a request does to a role and its grants.
@@ -241,7 +250,11 @@ async fn update_group(
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
     let request: GroupRequest = body::form(&api, &headers, body).await?;
-    api.accounts.put_group(&by, Some(&id), |old| Ok(changed_group(request, old))).await?;
+    let named = Restrictions::default()
+        .setting("max_spaces", request.max_spaces)
+        .setting("compute_units", request.compute_units)
+        .setting("storage_units", request.storage_units);
+    api.accounts.update_group(&by, &id, named, |old| Ok(changed_group(request, old))).await?;
     Ok(SUCCESS)
 }
 

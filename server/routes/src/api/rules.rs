@@ -98,7 +98,7 @@ async fn quotas(
 ) -> Result<Json<QuotaList>, ApiError> {
     let QuotasQuery { user_id, .. } = query::parse(&uri)?;
     let user = user_id.as_deref().or(by.user()).ok_or(Refusal::NeedsUser)?;
-    let describe = |QuotaUse { area, quota, used }| {
+    let describe = |QuotaUse { area, quota, used, history_bytes }| {
         build!(QuotaInfo {
             collection: area.collection,
             prefix: area.prefix,
@@ -106,6 +106,8 @@ async fn quotas(
             max_documents: quota.documents,
             bytes: used.bytes,
             max_bytes: quota.bytes,
+            history_bytes,
+            max_history_bytes: quota.history_bytes(),
         })
     };
     let data = api.documents.rules().quotas(&by, user).await?.into_iter().map(describe).collect();

@@ -7,10 +7,11 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use knot_api::auth::AccountDeletion;
 use knot_api::grants::GrantInfo;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, UsersQuery, WhoAmI};
 use knot_api::{Success, build};
-use knot_domain::accounts::{Caller, Directory, NewUser, Permission, Refusal, USERS, User, UserChange};
+use knot_domain::accounts::{Caller, Directory, NewUser, Permission, Refusal, Restrictions, USERS, User, UserChange};
 use knot_formats::timestamp;
 
 use super::auth::{login_from, secret_of};
@@ -49,6 +50,9 @@ pub(super) fn operations() -> Vec<Operation> {
         )
         .of_record(USERS)
         .gives::<Success>(),
+        post("/api/auth/delete", TAG, "Delete your own account", Needs::Login, remove_own)
+            .takes::<AccountDeletion>()
+            .gives::<Success>(),
         get("/api/users/{user_id}/permissions", TAG, "List a user's permissions", OWN, permissions)
             .gives::<UserPermissions>(),
     ]
@@ -74,6 +78,7 @@ fn describe(directory: &Directory, user: &User, by: &Caller) -> UserInfo {
         github_username: user.github_username.clone(),
         sso: directory.uses_sign_on(&user.id),
         sso_name: directory.sign_on_name(&user.id).to_owned(),
+        sso_subject: directory.sign_on_subject(&user.id).to_owned(),
         current: by.user() == Some(&user.id),
         created_at: timestamp::rfc3339(knot_engine::Wall(user.created_at)),
         updated_at: timestamp::rfc3339(knot_engine::Wall(user.updated_at)),
@@ -200,8 +205,10 @@ async fn update(
     let from = login_from(&api, peer.as_deref(), &headers);
     let confirmation = password.as_ref().map(|password| (password, &from));
 
+    let named =
+        Restrictions::default().removing("roles", &request.remove_roles).removing("groups", &request.remove_groups);
     let change = |_: &Directory, old: &User| change_of(request, old);
-    api.accounts.change_user_confirmed(&by, &id, confirmation, change).await?;
+    api.accounts.update_user(&by, &id, confirmation, named, change).await?;
     Ok(SUCCESS)
 }
 
@@ -211,6 +218,22 @@ async fn remove(
     Path(id): Path<String>,
 ) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_user(&by, &id).await?;
+    Ok(SUCCESS)
+}
+
+async fn remove_own(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<axum::Json<Success>, ApiError> {
+    let AccountDeletion { password, code, .. } = body::form(&api, &headers, body).await?;
+    let password = password.as_ref().map(secret_of);
+    let code = code.as_ref().map(secret_of);
+
+    let from = login_from(&api, peer.as_deref(), &headers);
+    api.accounts.self_deletion().delete(&by, password.as_ref(), code.as_ref(), &from).await?;
     Ok(SUCCESS)
 }
 

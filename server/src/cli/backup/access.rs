@@ -51,7 +51,7 @@ impl Access {
     pub(super) fn insert(&mut self, id: &DocumentId, value: &Value) {
         let key = id.key();
         match id.collection() {
-            USERS => self.insert_user(key, value),
+            USERS => self.insert_user(id, value),
             PASSWORDS => {
                 let portable = portable_value(id, value.clone()).unwrap_or_default();
                 // The hash of a user with a second factor begins with `factor:`, which is no part of the password.
@@ -68,12 +68,13 @@ impl Access {
         }
     }
 
-    fn insert_user(&mut self, key: &str, value: &Value) {
+    fn insert_user(&mut self, id: &DocumentId, value: &Value) {
+        let key = id.key();
         // `subject` links the user to an account at the identity provider.
         if value["subject"].is_string() {
             self.sso_users.insert(key.to_owned());
         }
-        if let Some(user) = User::read(key, value) {
+        if let Some(user) = portable_value(id, value.clone()).and_then(|settled| User::read(key, &settled)) {
             self.users.insert(key.to_owned(), user);
         } else {
             self.users.remove(key);

@@ -144,7 +144,7 @@ impl LeafSetup<'_> {
         probe.map_err(|_| timed_out())?.map_err(Problem::from)?;
 
         let login = if args.sso {
-            with_sign_on(self).await?
+            with_sign_on(self, None).await?
         } else {
             let user = args.user.clone().map_or_else(ask_user, Ok)?;
             with_password(self, &user, args.password.ask(&format!("Password for {user} at {}: ", self.url))?).await?

@@ -40,22 +40,38 @@ pub(in crate::cli) async fn with_password(
     name: &str,
     password: SecretText,
 ) -> Result<LoggedIn, CliError> {
-    let mut login = build!(PasswordLogin { email: name.to_owned(), password });
-    match server.post("/api/auth", &login).await {
+    let request = |code| build!(PasswordLogin { email: name.to_owned(), password: password.clone(), code });
+    post_with_code(server, "/api/auth", request).await
+}
+
+/// Posts a request without the code of a second factor, and again with one if the server asks for it.
+pub(in crate::cli) async fn post_with_code<T: DeserializeOwned + Clone, B: Serialize>(
+    server: &impl LoginServer,
+    path: &str,
+    request: impl Fn(Option<SecretText>) -> B,
+) -> Result<T, CliError> {
+    match server.post(path, &request(None)).await {
         Err(CliError::Client(ClientError::NeedsCode)) => {
-            login.code = Some(ask_code("Code or recovery code")?);
-            server.post("/api/auth", &login).await
+            server.post(path, &request(Some(ask_code("Code or recovery code")?))).await
         }
         outcome => outcome,
     }
 }
 
-/// The browser brings the provider's code to a port on loopback. From another machine, the user pastes it.
-pub(in crate::cli) async fn with_sign_on(server: &impl LoginServer) -> Result<LoggedIn, CliError> {
+/// The browser brings the provider's code to a port on loopback. From another machine, the user pastes it. With `link`,
+/// the login links the account that has this password.
+pub(in crate::cli) async fn with_sign_on(
+    server: &impl LoginServer,
+    link: Option<PasswordLogin>,
+) -> Result<LoggedIn, CliError> {
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(cannot_listen)?;
     let return_to = format!("http://{}/", listener.local_addr().map_err(cannot_listen)?);
-    let SignOnBegun { url, state, secret, .. } =
-        server.post("/api/auth/sso", &build!(SignOnRequest { return_to })).await?;
+    let request = |code| {
+        let link =
+            link.clone().map(|PasswordLogin { email, password, .. }| build!(PasswordLogin { email, password, code }));
+        build!(SignOnRequest { return_to: return_to.clone(), link })
+    };
+    let SignOnBegun { url, state, secret, .. } = post_with_code(server, "/api/auth/sso", request).await?;
 
     eprintln!("Log in at this address:\n{}", printable(&url));
     eprintln!("If your browser runs on another machine, paste the code from its last page here.");

@@ -16,14 +16,16 @@ use crate::accounts::collections::{GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, SH
 use crate::accounts::credential::Credential;
 use crate::accounts::error::AccountError;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights::{deciding, has_rights, settled, without_decisions};
+use crate::accounts::share::DECISION;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::clock::Clock;
 use crate::records::condition::if_unchanged;
 use crate::records::error::RecordError;
 use crate::records::fields::{deletion, revocation};
-use crate::records::is_deleted;
 use crate::records::store::RecordStore;
+use crate::records::{difference, is_deleted};
 
 /// The system collections of accounts and templates, which restores and the state file carry between clusters.
 pub const PORTABLE: [&str; 7] = [GROUPS, PASSWORDS, ROLES, TEMPLATES, TEMPLATE_VARIABLES, TOKENS, USERS];
@@ -40,12 +42,18 @@ pub fn is_portable(id: &DocumentId) -> bool {
 
 /// The form in which a stored value is saved for a restore, or `None` for a deleted or revoked record.
 #[must_use]
-pub fn portable_value(id: &DocumentId, value: Value) -> Option<Value> {
+pub fn portable_value(id: &DocumentId, mut value: Value) -> Option<Value> {
     match id.collection() {
-        PASSWORDS => Credential(value).portable(),
+        PASSWORDS => Credential::new(value).portable(),
         TOKENS if Token::read(id.key(), &value).revoked_at.is_some() => None,
         SHARES if value.get("revoked_at").is_some() => None,
         collection if collection.starts_with(OWN_COLLECTIONS) && is_deleted(&value) => None,
+        // Decisions belong to their cluster. A restore makes its own.
+        SHARES => {
+            value.as_object_mut()?.remove(DECISION);
+            Some(value)
+        }
+        collection if has_rights(collection) => Some(without_decisions(settled(collection, &value).into_owned())),
         _ => Some(value),
     }
 }
@@ -117,18 +125,32 @@ impl Restorer {
         // A peer may deliver a revocation after the read, and the write must then fail.
         let precondition = view.as_ref().map(|view| if_unchanged(view.summary.etag)).unwrap_or_default();
         let edit = if id.collection() == PASSWORDS {
-            let stored = Credential(view.map(|view| view.value).unwrap_or_default());
-            let saved = Credential(saved.unwrap_or_default());
+            let stored = Credential::new(view.map(|view| view.value).unwrap_or_default());
+            let saved = Credential::new(saved.unwrap_or_default());
             let Some(patch) = stored.patch_restore(&saved, &self.store.fresh_id()) else {
                 return Ok(Restored::Unchanged);
             };
             Edit::MergePatch(patch)
+        } else if let Some(view) = view
+            && has_rights(id.collection())
+        {
+            Edit::MergePatch(self.patch_rights(id.collection(), &view.value, saved))
         } else if let Some(value) = saved {
             Edit::Put(value)
         } else {
             Edit::MergePatch(removal_patch(id.collection(), self.clock.now()))
         };
         self.write(by, EditRequest { precondition, ..EditRequest::new(id, edit) }).await
+    }
+
+    /// The patch from a stored record to its saved value. Like any other change, it decides the rights that differ.
+    fn patch_rights(&self, collection: &str, stored: &Value, saved: Option<Value>) -> Value {
+        let plain = |record: &Value| without_decisions(settled(collection, record).into_owned());
+        let patch = match saved {
+            Some(saved) => difference(Some(&plain(stored)), plain(&saved)),
+            None => removal_patch(collection, self.clock.now()),
+        };
+        deciding(&self.store, collection, stored, patch).finish()
     }
 
     async fn write(&self, by: &Caller, request: EditRequest) -> Result<Restored, AccountError> {

@@ -14,6 +14,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights::{self, Restrictions};
 use crate::accounts::role::{Group, Role};
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
@@ -38,6 +39,7 @@ impl Roles {
         &self,
         by: &Caller,
         id: Option<&str>,
+        named: Restrictions,
         change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
@@ -65,7 +67,7 @@ impl Roles {
             None => self.store.create(ROLES, &role.id, grant::with_grants(role.document(), &grants)).await?,
             Some(old) => {
                 let patch = grant::patch(old.patch(&role), &old_grants, &grants);
-                self.store.merge_if(ROLES, &role.id, patch).await?;
+                rights::write(&self.store, ROLES, &role.id, named.added_to(patch)).await?;
             }
         }
 
@@ -99,6 +101,7 @@ impl Roles {
         &self,
         by: &Caller,
         id: Option<&str>,
+        named: Restrictions,
         change: impl FnOnce(Group) -> Result<Group, Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
@@ -118,7 +121,7 @@ impl Roles {
 
         match &old {
             None => self.store.create(GROUPS, &group.id, group.document()).await?,
-            Some(old) => self.store.merge_if(GROUPS, &group.id, old.patch(&group)).await?,
+            Some(old) => rights::write(&self.store, GROUPS, &group.id, named.added_to(old.patch(&group))).await?,
         }
 
         let event = if old.is_none() { "group.create" } else { "group.update" };

@@ -3,23 +3,25 @@
 //! A share's id is a hash of its giver, receiver and documents, followed by a counter. So a request that is repeated on
 //! a second server creates the same record, and one revocation ends both. The counter rises after each revocation.
 //!
-//! The *giver* is the user who shares the documents. A share is *in effect* while its giver is active and may share
+//! The *giver* is the user who shares the documents. A share is *in effect* while its giver may act, and may share
 //! them.
 
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use knot_engine::documents::Scope;
+use serde_json::json;
 
 use crate::accounts::access::prefix_for;
 use crate::accounts::caller::Caller;
-use crate::accounts::collections::SHARES;
+use crate::accounts::collections::{SHARES, SHARING};
 use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::Grant;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
-use crate::accounts::share::{DocumentShare, Receiver};
+use crate::accounts::rights::DecidingPatch;
+use crate::accounts::share::{DECISION, DocumentShare, NO_ACCESS, RIGHT_DIGITS, Receiver};
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -31,7 +33,6 @@ use crate::unicode::folded;
 const SHARES_MAX: usize = 1_024;
 /// The most shares from one giver to one receiver, so that one user cannot use up the limit of another.
 const PAIR_SHARES_MAX: usize = 64;
-const HASH_DIGITS: usize = 24;
 /// Concurrent revocations share an fsync.
 const REVOCATIONS_AT_ONCE: usize = 16;
 
@@ -81,10 +82,12 @@ impl Shares {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let PlannedShare { mut share, replaced } = plan(&self.store.directory(), by, to, grant)?;
 
-        // A repeated request writes nothing.
+        // A repeated request keeps the share. It still counts as a decision, against a wider share that has not arrived.
         if let [same] = replaced.as_slice()
             && same.grant == share.grant
+            && self.store.directory().shares().get(&same.id) == Some(same)
         {
+            self.decide(&share, share.grant.access()).await?;
             RecordStore::depend_on(SHARES, &same.id);
             return Ok(same.id.clone());
         }
@@ -92,7 +95,9 @@ impl Shares {
         self.mark_revoked(&replaced).await?;
         share.id = self.next_id(&share).await?;
         share.created_at = self.clock.now();
-        self.store.create(SHARES, &share.id, share.document()).await?;
+        let mut document = share.document();
+        document[DECISION] = self.decide(&share, share.grant.access()).await?.into();
+        self.store.create(SHARES, &share.id, document).await?;
 
         self.audit_share(by, "share.create", "created", &share).await;
         self.store.caught_up().await?;
@@ -123,10 +128,11 @@ impl Shares {
             let directory = self.store.directory();
             let share = directory.shares().get(id).filter(|share| may_revoke(by, share));
             let share = share.ok_or(Refusal::Unknown("share"))?;
-            (share.clone(), copies_of(&directory, share))
+            (share.clone(), directory.shares().copies_of(share))
         };
 
-        // Any copy that remained would still give the documents.
+        // Earlier releases read only the marks, and any copy without one would still give the documents there.
+        self.decide(&share, NO_ACCESS).await?;
         self.mark_revoked(&copies).await?;
         self.audit_share(by, "share.revoke", "revoked", &share).await;
         Ok(self.store.caught_up().await?)
@@ -140,6 +146,17 @@ impl Shares {
             directory.shares().given_by(user).chain(received).cloned().collect()
         };
         self.mark_revoked(&shares).await
+    }
+
+    /// Stores a decision about the share's right, and returns its id.
+    async fn decide(&self, share: &DocumentShare, access: &str) -> Result<String, AccountError> {
+        let stored = self.store.read(SHARING, &share.giver).await?.unwrap_or_default();
+        let mut patch = DecidingPatch::new(&stored, json!({}), &self.store.fresh_id());
+        patch.decide(&share.right(), access);
+
+        let id = patch.id().to_owned();
+        self.store.merge(SHARING, &share.giver, patch.finish()).await?;
+        Ok(id)
     }
 
     async fn mark_revoked(&self, shares: &[DocumentShare]) -> Result<(), AccountError> {
@@ -156,15 +173,12 @@ impl Shares {
 
     /// The id for a new share: its hash, and a counter above that of the last record with this hash.
     async fn next_id(&self, share: &DocumentShare) -> Result<String, AccountError> {
-        let (kind, receiver) = share.receiver.kind_and_id();
-        let parts = [&share.giver, kind, receiver, share.grant.collection(), share.grant.prefix()];
-        let hash = blake3::hash(parts.join("\0").as_bytes()).to_hex()[..HASH_DIGITS].to_owned();
-
+        let hash = share.right();
         let prefix = hash.clone();
         let query =
             self.store.handle().query(move |engine, _| engine.list_backwards(&Scope::Global, SHARES, &prefix, None, 1));
         let last = query.await?.pop();
-        let last_counter = last.and_then(|last| u32::from_str_radix(last.id.key().get(HASH_DIGITS..)?, 16).ok());
+        let last_counter = last.and_then(|last| u32::from_str_radix(last.id.key().get(RIGHT_DIGITS..)?, 16).ok());
         let counter = last_counter.map_or(0, |counter| counter.saturating_add(1));
         Ok(format!("{hash}{counter:08x}"))
     }
@@ -204,7 +218,7 @@ fn plan(directory: &Directory, by: &Caller, to: NamedReceiver<'_>, grant: &Grant
     }
 
     let share = DocumentShare { id: String::new(), giver: giver.id.clone(), receiver, grant, created_at: 0 };
-    let replaced = copies_of(directory, &share);
+    let replaced = directory.shares().copies_of(&share);
     if replaced.is_empty() {
         check_room(directory, &share)?;
     }
@@ -230,16 +244,6 @@ fn find_receiver(directory: &Directory, to: NamedReceiver<'_>) -> Result<Receive
 fn may_revoke(by: &Caller, share: &DocumentShare) -> bool {
     let is_party = by.user().is_some_and(|user| user == share.giver || share.receiver.kind_and_id() == ("user", user));
     is_party || by.may(Permission::ManageUsers)
-}
-
-/// The shares with the same parties and documents. Partitioned servers can create several.
-fn copies_of(directory: &Directory, share: &DocumentShare) -> Vec<DocumentShare> {
-    let is_copy = |other: &&DocumentShare| {
-        other.receiver == share.receiver
-            && other.grant.collection() == share.grant.collection()
-            && other.grant.prefix() == share.grant.prefix()
-    };
-    directory.shares().given_by(&share.giver).filter(is_copy).cloned().collect()
 }
 
 /// Fails if one more share would exceed a limit of its giver or its receiver.

@@ -14,6 +14,7 @@
 
 mod destination;
 mod identity;
+mod links;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,16 +27,21 @@ use serde_json::{Value, json};
 
 pub use self::destination::Destination;
 use self::identity::{ClaimedUser, Identity};
+use self::links::{Links, TICKET_SEPARATOR};
 use super::users::Users;
-use crate::accounts::authentication::logins::Logins;
+use crate::accounts::authentication::codes::VerifiedUser;
+use crate::accounts::authentication::logins::{LoginAttempt, Logins};
 use crate::accounts::authentication::sessions::{LoginFrom, Sessions};
+use crate::accounts::caller::Caller;
 use crate::accounts::collections::USERS;
 use crate::accounts::error::AccountError;
+use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights::{self, CLAIMS};
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::user::{CONFIRMED_UNTIL, FROM_PROVIDER, SIGN_ON_NAME, User, given_by_provider};
+use crate::accounts::user::{CONFIRMED_UNTIL, FROM_PROVIDER, SIGN_ON_NAME, User, claimed_memberships};
 use crate::audit::{AuditLog, EntryLifetime, SystemActor};
 use crate::clock::{Clock, millis};
 use crate::defects::planted;
@@ -85,11 +91,12 @@ pub struct SignOn {
     sessions: Arc<Sessions>,
     logins: Arc<Logins>,
     users: Arc<Users>,
+    links: Links,
     configured: Option<(SignOnSettings, Provider)>,
 }
 
 /// Whether a login may start a session, and what it means for the user's existing sessions and tokens.
-struct Decision {
+struct Verdict {
     outcome: Result<(), Refusal>,
     /// The new value of [`CONFIRMED_UNTIL`], or `None` to keep the present one.
     confirmed_until: Option<i64>,
@@ -113,6 +120,7 @@ impl SignOn {
             sessions: sessions.clone(),
             logins: logins.clone(),
             users: users.clone(),
+            links: Links::new(store, clock, audit, sessions, logins),
             configured: None,
         }
     }
@@ -126,15 +134,26 @@ impl SignOn {
         Ok(settings)
     }
 
-    /// Begins a login. `return_to` names the [`Destination`] of its code.
-    pub async fn begin(&self, return_to: &str, from: &LoginFrom) -> Result<BegunSignOn, Refusal> {
+    /// Begins a login. `return_to` names the [`Destination`] of its code. With `link`, the login will link the account
+    /// that has this password.
+    pub async fn begin(
+        &self,
+        return_to: &str,
+        link: Option<&LoginAttempt>,
+        from: &LoginFrom,
+    ) -> Result<BegunSignOn, AccountError> {
         let (settings, provider) = self.configured()?;
         Destination::parse(return_to, &settings.applications)?;
         self.logins.count_attempt(from)?;
 
         // The server that finishes may have another callback, and must name this one to the provider.
         let callback = format!("{}{}", settings.url, Self::CALLBACK);
-        let secret = Secret::new(join(&BASE64URL_NOPAD.encode(&self.store.fresh_key()), &callback));
+        let secret = join(&BASE64URL_NOPAD.encode(&self.store.fresh_key()), &callback);
+        let secret = match link {
+            Some(login) => self.links.add_ticket(&secret, &Box::pin(self.logins.prove(login, from)).await?),
+            None => Secret::new(secret),
+        };
+
         let state = join(&secret.digest(), return_to);
         let url = provider.begin(attempt(&secret)?, state.clone()).await.map_err(refusal)?;
         Ok(BegunSignOn { url: url.into(), state, secret })
@@ -156,11 +175,52 @@ impl SignOn {
 
         let has_factor = settings.checks_second_factor || claims.has_second_factor();
         let identity = Identity::new(settings, &claims).ok_or(Refusal::LoginOver)?;
-        let admitted = Box::pin(self.admit(settings, &identity, has_factor)).await;
+        let admitted = Box::pin(self.admit(settings, &identity, has_factor, secret)).await;
         if let Err(AccountError::Refused(refusal)) = &admitted {
             Box::pin(self.record_refusal(&identity, refusal)).await;
         }
         self.sessions.begin_signed_on(&admitted?, has_factor, self.end_of(settings.session_lifetime), from).await
+    }
+
+    /// Links another user's account to a subject of the provider. Like a new password, that gives the account away.
+    pub async fn link(&self, by: &Caller, id: &str, subject: &str) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let settings = self.settings()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        by.require(Permission::ManageUsers)?;
+        if by.user() == Some(id) {
+            return Err(Refusal::invalid("user_id", "link your own account with `knot login NAME --link`").into());
+        }
+
+        let user = self.store.directory().user(id).cloned().ok_or(Refusal::Unknown("user"))?;
+        self.users.check_password_change(by, &user, &user)?;
+        self.check_holds_mapped(by, settings, id)?;
+        self.links.link(by, settings, subject, &user, &self.logins.credentials().read(id).await?).await
+    }
+
+    /// The manager may have a token of the account, which would get whatever the subject's claims give.
+    fn check_holds_mapped(&self, by: &Caller, settings: &SignOnSettings, id: &str) -> Result<(), Refusal> {
+        let directory = self.store.directory();
+        let roles = settings.roles.iter().filter_map(|(_, name)| Some(directory.find_role(name)?.id.clone()));
+        let groups = settings.groups.iter().filter_map(|(_, name)| Some(directory.find_group(name)?.id.clone()));
+        let widest = User { id: id.to_owned(), roles: roles.collect(), groups: groups.collect(), ..User::default() };
+        directory.check_new_member(by, &widest)
+    }
+
+    /// Links the account whose ticket the secret has, if any. A login that would be refused must leave it its password.
+    async fn link_own(
+        &self,
+        settings: &SignOnSettings,
+        identity: &Identity<'_>,
+        has_factor: bool,
+        secret: &Secret,
+    ) -> Result<(), AccountError> {
+        let Some(VerifiedUser { user, credential }) = self.links.redeem_ticket(secret).await? else { return Ok(()) };
+        let claimed_user = identity.apply(&self.store.directory(), Some(&user), &BTreeSet::new(), &self.clock)?;
+        self.decide(settings, &claimed_user, has_factor).outcome?;
+
+        let by = self.store.directory().caller(&user, None, None);
+        self.links.link(&by, settings, identity.subject(), &user, &credential).await
     }
 
     /// Brings the user's record in line with the claims. A refused login can only take roles and groups away.
@@ -169,32 +229,35 @@ impl SignOn {
         settings: &SignOnSettings,
         identity: &Identity<'_>,
         has_factor: bool,
+        secret: &Secret,
     ) -> Result<User, AccountError> {
-        let id = identity.user_id();
-
         let _lock = self.store.lock().await;
         let knows_cluster = self.store.knows_cluster().await?;
+        Box::pin(self.link_own(settings, identity, has_factor, secret)).await?;
+
+        let id = self.links.account_of(&identity.user_id()).await?;
         let stored = self.store.read(USERS, &id).await?;
-        planted!(grants, BlockIgnored, let stored = stored.filter(|user| user["active"] != false));
-        let old = match &stored {
-            Some(stored) => Some(User::read(&id, stored).filter(|user| user.active).ok_or(Refusal::AccountClosed)?),
+        let settled = stored.as_ref().map(|stored| rights::settled(USERS, stored));
+        planted!(grants, BlockIgnored, let settled = settled.filter(|user| user["active"] != false));
+        let old = match &settled {
+            Some(settled) => Some(User::read(&id, settled).filter(|user| user.active).ok_or(Refusal::AccountClosed)?),
             // The cluster may have blocked this user.
             None if !knows_cluster => return Err(Refusal::NotJoined.into()),
             None => None,
         };
 
-        let claimed_before = stored.as_ref().map(claimed_memberships).unwrap_or_default();
+        let claimed_before = settled.as_deref().map(claimed_memberships).unwrap_or_default();
         planted!(grants, ClaimsKept, let claimed_before = Default::default());
         let apply_claims = || identity.apply(&self.store.directory(), old.as_ref(), &claimed_before, &self.clock);
 
         // The claims of the first administrator can also name the starter role.
-        if old.is_none() {
-            self.users.add_starter_records(&apply_claims()?.user).await?;
+        let mut claimed_user = apply_claims()?;
+        if old.is_none() && self.users.add_starter_records(&claimed_user.user).await? {
             self.store.caught_up().await?;
+            claimed_user = apply_claims()?;
         }
 
-        let claimed_user = apply_claims()?;
-        let Decision { outcome, confirmed_until } = self.decide(settings, &claimed_user, has_factor);
+        let Verdict { outcome, confirmed_until } = self.decide(settings, &claimed_user, has_factor);
         let mut user = claimed_user.user;
 
         // A refused login creates no user, and adds nothing to an existing one.
@@ -209,7 +272,9 @@ impl SignOn {
             None => Some(identity.first_document(&user)),
         };
         let has_changes = changes.is_some();
-        self.store.merge(USERS, &id, login_patch(changes, identity, confirmed_until)).await?;
+        let patch = login_patch(changes, identity, confirmed_until);
+        let stored = stored.unwrap_or_else(|| json!({}));
+        self.store.merge(USERS, &id, rights::deciding(&self.store, USERS, &stored, patch).finish()).await?;
         self.store.caught_up().await?;
 
         if has_changes {
@@ -223,26 +288,26 @@ impl SignOn {
         Ok(user)
     }
 
-    fn decide(&self, settings: &SignOnSettings, claimed_user: &ClaimedUser, has_factor: bool) -> Decision {
+    fn decide(&self, settings: &SignOnSettings, claimed_user: &ClaimedUser, has_factor: bool) -> Verdict {
         let unknown = claimed_user.unknown.clone().map(Refusal::UnknownInMapping);
 
         // The provider gives the user nothing here, so existing sessions and tokens stop working too.
         if !claimed_user.has_claimed_memberships {
             let outcome = Err(unknown.unwrap_or_else(|| Refusal::NotAdmitted(settings.registration.claim.clone())));
-            return Decision { outcome, confirmed_until: Some(0) };
+            return Verdict { outcome, confirmed_until: Some(0) };
         }
 
         // The missing role or group may be the one that requires a second factor, or sets a quota.
         if let Some(refusal) = unknown {
-            return Decision { outcome: Err(refusal), confirmed_until: None };
+            return Verdict { outcome: Err(refusal), confirmed_until: None };
         }
 
         // Only this login is too weak. It neither extends nor ends the earlier ones.
         if !has_factor && self.store.directory().needs_factor(&claimed_user.user) {
-            return Decision { outcome: Err(Refusal::NoFactorAtProvider), confirmed_until: None };
+            return Verdict { outcome: Err(Refusal::NoFactorAtProvider), confirmed_until: None };
         }
 
-        Decision { outcome: Ok(()), confirmed_until: Some(self.end_of(settings.token_lifetime)) }
+        Verdict { outcome: Ok(()), confirmed_until: Some(self.end_of(settings.token_lifetime)) }
     }
 
     /// Tells managers why a login has failed. Any user of the provider can cause such entries, so they expire.
@@ -266,11 +331,6 @@ impl SignOn {
     }
 }
 
-/// The ids of the roles and groups that earlier claims have given to a stored user.
-fn claimed_memberships(user: &Value) -> BTreeSet<String> {
-    &given_by_provider(user, "roles") | &given_by_provider(user, "groups")
-}
-
 /// The merge patch that a login writes. It marks the added roles and groups as [`FROM_PROVIDER`], so that a later login
 /// can remove them.
 fn login_patch(changes: Option<Value>, identity: &Identity<'_>, confirmed_until: Option<i64>) -> Value {
@@ -284,6 +344,8 @@ fn login_patch(changes: Option<Value>, identity: &Identity<'_>, confirmed_until:
         }
     }
 
+    // This right has no field. Naming it makes the login decide about it.
+    patch[CLAIMS] = Value::Null;
     patch[SIGN_ON_NAME] = identity.display_name().into();
     if let Some(until) = confirmed_until {
         patch[CONFIRMED_UNTIL] = until.into();
@@ -293,7 +355,8 @@ fn login_patch(changes: Option<Value>, identity: &Identity<'_>, confirmed_until:
 
 /// Reads the verifier and the callback from the secret of a login.
 fn attempt(secret: &Secret) -> Result<Attempt, Refusal> {
-    let (verifier, callback) = split(secret.reveal())?;
+    let without_ticket = secret.reveal().split(TICKET_SEPARATOR).next().unwrap_or_default();
+    let (verifier, callback) = split(without_ticket)?;
     Attempt::new(verifier, &callback).ok_or(Refusal::LoginOver)
 }
 

@@ -18,6 +18,7 @@ use crate::accounts::collections::ROLES;
 use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission::{ShareSpaces, TransferSpaces, UseSpaces, UseTokens};
+use crate::accounts::rights;
 use crate::accounts::role::{ADMINISTRATOR, Role};
 use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
@@ -92,7 +93,7 @@ async fn write_once(
     if store.read(collection, key).await?.is_some() {
         return Ok(());
     }
-    Ok(store.merge_if(collection, key, value).await?)
+    Ok(rights::write(store, collection, key, value).await?)
 }
 
 fn role() -> Role {

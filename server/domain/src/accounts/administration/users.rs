@@ -18,12 +18,15 @@ use serde_json::Value;
 use super::shares::Shares;
 use super::starter;
 use crate::accounts::authentication::credentials::Credentials;
+use crate::accounts::authentication::sessions::Sessions;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{TOKENS, USERS};
+use crate::accounts::credential::Credential;
 use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights::{self, Restrictions};
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::time_zone::named_time_zone;
@@ -61,7 +64,7 @@ pub struct UserChange {
     pub email: Option<String>,
     /// A new password ends the user's other sessions.
     pub password: Option<Secret>,
-    /// False blocks the user's logins, sessions and tokens. Requires `ManageUsers`.
+    /// False ends the user's sessions, and blocks their logins and tokens. Requires `ManageUsers`.
     pub active: Option<bool>,
     /// Replaces all role ids. Requires `ManageUsers`.
     pub roles: Option<BTreeSet<String>>,
@@ -86,9 +89,10 @@ pub struct UserChange {
 }
 
 /// Whether the caller has just proved who they are, which a [`sensitive_field`] of their own account requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
-    /// The caller has given their password, has just logged in at the provider, or needs neither.
+    /// The caller has given the password of this credential.
+    Password(Credential),
+    /// The caller has just logged in at the provider, or needs no proof.
     Given,
     Missing,
 }
@@ -100,6 +104,7 @@ struct PlannedChange {
     password: Option<Secret>,
     /// Whether the change requires `ManageUsers`.
     needs_manager: bool,
+    named: Restrictions,
 }
 
 impl UserChange {
@@ -111,6 +116,16 @@ impl UserChange {
             || self.roles.is_some()
             || self.groups.is_some()
             || quotas.iter().any(Option::is_some)
+    }
+
+    /// Adds a block and the quotas that set a limit.
+    fn restrictions(&self, named: Restrictions) -> Restrictions {
+        let limit = |quota: Option<u32>| quota.filter(|quota| *quota != 0);
+        named
+            .setting("active", self.active.filter(|is_active| !is_active))
+            .setting("max_spaces", limit(self.max_spaces))
+            .setting("compute_units", limit(self.compute_units))
+            .setting("storage_units", limit(self.storage_units))
     }
 
     /// Brings the texts into their stored form, and validates a new time zone and a new SSH key.
@@ -181,6 +196,7 @@ pub(crate) struct Users {
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
+    sessions: Arc<Sessions>,
     shares: Arc<Shares>,
     defects: Defects,
     adds_starter_records: AtomicBool,
@@ -192,6 +208,7 @@ impl Users {
         clock: &Arc<Clock>,
         audit: &AuditLog,
         credentials: &Arc<Credentials>,
+        sessions: &Arc<Sessions>,
         shares: &Arc<Shares>,
         defects: &Defects,
     ) -> Self {
@@ -200,6 +217,7 @@ impl Users {
             clock: clock.clone(),
             audit: audit.clone(),
             credentials: credentials.clone(),
+            sessions: sessions.clone(),
             shares: shares.clone(),
             defects: defects.clone(),
             adds_starter_records: AtomicBool::new(false),
@@ -240,12 +258,13 @@ impl Users {
     }
 
     /// Writes the [`starter`] records if `user` is the first administrator. Call it before `user` is stored, so that
-    /// the next attempt completes the records after a crash.
-    pub(super) async fn add_starter_records(&self, user: &User) -> Result<(), AccountError> {
-        if self.adds_starter_records.load(Ordering::Acquire) && starter::are_due(&self.store, user).await? {
+    /// the next attempt completes the records after a crash. Returns whether they were due.
+    pub(super) async fn add_starter_records(&self, user: &User) -> Result<bool, AccountError> {
+        let are_due = self.adds_starter_records.load(Ordering::Acquire) && starter::are_due(&self.store, user).await?;
+        if are_due {
             starter::write(&self.store).await?;
         }
-        Ok(())
+        Ok(are_due)
     }
 
     /// Checks all but the password, and returns the record to store.
@@ -276,7 +295,7 @@ impl Users {
     pub(super) async fn insert(&self, user: &User, hash: String) -> Result<(), AccountError> {
         let needs_factor = self.store.directory().needs_factor(user);
         // Write the password first, so that no user exists without one.
-        self.credentials.set(&user.id, &hash, needs_factor, None).await?;
+        self.credentials.reset(&user.id, &hash, needs_factor).await?;
         Ok(self.store.create(USERS, &user.id, user.document()).await?)
     }
 
@@ -286,11 +305,12 @@ impl Users {
         by: &Caller,
         id: &str,
         confirmation: Confirmation,
+        named: Restrictions,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (mut lock, mut by) = self.store.lock_for(by).await?;
-        let PlannedChange { old, new, password, needs_manager } = self.plan_change(&by, id, change)?;
+        let PlannedChange { old, new, password, needs_manager, named } = self.plan_change(&by, id, named, change)?;
         if password.is_some() {
             self.check_password_change(&by, &old, &new)?;
         } else {
@@ -303,7 +323,7 @@ impl Users {
             return Err(Refusal::invalid("password", "this user logs in through single sign-on, and has none").into());
         }
         if is_own
-            && confirmation == Confirmation::Missing
+            && matches!(confirmation, Confirmation::Missing)
             && let Some(field) = sensitive_field(&old, &new, password.is_some())
         {
             let refusal = if uses_sign_on { Refusal::NeedsFreshLogin(field) } else { Refusal::NeedsPassword(field) };
@@ -319,21 +339,14 @@ impl Users {
                 by.require(Permission::ManageUsers)?;
             }
             self.check_password_change(&by, &old, &new)?;
-
-            let needs_factor = self.store.directory().needs_factor(&new);
-            let kept_session = if is_own { by.session() } else { None };
-            self.credentials.set(id, &hash, needs_factor, kept_session).await?;
+            self.set_password(&by, &new, &hash, confirmation).await?;
         }
         let _lock = lock;
 
         let patch = old.patch(&new);
         let mut changed = patch.as_ref().map(audited_fields).unwrap_or_default();
-        if let Some(mut patch) = patch {
-            // A user of single sign-on is active while the record lacks `active`. `SUBJECT` explains why.
-            if uses_sign_on && patch["active"] == true {
-                patch["active"] = Value::Null;
-            }
-            self.store.merge(USERS, id, patch).await?;
+        if let Some(patch) = named.added_to(patch) {
+            self.write(id, patch).await?;
         }
 
         if password.is_some() {
@@ -346,11 +359,50 @@ impl Users {
         Ok(self.store.caught_up().await?)
     }
 
+    async fn set_password(
+        &self,
+        by: &Caller,
+        user: &User,
+        hash: &str,
+        confirmation: Confirmation,
+    ) -> Result<(), AccountError> {
+        let needs_factor = self.store.directory().needs_factor(user);
+        if by.user() != Some(&user.id) {
+            return self.credentials.reset(&user.id, hash, needs_factor).await;
+        }
+
+        let proved = match confirmation {
+            Confirmation::Password(credential) => credential,
+            Confirmation::Given | Confirmation::Missing => self.credentials.read(&user.id).await?,
+        };
+        self.credentials.change(&user.id, &proved, hash, needs_factor, by.session()).await
+    }
+
+    /// Writes a patch of a user. A block ends the user's sessions. So does an unblock, because the block of an earlier
+    /// release has not.
+    async fn write(&self, id: &str, mut patch: Value) -> Result<(), AccountError> {
+        let is_active = patch["active"].as_bool();
+        if is_active == Some(true) {
+            self.sessions.mark_revoked(id, None).await?;
+            // A user of single sign-on is active while the record lacks `active`. `SUBJECT` explains why.
+            if self.store.directory().uses_sign_on(id) {
+                patch["active"] = Value::Null;
+            }
+        }
+
+        rights::write(&self.store, USERS, id, Some(patch)).await?;
+        if is_active == Some(false) {
+            self.sessions.mark_revoked(id, None).await?;
+        }
+        Ok(())
+    }
+
     /// Computes the changed user. Without `ManageUsers`, callers may change only their own profile.
     fn plan_change(
         &self,
         by: &Caller,
         id: &str,
+        named: Restrictions,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal>,
     ) -> Result<PlannedChange, Refusal> {
         let is_own = by.user() == Some(id);
@@ -367,10 +419,11 @@ impl Users {
         }
 
         let password = change.password.clone();
+        let named = change.restrictions(named);
         let mut new = change.apply(&old, self.clock.now(), self.clock.naming_time());
         directory.prune_memberships(&mut new.roles);
         directory.prune_memberships(&mut new.groups);
-        Ok(PlannedChange { old, new, password, needs_manager })
+        Ok(PlannedChange { old, new, password, needs_manager, named })
     }
 
     /// Fails unless the change is valid, and `by` holds the rights that the user has before and after it.
@@ -418,7 +471,8 @@ impl Users {
 
         // The record stays, marked as deleted, so that a concurrent edit cannot revive the user.
         let now = self.clock.now();
-        let deletion = Edit::MergePatch(User::deletion(now));
+        let stored = self.store.read(USERS, id).await?.unwrap_or_default();
+        let deletion = Edit::MergePatch(rights::deciding(&self.store, USERS, &stored, User::deletion(now)).finish());
         planted!(self.defects, DeletedUserReturns, let deletion = Edit::Delete);
         self.store.edit(USERS, id, deletion, Precondition::default()).await?;
 

@@ -97,7 +97,7 @@ impl Codes {
         self.store.ready().await?;
 
         let mut parts = shown.reveal().split('.');
-        let user = parts.next().and_then(|id| self.store.directory().user(id).filter(|user| user.active).cloned());
+        let user = parts.next().and_then(|id| self.store.directory().acting_user(id).cloned());
         let until = parts.next().and_then(|until| until.parse().ok()).filter(|until| self.clock.now() < *until);
         let (user, until) = user.zip(until).ok_or(Refusal::LoginOver)?;
         let verified = VerifiedUser { credential: self.credentials.read(&user.id).await?, user };
@@ -115,9 +115,6 @@ impl Codes {
 /// invalidates it.
 fn ticket(verified: &VerifiedUser, until: i64) -> Secret {
     let VerifiedUser { user, credential } = verified;
-    let material = format!("{} {}", credential.hash().unwrap_or_default(), credential.login_mark());
-    let key = blake3::derive_key("knot 2026 login ticket", material.as_bytes());
-
     let text = format!("{}.{until}", user.id);
-    Secret::new(format!("{text}.{}", blake3::keyed_hash(&key, text.as_bytes())))
+    Secret::new(format!("{text}.{}", credential.sign("knot 2026 login ticket", &text)))
 }

@@ -12,7 +12,7 @@ use knot_engine::documents::Edit;
 use serde_json::json;
 
 use crate::accounts::collections::{PASSWORDS, SESSIONS};
-use crate::accounts::credential::Credential;
+use crate::accounts::credential::{Authority, Credential};
 use crate::accounts::error::AccountError;
 use crate::accounts::password::{Passwords, Verdict};
 use crate::accounts::refusal::Refusal;
@@ -61,7 +61,7 @@ impl Credentials {
     }
 
     pub(crate) async fn read(&self, user: &str) -> Result<Credential, AccountError> {
-        Ok(Credential(self.store.read(PASSWORDS, user).await?.unwrap_or_default()))
+        Ok(Credential::new(self.store.read(PASSWORDS, user).await?.unwrap_or_default()))
     }
 
     /// See [`Credential::login_mark`].
@@ -69,17 +69,30 @@ impl Credentials {
         Ok(self.read(user).await?.login_mark())
     }
 
-    /// Stores a new password hash, which ends all of the user's sessions except `kept_session`.
-    pub(crate) async fn set(
+    /// Sets a password on a manager's authority, which ends all of the user's sessions.
+    pub(crate) async fn reset(&self, user: &str, hash: &str, needs_factor: bool) -> Result<(), AccountError> {
+        let old = self.read(user).await?;
+        let patch = old.patch_password(hash, &self.store.fresh_id(), needs_factor, Authority::Reset);
+        Ok(self.store.merge(PASSWORDS, user, patch).await?)
+    }
+
+    /// Replaces the password of `proved`, which ends all of the user's sessions except `kept_session`.
+    pub(crate) async fn change(
         &self,
         user: &str,
+        proved: &Credential,
         hash: &str,
         needs_factor: bool,
         kept_session: Option<&str>,
     ) -> Result<(), AccountError> {
+        // A reset may have arrived since the proof.
         let old = self.read(user).await?;
+        if old.login_mark() != proved.login_mark() {
+            return Err(Refusal::WrongPassword.into());
+        }
+
         let mark = self.store.fresh_id();
-        self.store.merge(PASSWORDS, user, old.patch_password(Some(hash), &mark, needs_factor)).await?;
+        self.store.merge(PASSWORDS, user, old.patch_password(hash, &mark, needs_factor, Authority::Holder)).await?;
         self.keep_session(user, kept_session, old.login_mark_for(&mark)).await
     }
 
@@ -87,12 +100,12 @@ impl Credentials {
     /// factor.
     pub(crate) async fn remove_factor(&self, user: &str, kept_session: Option<&str>) -> Result<bool, AccountError> {
         let old = self.read(user).await?;
+        let (patch, mark) = old.patch_remove_factor(&self.store.fresh_id());
+        self.store.merge(PASSWORDS, user, patch).await?;
         if old.factor().is_none() {
             return Ok(false);
         }
 
-        let (patch, mark) = old.patch_remove_factor(&self.store.fresh_id());
-        self.store.merge(PASSWORDS, user, patch).await?;
         self.keep_session(user, kept_session, mark).await?;
         Ok(true)
     }
@@ -105,7 +118,7 @@ impl Credentials {
 
     /// Removes the hash and the factor, and ends all of the user's sessions.
     pub(crate) async fn erase(&self, user: &str) -> Result<(), AccountError> {
-        let patch = self.read(user).await?.patch_erase(&self.store.fresh_id());
+        let patch = self.read(user).await?.patch_erase(&self.store.fresh_id(), Authority::Reset);
         Ok(self.store.merge(PASSWORDS, user, patch).await?)
     }
 
@@ -114,8 +127,15 @@ impl Credentials {
     pub(crate) async fn check(&self, user: Option<&str>, password: &Secret) -> Result<Checked, AccountError> {
         let view = self.store.view(PASSWORDS, user.unwrap_or("nobody")).await?;
         let etag = view.as_ref().map(|view| view.summary.etag);
-        let credential = view.map(|view| Credential(view.value)).unwrap_or_default();
-        let verdict = self.passwords.verify(password, credential.hash().map(str::to_owned)).await;
+        let credential = view.map(|view| Credential::new(view.value)).unwrap_or_default();
+
+        let mut hashes = credential.hashes();
+        let mut verdict = self.passwords.verify(password, hashes.pop()).await;
+        for hash in hashes {
+            // A rehash can replace only a single hash, so none of several counts as stale.
+            let is_wrong = self.passwords.verify(password, Some(hash)).await == Verdict::Wrong;
+            verdict = if is_wrong || verdict == Verdict::Wrong { Verdict::Wrong } else { Verdict::Right };
+        }
         Ok(Checked { verdict, credential, etag })
     }
 
@@ -126,17 +146,16 @@ impl Credentials {
         password: &Secret,
         checked: Checked,
     ) -> Result<Credential, AccountError> {
-        let Checked { mut credential, etag, .. } = checked;
-        let field = credential.hash_field();
-        let hash = self.hash(password).await?;
+        let Checked { credential, etag, .. } = checked;
+        let mut rehashed = credential.clone();
+        let patch = rehashed.rehash(&self.hash(password).await?);
 
         let unchanged = etag.map(if_unchanged).unwrap_or_default();
-        match self.store.edit(PASSWORDS, user, Edit::MergePatch(json!({&field: hash})), unchanged).await {
-            Ok(()) => credential.0[field] = hash.into(),
+        match self.store.edit(PASSWORDS, user, Edit::MergePatch(patch), unchanged).await {
+            Ok(()) => Ok(rehashed),
             // The old hash still works.
-            Err(RecordError::Edit(_)) => {}
-            Err(error) => return Err(error.into()),
+            Err(RecordError::Edit(_)) => Ok(credential),
+            Err(error) => Err(error.into()),
         }
-        Ok(credential)
     }
 }

@@ -162,7 +162,7 @@ impl LeafLogins {
         verifier["mark"] = known.map_or_else(|| self.store.fresh_id(), |known| text(&known, "mark")).into();
         verifier[CLUSTER_MARK] = cluster_mark.into();
         self.store.merge(PASSWORDS, id, verifier.clone()).await?;
-        Ok(VerifiedUser { user, credential: Credential(verifier) })
+        Ok(VerifiedUser { user, credential: Credential::new(verifier) })
     }
 
     /// Erases the verifiers whose cluster mark is not `mark`, with their history, and ends their sessions.

@@ -7,7 +7,6 @@ use knot_engine::documents::{DocumentId, Scope};
 use super::credentials::Credentials;
 use super::uses::TokenUses;
 use crate::accounts::access::Access;
-use crate::accounts::caller::Caller;
 use crate::accounts::collections::{TOKENS, USERS};
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::Grants;
@@ -81,14 +80,16 @@ impl LeafTokens {
             return Ok(Err(NoAccess::Revoked));
         }
 
-        if self.active_caller(&token.user).is_none() {
+        if self.is_closed(&token.user) {
             // The token may have replicated before its user.
             if self.store.read(USERS, &token.user).await?.is_none() {
                 return Ok(Err(NoAccess::Unknown));
             }
             self.store.caught_up().await?;
         }
-        let Some(caller) = self.active_caller(&token.user) else { return Ok(Err(NoAccess::Inactive)) };
+        if self.is_closed(&token.user) {
+            return Ok(Err(NoAccess::Inactive));
+        }
 
         if !token.is_good(self.clock.now()) {
             return Ok(Err(if is_unused { NoAccess::Unused } else { NoAccess::Expired }));
@@ -97,10 +98,10 @@ impl LeafTokens {
         if !allows_leaf(token, token_grants.as_ref()) {
             return Ok(Err(NoAccess::Scope));
         }
-        let confirmed_until = self.store.directory().confirmed_until(&token.user);
-        if confirmed_until.is_some_and(|until| until <= self.clock.now()) {
-            return Ok(Err(NoAccess::Lapsed));
-        }
+        let documents = match self.documents(&token.user, token_grants.as_ref()) {
+            Ok(documents) => documents,
+            Err(why) => return Ok(Err(why)),
+        };
 
         // A leaf must be able to read even when writes fail.
         match self.uses.record(&stored).await {
@@ -108,22 +109,26 @@ impl LeafTokens {
             Err(error) => return Err(error),
         }
 
+        let confirmed_until = self.store.directory().confirmed_until(&token.user);
         let expires_at = token.expires_at.into_iter().chain(confirmed_until).min();
         let password_mark = self.password_mark(&token.user).await?;
-        let documents = self.store.directory().access(caller).within(token_grants.as_ref());
         Ok(Ok(LeafAccess { documents, token: stored.token, token_grants, password_mark, expires_at }))
     }
 
-    /// A digest that changes with the user's password, and when that stops being enough for a login.
+    /// A digest that changes with the user's password, when that stops being enough for a login, and when all of the
+    /// user's sessions end.
     pub(crate) async fn password_mark(&self, user: &str) -> Result<String, AccountError> {
         let suffix = if self.store.needs_factor(user) { " needs a factor" } else { "" };
-        Ok(Secret::new(self.credentials.login_mark(user).await? + suffix).digest())
+        let logouts: String = self.store.directory().logouts(user).cloned().collect();
+        Ok(Secret::new(self.credentials.login_mark(user).await? + suffix + &logouts).digest())
     }
 
-    /// What a leaf may sync now. `None` unless its user is active.
-    pub(crate) fn documents(&self, user: &str, token_grants: Option<&Grants>) -> Option<Access> {
+    /// What a leaf may sync now.
+    pub(crate) fn documents(&self, user: &str, token_grants: Option<&Grants>) -> Result<Access, NoAccess> {
+        let why_not = if self.is_closed(user) { NoAccess::Inactive } else { NoAccess::Lapsed };
         let directory = self.store.directory();
-        Some(directory.access(directory.active_caller(user, None, None)?).within(token_grants))
+        let caller = directory.active_caller(user, None, None).ok_or(why_not)?;
+        Ok(directory.access(caller).within(token_grants))
     }
 
     /// Tells a deleted token from one that this server does not know.
@@ -134,8 +139,9 @@ impl LeafTokens {
         Ok(if is_deleted { NoAccess::Deleted } else { NoAccess::Unknown })
     }
 
-    fn active_caller(&self, user: &str) -> Option<Caller> {
-        self.store.directory().active_caller(user, None, None)
+    /// Whether the user is blocked, deleted or unknown. Unlike a lapse, the first two make a leaf remove its data.
+    fn is_closed(&self, user: &str) -> bool {
+        self.store.directory().user(user).is_none_or(|user| !user.active)
     }
 }
 

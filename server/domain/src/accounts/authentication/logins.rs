@@ -123,7 +123,8 @@ impl Logins {
         from: &LoginFrom,
     ) -> Result<User, AccountError> {
         let VerifiedUser { user, .. } = self.prove(&LoginAttempt::new(name, password), from).await?;
-        if self.store.needs_factor(&user.id) { Err(Refusal::NeedsEnrolment.into()) } else { Ok(user) }
+        self.sessions.check_needs_no_factor(&user).await?;
+        Ok(user)
     }
 
     /// Checks the password, and the code if the user has a second factor.
@@ -210,7 +211,8 @@ impl Logins {
 
     /// A user of single sign-on never logs in with a password, even if a hash is stored.
     fn may_log_in(&self, user: &User, verdict: Verdict) -> bool {
-        user.active && verdict != Verdict::Wrong && !self.store.directory().uses_sign_on(&user.id)
+        let directory = self.store.directory();
+        directory.may_act(user) && verdict != Verdict::Wrong && !directory.uses_sign_on(&user.id)
     }
 
     /// Counts an attempt without a password, such as a setup code, against the limit of its host.

@@ -3,30 +3,42 @@
 //! A *login mark* identifies the password and the second factor of a user. A session stores the mark of its login in
 //! the field `password`. Each request compares that with the current mark, so a new password or factor ends the user's
 //! sessions without a write to any of them. A login at the *provider* of single sign-on has a fixed mark instead.
+//!
+//! A *logout* ends all sessions of a user, also those that its server has not seen. It is a
+//! [decision](crate::accounts::rights) in the user's record, and a session is valid only if it has seen all of those.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use knot_engine::Wall;
+use serde_json::{Value, json};
 
 use super::credentials::Credentials;
 use crate::accounts::caller::Caller;
-use crate::accounts::collections::{PASSWORDS, SESSIONS, USERS};
-use crate::accounts::credential::WITH_FACTOR;
+use crate::accounts::collections::{PASSWORDS, ROLES, SESSIONS, USERS};
+use crate::accounts::credential::{Credential, WITH_FACTOR};
 use crate::accounts::error::AccountError;
-use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
-use crate::accounts::session::{SESSION_MS, Session, SessionKey};
+use crate::accounts::rights::DecidingPatch;
+use crate::accounts::session::{LOGOUT, SESSION_MS, Session, SessionKey};
 use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
 use crate::audit::{AuditLog, LOGIN};
 use crate::clock::Clock;
+use crate::defects::planted;
+use crate::records::difference;
+use crate::records::fields::set_value;
 use crate::records::store::RecordStore;
 
 /// The login mark of a session that the provider has confirmed.
 const SIGNED_ON: &str = "sso";
+/// The field with the set of the logouts that a session has seen.
+const SEEN: &str = "logouts_seen";
 /// How long a login at the provider stands in for the password.
 const FRESH_MS: i64 = 300_000;
+/// Concurrent revocations share an fsync.
+const REVOCATIONS_AT_ONCE: usize = 64;
 const SESSIONS_PAGE: usize = 500;
 /// Up to this count, sessions are read regardless of their modification time.
 const FEW_SESSIONS_MAX: usize = 100;
@@ -63,9 +75,6 @@ impl Sessions {
 
     /// Starts the session of a login with a password. `mark` is the login mark that the user has proved.
     pub(crate) async fn begin(&self, user: &User, mark: String, from: &LoginFrom) -> Result<SessionKey, AccountError> {
-        if self.lacks_factor(&user.id, &mark) {
-            return Err(Refusal::NeedsEnrolment.into());
-        }
         self.insert(user, mark, i64::MAX, from).await
     }
 
@@ -89,6 +98,10 @@ impl Sessions {
         until: i64,
         from: &LoginFrom,
     ) -> Result<SessionKey, AccountError> {
+        if !mark.contains(WITH_FACTOR) {
+            self.check_needs_no_factor(user).await?;
+        }
+
         let secret = self.store.fresh_secret();
         let mut session = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
         session.password = mark;
@@ -97,16 +110,33 @@ impl Sessions {
         let by = self.store.directory().caller(user, None, None);
         let about = [("session_id", session.id.as_str()), ("address", &session.address)];
         let key = session.key();
+        let mut document = session.document();
+        document[SEEN] = set_value(self.store.directory().logouts(&user.id));
 
         // Another server accepts the session only if it also has the user and this password.
         RecordStore::depend_on(USERS, &user.id);
         RecordStore::depend_on(PASSWORDS, &user.id);
         let (created, ()) = tokio::join!(
-            self.store.create(SESSIONS, &key, session.document()),
+            self.store.create(SESSIONS, &key, document),
             self.audit.record(&by, LOGIN, format!("logged in from {}", session.address), &about)
         );
         created?;
         Ok(SessionKey { user: user.id.clone(), secret })
+    }
+
+    /// Fails if a role of the user requires a second factor, or if this server cannot tell.
+    pub(super) async fn check_needs_no_factor(&self, user: &User) -> Result<(), AccountError> {
+        let unknown = if self.store.is_leaf() { Vec::new() } else { self.store.directory().unknown_roles(user) };
+        for role in unknown {
+            // A role can be missing for good, since a state file omits deleted roles. The read fails for a damaged one.
+            let is_complete = self.store.handle().query(|engine, now| engine.complete_from(now).is_some()).await?;
+            if self.store.read(ROLES, &role).await?.is_none() && !is_complete {
+                return Err(Refusal::NotJoined.into());
+            }
+            self.store.caught_up().await?;
+        }
+
+        if self.store.needs_factor(&user.id) { Err(Refusal::NeedsEnrolment.into()) } else { Ok(()) }
     }
 
     pub(crate) async fn authenticate(&self, key: &SessionKey) -> Result<Option<Caller>, AccountError> {
@@ -121,21 +151,36 @@ impl Sessions {
         let session = Session::read(&document_key, &value).filter(|session| session.is_good(self.clock.now()));
         let Some(session) = session else { return Ok(None) };
 
-        if !self.is_current(&session, &self.credentials.login_mark(user).await?) {
+        if !self.is_current(&session, &value, &self.credentials.read(user).await?) {
             return Ok(None);
         }
         Ok(self.store.directory().active_caller(user, Some(session.id), None))
     }
 
-    /// Whether the session's login would still be enough. `mark` is the user's present login mark.
-    fn is_current(&self, session: &Session, mark: &str) -> bool {
-        let confirmed_until = self.store.directory().confirmed_until(&session.user);
-        let is_proved = match confirmed_until {
-            // A user of single sign-on has no password. The provider's last confirmation must still hold.
-            Some(until) => session.password.starts_with(SIGNED_ON) && self.clock.now() < until,
-            None => session.password == mark && self.credentials.check_enabled().is_ok(),
-        };
-        is_proved && !self.lacks_factor(&session.user, &session.password)
+    /// Whether the session's login would still be enough, and no logout has ended it. `stored` is its document.
+    fn is_current(&self, session: &Session, stored: &Value, credential: &Credential) -> bool {
+        self.is_proved(session, credential)
+            && self.has_seen_logouts(&session.user, stored)
+            && !self.lacks_factor(&session.user, &session.password)
+    }
+
+    fn is_proved(&self, session: &Session, credential: &Credential) -> bool {
+        let directory = self.store.directory();
+        if !directory.uses_sign_on(&session.user) {
+            return session.password == credential.login_mark() && self.credentials.check_enabled().is_ok();
+        }
+
+        session.password.starts_with(SIGNED_ON)
+            && directory.acting_user(&session.user).is_some()
+            && !directory.sign_ons().is_link_disputed(&session.user, credential)
+    }
+
+    fn has_seen_logouts(&self, user: &str, session: &Value) -> bool {
+        let seen = session.get(SEEN);
+        planted!(grants, UnseenSessionKept, let seen = None);
+
+        // A session of an earlier release ends only by its mark.
+        seen.is_none_or(|seen| self.store.directory().logouts(user).all(|id| seen[id] == true))
     }
 
     /// Whether the user needs a second factor, and the login with this mark proved none.
@@ -159,21 +204,32 @@ impl Sessions {
 
     /// The user's valid sessions, newest first.
     pub(crate) async fn list(&self, user: &str) -> Result<Vec<Session>, AccountError> {
-        let mark = self.credentials.login_mark(user).await?;
-        self.list_where(user, |session| self.is_current(session, &mark)).await
+        let credential = self.credentials.read(user).await?;
+        self.list_where(user, |session, stored| self.is_current(session, stored, &credential)).await
+    }
+
+    /// Like [`Sessions::list`], for that user or a manager.
+    pub(crate) async fn list_for(&self, by: &Caller, user: &str) -> Result<Vec<Session>, AccountError> {
+        self.store.caught_up().await?;
+        self.check_manages(by, user)?;
+        self.list(user).await
     }
 
     /// Revokes the sessions that began without a second factor. They are invalid here once the user has or needs one,
     /// but earlier releases would accept them.
     pub(crate) async fn revoke_those_without_factor(&self, user: &str) -> Result<(), AccountError> {
-        for session in self.list_where(user, |session| !session.password.contains(WITH_FACTOR)).await? {
+        for session in self.list_where(user, |session, _| !session.password.contains(WITH_FACTOR)).await? {
             self.end(user, &session.id).await?;
         }
         Ok(())
     }
 
     /// The user's wanted sessions that are neither revoked nor expired, newest first.
-    async fn list_where(&self, user: &str, is_wanted: impl Fn(&Session) -> bool) -> Result<Vec<Session>, AccountError> {
+    async fn list_where(
+        &self,
+        user: &str,
+        is_wanted: impl Fn(&Session, &Value) -> bool,
+    ) -> Result<Vec<Session>, AccountError> {
         let now = self.clock.now();
         let mut sessions: Vec<Session> = Vec::new();
         let mut after: Option<String> = None;
@@ -187,10 +243,10 @@ impl Sessions {
                     continue;
                 }
                 let key = summary.id.key();
-                let session = self.store.read_intact(SESSIONS, key).await?.and_then(|value| Session::read(key, &value));
-                if let Some(session) = session
+                if let Some(stored) = self.store.read_intact(SESSIONS, key).await?
+                    && let Some(session) = Session::read(key, &stored)
                     && session.is_good(now)
-                    && is_wanted(&session)
+                    && is_wanted(&session, &stored)
                 {
                     sessions.push(session);
                 }
@@ -214,7 +270,7 @@ impl Sessions {
     }
 
     pub(crate) async fn revoke(&self, by: &Caller, user: &str, session: &str) -> Result<(), AccountError> {
-        let may_revoke = by.user() == Some(user) || by.may(Permission::ManageUsers);
+        let may_revoke = self.check_manages(by, user).is_ok();
         if !may_revoke || !self.list(user).await?.iter().any(|valid| valid.id == session) {
             return Err(Refusal::Unknown("session").into());
         }
@@ -223,6 +279,55 @@ impl Sessions {
         let about = &[("session_id", session), ("user_id", user)];
         self.audit.record(by, "session.revoke", "ended a session".to_owned(), about).await;
         Ok(())
+    }
+
+    /// Ends all sessions of the user, except the caller's.
+    pub(crate) async fn revoke_all(&self, by: &Caller, user: &str) -> Result<(), AccountError> {
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        self.check_manages(by, user)?;
+
+        let kept = if by.user() == Some(user) { by.session() } else { None };
+        // A leaf holds all of its sessions, and cannot write the user.
+        if !self.store.is_leaf() {
+            self.write_logout(user, kept).await?;
+        }
+        self.mark_revoked(user, kept).await?;
+
+        self.audit.record(by, "session.revoke", "ended all sessions".to_owned(), &[("user_id", user)]).await;
+        Ok(self.store.caught_up().await?)
+    }
+
+    async fn write_logout(&self, user: &str, kept: Option<&str>) -> Result<(), AccountError> {
+        let stored = self.store.read(USERS, user).await?.unwrap_or_default();
+        let mut patch = DecidingPatch::new(&stored, json!({}), &self.store.fresh_id());
+        patch.decide(LOGOUT, true);
+
+        // The kept session comes first, so that it is valid throughout.
+        if let Some(session) = kept {
+            let key = format!("{user}.{session}");
+            let old = self.store.read(SESSIONS, &key).await?.unwrap_or_default();
+            let mut seen = set_value(self.store.directory().logouts(user));
+            seen[patch.id()] = true.into();
+            self.store.merge(SESSIONS, &key, json!({SEEN: difference(old.get(SEEN), seen)})).await?;
+        }
+        Ok(self.store.merge(USERS, user, patch.finish()).await?)
+    }
+
+    /// Marks the user's other sessions as revoked. Each logout needs that too, because earlier releases neither read
+    /// logouts nor note them in their sessions.
+    pub(crate) async fn mark_revoked(&self, user: &str, kept: Option<&str>) -> Result<(), AccountError> {
+        let sessions = self.list_where(user, |session, _| Some(session.id.as_str()) != kept).await?;
+        for batch in sessions.chunks(REVOCATIONS_AT_ONCE) {
+            let ends: Vec<_> = batch.iter().map(|session| self.end(user, &session.id)).collect();
+            try_join_all(ends).await?;
+        }
+        Ok(())
+    }
+
+    fn check_manages(&self, by: &Caller, user: &str) -> Result<(), Refusal> {
+        let directory = self.store.directory();
+        directory.check_manages(by, user)?;
+        directory.user(user).map(drop).ok_or(Refusal::Unknown("user"))
     }
 
     async fn end(&self, user: &str, session: &str) -> Result<(), AccountError> {
@@ -249,7 +354,8 @@ mod tests {
         let ended = sessions.begin(&user, mark, &from).await.unwrap();
         let by = sessions.authenticate(&kept).await.unwrap().unwrap();
 
-        credentials.set(&user.id, "another hash", false, by.session()).await.unwrap();
+        let proved = credentials.read(&user.id).await.unwrap();
+        credentials.change(&user.id, &proved, "another hash", false, by.session()).await.unwrap();
         assert_eq!(sessions.authenticate(&ended).await, Ok(None));
         assert_eq!(sessions.authenticate(&kept).await, Ok(Some(by.clone())));
         sessions.logout(&by).await.unwrap();

@@ -12,11 +12,11 @@ use super::uses::TokenUses;
 use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{SEALED, TOKENS};
-use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights::{self, Restrictions};
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
@@ -89,10 +89,6 @@ impl Tokens {
         let is_valid = token.is_good(now);
         planted!(self.defects, UseUnrevokes if time(&stored.value, "used_at") > token.revoked_at, let is_valid = true);
         if !is_valid {
-            return Ok(None);
-        }
-        // The tokens of a user of single sign-on work only while the provider's last confirmation holds.
-        if self.store.directory().confirmed_until(&token.user).is_some_and(|until| until <= now) {
             return Ok(None);
         }
         planted!(self.defects, UseUnrevokes, self.store.merge(TOKENS, &id, json!({"used_at": now})).await?);
@@ -182,6 +178,7 @@ impl Tokens {
         by: &Caller,
         id: &str,
         change: TokenChange,
+        named: Restrictions,
         change_grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
     ) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::UseTokens).await?;
@@ -210,7 +207,7 @@ impl Tokens {
         grant::check_for_token(&old_grants, grants)?;
 
         let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
-        self.store.merge_if(TOKENS, id, patch).await?;
+        rights::write(&self.store, TOKENS, id, named.added_to(patch)).await?;
         self.audit.record(by, "token.update", format!("changed the token {:?}", new.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
     }
@@ -226,23 +223,9 @@ impl Tokens {
     /// Finds a token that the caller owns or may manage. Any other token looks as if it did not exist.
     fn manageable_token(&self, by: &Caller, id: &str) -> Result<Token, Refusal> {
         let directory = self.store.directory();
-        let token = directory.token(id).filter(|token| may_manage(&directory, by, token));
+        let token = directory.token(id).filter(|token| directory.check_manages(by, &token.user).is_ok());
         token.cloned().ok_or(Refusal::Unknown("token"))
     }
-}
-
-/// Whether `by` is the token's owner, or a manager who holds all of the owner's permissions and grants.
-fn may_manage(directory: &Directory, by: &Caller, token: &Token) -> bool {
-    if by.user() == Some(&token.user) {
-        return true;
-    }
-    if !by.may(Permission::ManageUsers) {
-        return false;
-    }
-
-    // A deleted or unknown owner has no rights that the manager could lack.
-    let Some(owner) = directory.user(&token.user) else { return true };
-    by.permissions.covers(directory.permissions(owner)) && directory.check_holds_grants_of(by, owner).is_ok()
 }
 
 /// The merge patch for a token's name and scopes.

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::accounts::collections::{TOKENS, USES};
 use crate::accounts::error::AccountError;
+use crate::accounts::rights;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{Token, UNUSED};
 use crate::audit::{AuditEntry, AuditLog};
@@ -159,7 +160,8 @@ impl TokenUses {
 
     /// Reads a token, even a revoked or removed one. If a late use has undone its removal, it reads as not removed.
     pub(crate) async fn stored_token(&self, id: &str) -> Result<Option<StoredToken>, AccountError> {
-        let Some(mut value) = self.store.read(TOKENS, id).await? else { return Ok(None) };
+        let Some(stored) = self.store.read(TOKENS, id).await? else { return Ok(None) };
+        let mut value = rights::settled(TOKENS, &stored).into_owned();
         let last = LastUse::read(self.store.read_intact(USES, id).await?.as_ref());
 
         // A removal holds the last use that was known then. Another use undoes it, unless that is also too old.

@@ -128,6 +128,19 @@ impl Directory {
         self.check_holds(by, self.shared_grants(user), None)
     }
 
+    /// Fails unless `by` is the user with this id, or a manager who holds all of the user's permissions and grants.
+    pub(in crate::accounts) fn check_manages(&self, by: &Caller, id: &str) -> Result<(), Refusal> {
+        if by.user() == Some(id) {
+            return Ok(());
+        }
+        by.require(Permission::ManageUsers)?;
+
+        // A deleted or unknown user has no rights that the manager could lack.
+        let Some(user) = self.user(id) else { return Ok(()) };
+        check_covers(by.permissions, self.permissions(user))?;
+        self.check_holds_grants_of(by, user)
+    }
+
     /// Fails unless `by` holds every document that `user` gets through roles.
     pub(in crate::accounts) fn check_holds_grants_of(&self, by: &Caller, user: &User) -> Result<(), Refusal> {
         self.check_holds(by, self.user_grants(user), Some(&user.id))

@@ -8,10 +8,10 @@ use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
 use super::Directory;
-use crate::accounts::grant;
 use crate::accounts::role::{ADMINISTRATOR, Group, Role};
 use crate::accounts::token::Token;
-use crate::accounts::user::{LastSignOn, User};
+use crate::accounts::user::User;
+use crate::accounts::{grant, session};
 use crate::records::fields::time;
 use crate::records::is_deleted;
 
@@ -58,9 +58,10 @@ impl Directory {
             None => self.deleted_users.remove(id),
         };
 
-        match value.and_then(LastSignOn::read) {
-            Some(last) => self.sign_ons.insert(id.to_owned(), last),
-            None => self.sign_ons.remove(id),
+        self.sign_ons.set(id, value);
+        match value.map(session::logouts).filter(|logouts| !logouts.is_empty()) {
+            Some(logouts) => self.logouts.insert(id.to_owned(), logouts),
+            None => self.logouts.remove(id),
         };
 
         if let Some(old) = self.users.remove(id) {
@@ -112,6 +113,15 @@ impl Directory {
 
     pub(in crate::accounts) fn set_share(&mut self, id: &str, value: Option<&Value>) {
         self.shares.set(id, value);
+    }
+
+    pub(in crate::accounts) fn set_sharing(&mut self, giver: &str, value: Option<&Value>) {
+        self.shares.set_decisions(giver, value);
+    }
+
+    /// Returns whether that has changed which users may act.
+    pub(in crate::accounts) fn set_time(&mut self, now_ms: i64) -> bool {
+        self.sign_ons.set_time(now_ms)
     }
 
     pub(in crate::accounts) fn set_token(&mut self, id: &str, value: Option<&Value>) {

@@ -62,7 +62,7 @@ impl HashSweep {
             Err(error) => return Err(error.into()),
         };
 
-        let credential = Credential(view.value);
+        let credential = Credential::new(view.value);
         if credential.factor().is_none() && !self.required.contains(id) {
             return Ok(());
         }

@@ -15,6 +15,7 @@ use knot_node::handle::{BusyWait, Handle, ServerEngine, Stopped};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
 
+use super::histories::Histories;
 use crate::accounts::quota::matches_collection;
 use crate::accounts::{AccountError, Area, OWN_COLLECTIONS};
 
@@ -70,6 +71,8 @@ pub(super) struct Tally {
     is_listed: bool,
     /// The documents whose sizes must be read before the count is current.
     unmeasured: BTreeSet<DocumentId>,
+    /// `None` until a quota that limits the history asks for it.
+    histories: Option<Histories>,
 }
 
 /// What a document counts, given the length of its compact JSON.
@@ -89,7 +92,7 @@ impl Ledger {
 
         self.catch_up().await?;
         match self.watch(area, |watched| watched.changed.replace(BTreeSet::new())) {
-            Some(changed) => tally.unmeasured.extend(changed),
+            Some(changed) => tally.on_changed(changed),
             None => *tally = Tally::default(),
         }
         if !tally.is_listed {
@@ -99,6 +102,33 @@ impl Ledger {
 
         self.measure(&mut tally).await?;
         Ok(tally)
+    }
+
+    /// The size of a locked area's history; see [`Histories::bytes`].
+    pub(super) async fn history_bytes(&self, area: &Area, tally: &mut Tally, limit: u64) -> Result<u64, Stopped> {
+        if tally.histories.is_none() {
+            let all = self.list_with_deleted(area).await?;
+            tally.histories.insert(Histories::default()).on_changed(all);
+        }
+        tally.histories.get_or_insert_default().bytes(&self.handle, limit).await
+    }
+
+    /// Only the change stream names deleted documents.
+    async fn list_with_deleted(&self, area: &Area) -> Result<Vec<DocumentId>, Stopped> {
+        let mut changes = self.handle.changes(0);
+        if !area.collection.ends_with('*') {
+            changes.narrow(&area.collection, &area.prefix);
+        }
+
+        let mut ids = Vec::new();
+        loop {
+            let page = changes.next_page(PAGE).await?;
+            let changed = page.changes.into_iter().map(|summary| summary.id);
+            ids.extend(changed.filter(|id| area.contains(id) && is_counted(&area.collection, id.collection())));
+            if !page.has_more {
+                return Ok(ids);
+            }
+        }
     }
 
     /// Reads the size of each unmeasured document.
@@ -212,6 +242,13 @@ impl Ledger {
 impl Tally {
     pub(super) fn used(&self) -> Used {
         Used { documents: self.sizes.len() as u64, bytes: self.bytes }
+    }
+
+    fn on_changed(&mut self, ids: BTreeSet<DocumentId>) {
+        if let Some(histories) = &mut self.histories {
+            histories.on_changed(ids.iter().cloned());
+        }
+        self.unmeasured.extend(ids);
     }
 
     fn set(&mut self, id: DocumentId, json_bytes: Option<usize>) {

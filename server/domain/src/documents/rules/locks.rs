@@ -23,6 +23,8 @@ const SWEEP_LOCKS_MIN: usize = 1_024;
 pub(crate) struct WriteGuard {
     /// The use of each locked area, including the writes that this guard has counted.
     used: BTreeMap<Area, Used>,
+    /// The size of the history of each locked area that has a limit on it.
+    history_bytes: BTreeMap<Area, u64>,
     areas: Vec<OwnedMutexGuard<Tally>>,
     documents: Vec<OwnedMutexGuard<()>>,
 }
@@ -56,7 +58,14 @@ impl WriteGuard {
         let used = self.used[area];
         planted!(grants, UsageForgotten, let used = Used::default());
         check_limit("documents", quota.documents, used.documents, growth.documents)?;
-        check_limit("bytes", quota.bytes, used.bytes, growth.bytes)
+        check_limit("bytes", quota.bytes, used.bytes, growth.bytes)?;
+
+        // Every write adds to the history. A delete must work nevertheless, because it leads to a purge.
+        let is_delete = growth.documents < 0;
+        match quota.history_bytes() {
+            Some(limit) if self.history_bytes[area] > limit && !is_delete => Err(RuleError::History { limit }),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Counts a write for the later checks of this guard.
@@ -77,13 +86,19 @@ impl WriteGuard {
         locks: &DocumentLocks,
         documents: &[DocumentRules],
     ) -> Result<Self, AccountError> {
-        let areas: BTreeSet<&Area> = documents.iter().flat_map(|rules| &rules.quotas).map(|(area, _)| area).collect();
+        let mut history_limits: BTreeMap<&Area, BTreeSet<u64>> = BTreeMap::new();
+        for (area, quota) in documents.iter().flat_map(|rules| &rules.quotas) {
+            history_limits.entry(area).or_default().extend(quota.history_bytes());
+        }
         let ids: BTreeSet<&DocumentId> =
             documents.iter().filter(|rules| !rules.is_empty()).map(|rules| &rules.id).collect();
 
         let mut guard = Self::default();
-        for area in areas {
-            let tally = ledger.lock(area).await?;
+        for (area, limits) in history_limits {
+            let mut tally = ledger.lock(area).await?;
+            if let Some(lowest) = limits.first() {
+                guard.history_bytes.insert(area.clone(), ledger.history_bytes(area, &mut tally, *lowest).await?);
+            }
             guard.used.insert(area.clone(), tally.used());
             guard.areas.push(tally);
         }

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::StreamError;
+use crate::accounts::rights::settled;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Permission, Refusal, SESSIONS, Secret, Session, TOKENS, Token};
 use crate::clock::Clock;
@@ -174,11 +175,12 @@ impl EntryRights {
             return Ok(audience == Audience::Public);
         };
 
+        let is_visible = may_see(by, &self.store.directory(), record);
         Ok(match audience {
             Audience::Public => true,
-            Audience::Users => may_see(by, record) || by.may(Permission::UseSpaces),
-            Audience::Shared => may_see(by, record),
-            Audience::Private => may_see(by, record) && self.may_enter(by, record).await?,
+            Audience::Users => is_visible || by.may(Permission::UseSpaces),
+            Audience::Shared => is_visible,
+            Audience::Private => is_visible && self.may_enter(by, record).await?,
         })
     }
 
@@ -223,7 +225,7 @@ impl EntryRights {
             if time(&stored, "revoked_at").is_some() {
                 return Ok(None);
             }
-            scopes = Token::read(token, &stored).limits();
+            scopes = Token::read(token, &settled(TOKENS, &stored)).limits();
         }
 
         Ok(self.store.directory().active_caller(user, None, scopes))

@@ -19,6 +19,10 @@ pub(super) fn describe(error: &RuleError) -> ErrorParts {
             StatusCode::CONFLICT,
             "delete or shrink documents, or ask an administrator for more; shared documents count for their giver",
         ),
+        RuleError::History { .. } => (
+            StatusCode::CONFLICT,
+            "old versions and deleted documents count until their retention ends; ask an administrator for more",
+        ),
     };
     parts(status, error.to_string(), hint)
 }
@@ -27,6 +31,7 @@ pub(super) fn add_details(error: &RuleError, body: &mut ErrorBody) {
     match error {
         RuleError::Schema(violation) => body.field = Some(violation.pointer.clone()),
         RuleError::Quota { unit, .. } => body.quota = Some((*unit).to_owned()),
+        RuleError::History { .. } => body.quota = Some("history".to_owned()),
         RuleError::UnusableSchema(_) => {}
     }
 }

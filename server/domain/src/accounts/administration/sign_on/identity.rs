@@ -12,6 +12,7 @@ use crate::accounts::permission::Permissions;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::user::{SUBJECT, User, check_email, check_username};
 use crate::clock::Clock;
+use crate::defects::planted;
 use crate::unicode::{decomposed, has_bidi_controls};
 
 /// The longest name that is taken from a claim. It leaves room for a dash and the user's id.
@@ -49,10 +50,13 @@ impl<'a> Identity<'a> {
         Some(Self { settings, claims, subject })
     }
 
-    /// Derives the id from the issuer and the subject, so two servers that each see a first login create the same user.
+    /// The id of the account that a first login creates.
     pub(super) fn user_id(&self) -> String {
-        let names = json!([self.settings.registration.issuer, self.subject]).to_string();
-        HEXLOWER.encode(&blake3::derive_key("knot 2026 user of a provider", names.as_bytes())[..16])
+        identity_of(self.settings, self.subject)
+    }
+
+    pub(super) const fn subject(&self) -> &str {
+        self.subject
     }
 
     /// What the provider calls the user, for a manager to read.
@@ -92,6 +96,7 @@ impl<'a> Identity<'a> {
         }
 
         let roles = self.mapped(&self.settings.roles, |name| Some(directory.find_role(name)?.id.clone()));
+        planted!(grants, MissingRoleIgnored, let roles = Mapped { unknown: None, ..roles });
         let groups = self.mapped(&self.settings.groups, |name| Some(directory.find_group(name)?.id.clone()));
         let has_claimed_memberships = !roles.ids.is_empty() || !groups.ids.is_empty();
 
@@ -108,9 +113,9 @@ impl<'a> Identity<'a> {
     /// The merge patch that creates the record of `user` at their first login.
     pub(super) fn first_document(&self, user: &User) -> Value {
         let mut document = user.document();
-        // Omit `active`: even a null would remove a block that arrives between the read and the write.
+        // The user may exist on another server. A default must not compete with a block or a quota that was set there.
         if let Some(fields) = document.as_object_mut() {
-            fields.remove("active");
+            fields.retain(|name, value| name != "active" && *value != 0 && *value != "");
         }
         document["issuer"] = json!(self.settings.registration.issuer);
         document[SUBJECT] = self.subject.into();
@@ -164,6 +169,12 @@ impl<'a> Identity<'a> {
         }
         format!("{name}-{id}")
     }
+}
+
+/// Hashes the issuer and a subject, so that two servers that each see a first login create the same user.
+pub(super) fn identity_of(settings: &SignOnSettings, subject: &str) -> String {
+    let names = json!([settings.registration.issuer, subject]).to_string();
+    HEXLOWER.encode(&blake3::derive_key("knot 2026 user of a provider", names.as_bytes())[..16])
 }
 
 /// The start of a text, without the characters that could disguise it.

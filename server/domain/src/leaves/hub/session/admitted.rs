@@ -158,7 +158,7 @@ impl HubSession<'_> {
     fn requester(&self) -> Result<Requester, Problem> {
         let tokens = &self.hub.leaf_tokens;
         let grants = self.rights.borrow().token_grants.clone();
-        let access = tokens.documents(&self.roster_entry.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
+        let access = tokens.documents(&self.roster_entry.leaf.user_id, grants.as_ref())?;
         let readable = syncable_documents(&access, self.welcome.is_some());
         Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
     }

@@ -1,0 +1,191 @@
+//! Which fields of a record are rights, and which of two values of a right is narrower.
+//!
+//! A right is named for its field, as `active` is, or for a set and its element, as in `roles/ID`. All grants for the
+//! same documents are one right, `grants/COLLECTION/PREFIX`, so that a changed access or quota is no new right.
+
+use std::collections::BTreeSet;
+
+use knot_spaces::choices::Audience;
+use knot_spaces::record::SPACES;
+use serde_json::{Value, json};
+
+use crate::accounts::collections::{GROUPS, ROLES, TOKENS, USERS};
+use crate::accounts::grant::{self, Grant, Grants};
+use crate::accounts::role::SECOND_FACTOR;
+use crate::accounts::user::{CONFIRMED_UNTIL, IDENTITY, claimed_memberships, given_by_provider};
+
+/// The roles and groups that the identity provider gives to a user. Each login decides about all of them, and so also
+/// about those that its server has not seen.
+pub(crate) const CLAIMS: &str = "claims";
+
+/// Whether guests may enter a space. The field holds the id of the owner, and counts only while that user owns the
+/// space. So it ends with a transfer even on a server of an earlier release, which keeps the field without knowing it.
+pub(crate) const GUESTS_ADMITTED_BY: &str = "guests_admitted_by";
+
+#[derive(Debug)]
+pub(super) struct Right {
+    name: String,
+    rule: Rule,
+}
+
+/// What the value of a right is, and how two values merge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    /// Whether a user is not blocked. False wins.
+    Unblocked,
+    /// Whether a set has an element. False wins.
+    Element,
+    /// Whether a restriction applies. True wins.
+    Restriction,
+    /// A number, of which 0 is unlimited. The lower limit wins.
+    Limit,
+    /// A number that is added to a limit. The lower wins.
+    Allowance,
+    /// When a sign-on lapses. A refusal, which is 0, wins. Two logins revoke nothing, so the later time holds.
+    Confirmation,
+    /// A text that admits somebody. Two different texts admit nobody.
+    Admission,
+    /// A text that begins with the name of an [`Audience`]. The smaller audience wins.
+    Audience,
+    /// A list of grants. What both lists allow remains.
+    Grants,
+    /// A list of ids. Those in both lists remain.
+    Claims,
+}
+
+/// Whether the records of this collection have fields that are rights.
+pub(crate) fn has_rights(collection: &str) -> bool {
+    matches!(collection, USERS | GROUPS | ROLES | TOKENS | SPACES)
+}
+
+impl Right {
+    /// Returns `None` if the records of the collection have no such right.
+    pub(super) fn new(collection: &str, name: &str) -> Option<Self> {
+        let rule = match (collection, split(name)) {
+            (USERS, ("active", None)) => Rule::Unblocked,
+            (USERS, ("max_spaces" | "compute_units" | "storage_units", None)) => Rule::Limit,
+            (GROUPS, ("max_spaces" | "compute_units" | "storage_units", None)) => Rule::Allowance,
+            (USERS, (CONFIRMED_UNTIL, None)) => Rule::Confirmation,
+            (USERS, (CLAIMS, None)) => Rule::Claims,
+            (USERS, (IDENTITY, None)) | (SPACES, (GUESTS_ADMITTED_BY, None)) => Rule::Admission,
+            (ROLES, ("permissions", Some(SECOND_FACTOR))) | (TOKENS, ("limited", None)) => Rule::Restriction,
+            (USERS, ("roles" | "groups", Some(_)))
+            | (ROLES, ("permissions", Some(_)))
+            | (TOKENS, ("scopes", Some(_)))
+            | (SPACES, ("shares", Some(_))) => Rule::Element,
+            (ROLES | TOKENS, ("grants", Some(_))) => Rule::Grants,
+            (SPACES, ("web_ports", Some(_))) => Rule::Audience,
+            _ => return None,
+        };
+        Some(Self { name: name.to_owned(), rule })
+    }
+
+    /// The rights that a merge patch sets or removes.
+    pub(super) fn named_by(collection: &str, patch: &Value) -> Vec<Self> {
+        let mut names = BTreeSet::new();
+        for (field, value) in patch.as_object().into_iter().flatten() {
+            match value.as_object() {
+                Some(grants) if field == "grants" => {
+                    names.extend(grants.keys().filter_map(|text| text.parse().ok()).map(|grant| name_of(&grant)));
+                }
+                Some(set) => names.extend(set.keys().map(|element| format!("{field}/{element}"))),
+                None => names.extend([field.clone()]),
+            }
+        }
+        names.iter().filter_map(|name| Self::new(collection, name)).collect()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn has_several_fields(&self) -> bool {
+        matches!(self.rule, Rule::Grants | Rule::Claims)
+    }
+
+    /// The value of the right in a record. It is never null.
+    pub(super) fn read(&self, record: &Value) -> Value {
+        let field = match split(&self.name) {
+            (set, Some(element)) => &record[set][element],
+            (field, None) => &record[field],
+        };
+
+        match self.rule {
+            Rule::Unblocked => json!(*field != false),
+            Rule::Element | Rule::Restriction => json!(!field.is_null() && *field != false),
+            Rule::Limit | Rule::Allowance | Rule::Confirmation => json!(number(field)),
+            Rule::Admission | Rule::Audience => json!(field.as_str().unwrap_or_default()),
+            Rule::Grants => self.grants_in(record).iter().map(Grant::to_string).collect(),
+            Rule::Claims => json!(claimed_memberships(record)),
+        }
+    }
+
+    /// The widest value that is no wider than either.
+    pub(super) fn narrower(&self, one: Value, other: &Value) -> Value {
+        let numbers = [number(&one), number(other)];
+        match self.rule {
+            Rule::Unblocked | Rule::Element => json!(one == true && *other == true),
+            Rule::Restriction => json!(one == true || *other == true),
+            Rule::Limit => json!(numbers.into_iter().filter(|limit| *limit != 0).min().unwrap_or(0)),
+            Rule::Allowance => json!(numbers.iter().min()),
+            Rule::Confirmation if numbers.contains(&0) => json!(0),
+            Rule::Confirmation => json!(numbers.iter().max()),
+            Rule::Admission if one == *other => one,
+            Rule::Admission => json!(""),
+            Rule::Audience => std::cmp::min_by_key(one, other.clone(), audience),
+            Rule::Grants => grant::common(&grants(&one), &grants(other)).iter().map(Grant::to_string).collect(),
+            Rule::Claims => json!(&texts(&one) & &texts(other)),
+        }
+    }
+
+    /// The merge patch that gives the right this value.
+    pub(super) fn patch(&self, record: &Value, value: &Value) -> Value {
+        match (self.rule, split(&self.name)) {
+            (Rule::Grants, _) => grant::patch(None, &self.grants_in(record), &grants(value)).unwrap_or(json!({})),
+            (Rule::Claims, _) => keep_claims(record, &texts(value)),
+            (_, (set, Some(element))) if *value == false => json!({set: {element: null}}),
+            (_, (set, Some(element))) => json!({set: {element: value}}),
+            (_, (field, None)) => json!({field: value}),
+        }
+    }
+
+    fn grants_in(&self, record: &Value) -> Grants {
+        grant::read(record).into_iter().filter(|grant| name_of(grant) == self.name).collect()
+    }
+}
+
+/// The merge patch that removes all other roles and groups of the identity provider.
+fn keep_claims(user: &Value, kept: &BTreeSet<&str>) -> Value {
+    let mut patch = json!({});
+    for set in ["roles", "groups"] {
+        for id in given_by_provider(user, set).iter().filter(|id| !kept.contains(id.as_str())) {
+            patch[set][id] = Value::Null;
+        }
+    }
+    patch
+}
+
+fn name_of(grant: &Grant) -> String {
+    format!("grants/{}/{}", grant.collection(), grant.prefix())
+}
+
+/// Splits the name of a right into its field and its element.
+fn split(name: &str) -> (&str, Option<&str>) {
+    name.split_once('/').map_or((name, None), |(set, element)| (set, Some(element)))
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or(0)
+}
+
+fn texts(list: &Value) -> BTreeSet<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+fn grants(list: &Value) -> Grants {
+    texts(list).into_iter().filter_map(|text| text.parse().ok()).collect()
+}
+
+fn audience(choice: &Value) -> Option<Audience> {
+    Audience::named(choice.as_str()?.split(' ').next()?)
+}

@@ -87,10 +87,12 @@ pub(crate) fn config(
     let keys: Vec<String> = cluster_keys(scenario, node).iter().map(|key| format!("'{key}'")).collect();
     let peers: Vec<String> =
         seeds(scenario, node).into_iter().map(|seed| format!("'{}:{CLUSTER_PORT}'", hosts(seed))).collect();
+    // With another cost, a login rehashes the password.
+    let argon2_kib = 8 + node % 2;
 
     format!(
         "[server]\nname = '{name}'\nzone = '{zone}'\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{host}:{HTTP_PORT}'\n{own}\
-         [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\
+         [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = {argon2_kib}\n\
          [server.cluster]\nadvertise_addr = '{address}'\nbind_addr = '0.0.0.0:{CLUSTER_PORT}'\n\
          keys = [{}]\npeers = [{}]\n",
         keys.join(", "),

@@ -25,7 +25,7 @@ use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
 use crate::swarm::outcome::Outcome;
-use crate::swarm::scenario::{Swarm, Verb};
+use crate::swarm::scenario::Swarm;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -195,7 +195,7 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("capped", at_level_3 && swarm.settings.capped),
         ("retires", at_level_3 && swarm.settings.retires),
         ("all_prepared", at_level_3 && swarm.settings.all_prepared),
-        ("sign_on", at_level_3 && swarm.has_step(|verb| verb == Verb::SignOn)),
+        ("sign_on", at_level_3 && swarm.has_provider()),
         ("spaces", at_level_3 && swarm.has_spaces()),
         ("mistake", at_level_3 && swarm.settings.planted_bug.is_some()),
     ];

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 
 use crate::swarm::history::logins::{CLAIMS, CLIENT_ID, ISSUER};
+use crate::swarm::history::revocations::{ADMITTED, GUARD};
 
 /// The host of [`ISSUER`].
 pub(super) const HOST: &str = "provider.test";
@@ -22,7 +23,7 @@ pub(super) fn config() -> String {
     let tables: String = CLAIMS.map(|(kind, name)| format!("{kind}s.{name} = '{name}'\n")).concat();
     format!(
         "[server.oidc]\nissuer = 'https://{HOST}'\nclient_id = '{CLIENT_ID}'\nclient_secret = '{SECRET}'\n\
-         url = 'https://knot.test'\n{tables}"
+         url = 'https://knot.test'\n{tables}roles.{ADMITTED} = '{ADMITTED}'\nroles.{GUARD} = '{GUARD}'\n"
     )
 }
 

@@ -141,6 +141,12 @@ const fn grant_defect(bug: PlantedBug) -> Option<GrantDefect> {
         PlantedBug::SessionRevived => Some(GrantDefect::SessionRevived),
         PlantedBug::ClaimsKept => Some(GrantDefect::ClaimsKept),
         PlantedBug::BlockIgnored => Some(GrantDefect::BlockIgnored),
+        PlantedBug::WiderWins => Some(GrantDefect::WiderWins),
+        PlantedBug::UnseenGrantKept => Some(GrantDefect::UnseenGrantKept),
+        PlantedBug::RehashCompetes => Some(GrantDefect::RehashCompetes),
+        PlantedBug::LapseIgnored => Some(GrantDefect::LapseIgnored),
+        PlantedBug::MissingRoleIgnored => Some(GrantDefect::MissingRoleIgnored),
+        PlantedBug::UnseenSessionKept => Some(GrantDefect::UnseenSessionKept),
         PlantedBug::AllAnnounced => Some(GrantDefect::AllAnnounced),
         PlantedBug::LostDocumentsKept => Some(GrantDefect::LostDocumentsKept),
         PlantedBug::RightsKept

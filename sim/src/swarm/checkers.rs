@@ -18,6 +18,7 @@ pub(crate) mod operations;
 mod queries;
 mod reads;
 mod replicas;
+mod revocations;
 mod rights;
 mod shelves;
 pub(crate) mod spaces;
@@ -72,6 +73,7 @@ pub(crate) enum Promise {
     Quotas,
     Factors,
     SignOn,
+    Revoked,
     Accounts,
     Spaces,
     Status,
@@ -123,6 +125,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
+    revocations::check(swarm, history, &mut verdicts);
     accounts::check(swarm, history, ended, &mut verdicts);
     spaces::check(swarm, history, ended, &mut verdicts);
     status::check(swarm, history, &mut verdicts);
@@ -159,6 +162,7 @@ impl Promise {
             Self::Quotas => ("quotas", Invariant::EditedAsAsked),
             Self::Factors => ("factors", Invariant::ScopeEntitlement),
             Self::SignOn => ("sign-on", Invariant::ScopeEntitlement),
+            Self::Revoked => ("stays revoked", Invariant::Accounts),
             Self::Accounts => ("accounts", Invariant::Accounts),
             Self::Spaces => ("spaces", Invariant::Spaces),
             Self::Status => ("status", Invariant::ViewsAgree),

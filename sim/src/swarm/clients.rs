@@ -17,6 +17,7 @@ mod operations;
 mod operator;
 mod own;
 mod reads;
+mod revocations;
 mod rights;
 mod secrets;
 mod set_up;
@@ -41,7 +42,7 @@ pub(crate) use self::own::DynWorkload;
 pub use self::own::{Cluster, Response, Workload};
 use self::set_up::User;
 use super::history::{History, MemberView};
-use super::scenario::{ACCOUNTS, Credential, SET_UP_MS, SPACES, Step, Swarm, Verb, View};
+use super::scenario::{ACCOUNTS, Credential, RIGHTS, SET_UP_MS, SPACES, Step, Swarm, Verb, View};
 use crate::checker::Invariant;
 use crate::harness::site::{Order, Site};
 use crate::harness::{self, Answer, Findings, Inspector, Loss, Request, SharedSite, accuracy, joined, living, rows};
@@ -122,6 +123,7 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
         if end.is_ok() {
             Box::pin(administration::audit(client)).await;
             Box::pin(logins::sign_on_at_end(client)).await;
+            Box::pin(revocations::audit(client)).await;
             own::check_all(client, workloads, &mut results).await;
         }
         (end, results)
@@ -196,6 +198,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::Peek => secrets::peek(&client, &step).await,
         _ if step.collection == ACCOUNTS => Box::pin(accounts::act(&client, &step)).await,
         _ if step.collection == SPACES => Box::pin(spaces::act(&client, &step)).await,
+        _ if step.collection == RIGHTS => Box::pin(revocations::act(&client, &step)).await,
         _ if step.concerns_logins() => Box::pin(logins::act(&client, &step)).await,
         verb if verb.changes_rights() => rights::change(&client, &step).await,
         verb if verb.is_write() => writes::write(&client, id, step).await,

@@ -19,6 +19,7 @@ pub(crate) mod presets;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 pub(crate) mod processes;
 mod requests;
+mod revocations;
 mod rights;
 mod shelves;
 
@@ -133,6 +134,7 @@ fn mixed(seed: u64) -> Swarm {
     distance::add_zone_settings_and_faults(&mut swarm);
     shelves::add(&mut swarm);
     logins::add(&mut swarm);
+    revocations::add(&mut swarm);
     administration::add(&mut swarm);
     swarm
 }

@@ -83,6 +83,7 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("shares", swarm.has_step(|verb| verb == Verb::Share)),
         ("rules", swarm.has_step(|verb| verb == Verb::Stock)),
         ("logins", !history.logins.attempts.is_empty()),
+        ("revocations", swarm.has_step(|verb| verb == Verb::Revoke)),
         ("accounts", swarm.has_step(|verb| verb == Verb::CreateUser)),
         ("spaces", swarm.has_spaces()),
         ("rights", swarm.has_step(|verb| verb == Verb::Withdraw)),

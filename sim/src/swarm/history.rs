@@ -12,6 +12,7 @@ pub(crate) mod administration;
 pub(crate) mod logins;
 pub(crate) mod marks;
 pub(crate) mod operations;
+pub(crate) mod revocations;
 pub(crate) mod secrets;
 pub(crate) mod shelves;
 
@@ -39,6 +40,7 @@ pub(crate) struct History {
     pub(crate) windows: Vec<WindowSession>,
     pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
     pub(crate) logins: logins::Logins,
+    pub(crate) revocations: revocations::Revocations,
     pub(crate) views: Vec<MemberView>,
     pub(crate) claims: Vec<SyncClaim>,
     pub(crate) trimmed: Vec<TrimCount>,

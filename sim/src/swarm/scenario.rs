@@ -7,10 +7,12 @@
 //! Every step stands alone, so a shrunk scenario can lack any of them.
 
 mod check;
+mod revocable;
 mod step;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::revocable::Revocable;
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
 use crate::harness::living;
 use crate::scenario::bugs::PlantedBug;
@@ -46,6 +48,8 @@ pub(crate) const SIGN_ONS: &str = "sign_ons";
 pub(crate) const ACCOUNTS: &str = "accounts";
 /// Takes the place of the collection in a step whose key is the name of a space.
 pub(crate) const SPACES: &str = "spaces";
+/// Takes the place of the collection in a step whose key names a [`Revocable`].
+pub(crate) const RIGHTS: &str = "rights";
 /// The name of the user whose role requires a second factor.
 pub(crate) const STRICT: &str = "strict";
 
@@ -247,6 +251,10 @@ impl Swarm {
 
     pub(crate) fn has_step(&self, predicate: impl Fn(Verb) -> bool) -> bool {
         self.steps.iter().any(|step| predicate(step.action))
+    }
+
+    pub(crate) fn has_provider(&self) -> bool {
+        self.steps.iter().any(Step::needs_provider)
     }
 
     pub(crate) fn has_spaces(&self) -> bool {

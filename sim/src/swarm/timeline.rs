@@ -6,6 +6,7 @@ use knot_engine::Instant;
 
 use super::history::logins::Attempt;
 use super::history::operations::outcome;
+use super::history::revocations::RightChange;
 use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write};
 use super::scenario::{Credential, Step, Swarm};
 use crate::observation::watch::{Answer, Observed, Observer};
@@ -25,6 +26,7 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     log_reads(&mut lines, history);
     log_operator(&mut lines, history);
     lines.extend(history.logins.attempts.iter().map(login_line));
+    lines.extend(history.revocations.changes.iter().map(right_line));
     log_administration(&mut lines, history);
     log_secrets(&mut lines, history);
     log_claims(&mut lines, history);
@@ -208,6 +210,11 @@ fn login_line(Attempt { step, sent, answered, body, memberships, .. }: &Attempt)
     let error = body["error"].as_str().map(|error| format!(", {error}")).unwrap_or_default();
     let held = memberships.as_ref().map(|(_, held)| format!(", with {held:?}")).unwrap_or_default();
     (*sent, format!("n{} {} {} of {}: {status}{error}{held}", step.node, step.action.name(), step.mark, step.key))
+}
+
+fn right_line(RightChange { step, sent, acknowledged, .. }: &RightChange) -> Line {
+    let outcome = acknowledged.map_or("no result".to_owned(), |at| format!("done at {at}"));
+    (*sent, format!("n{} {} {} of {}: {outcome}", step.node, step.action.name(), step.mark, step.key))
 }
 
 fn describe_reply(write: &Write) -> String {

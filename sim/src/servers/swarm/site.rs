@@ -21,7 +21,7 @@ use crate::servers::runtimes::Runtimes;
 use crate::servers::simulation::Simulation;
 use crate::servers::wires::Wires;
 use crate::swarm::history::Location;
-use crate::swarm::scenario::{Swarm, Verb};
+use crate::swarm::scenario::Swarm;
 
 /// How long the operator waits after a command. The simulation carries it out within one tick, which is shorter.
 const COMMAND_TAKES: Duration = Duration::from_millis(15);
@@ -43,7 +43,7 @@ impl SimulatedSite {
             simulation.hosts[leaf].leaf_state = Some(Shared::default());
         }
 
-        let has_provider = swarm.has_step(|verb| verb == Verb::SignOn);
+        let has_provider = swarm.has_provider();
         for server in swarm.servers() {
             let host = &mut simulation.hosts[server];
             host.has_provider = has_provider;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
+use knot_engine::documents::apply_merge_patch;
 use serde_json::{Value, json};
 
 use super::set_up::{PASSWORD, create};
@@ -180,7 +181,16 @@ async fn read_users(client: &Client, node: usize) -> Result<BTreeMap<Account, Va
 /// Logs in at the provider, and reads the user's roles and groups. Returns the index of the attempt, or `None` if the
 /// login could not begin.
 async fn sign_on(client: &Client, step: &Step) -> Option<usize> {
-    let finish = begin_sign_on(client, step).await?;
+    // The mark's higher bits select the server on which the login begins.
+    let servers: Vec<usize> = client.swarm.servers().collect();
+    let begins_on = servers[(step.mark as usize >> CLAIMS.len()) % servers.len()];
+
+    // All subjects claim the name and the address of ann, who has a password. None may get her account.
+    let claimed = json!({
+        "sub": step.key, "groups": claims(step), "preferred_username": "ann", "email": email("ann"),
+        "email_verified": true,
+    });
+    let finish = begin_sign_on(client, begins_on, &claimed).await?;
     let index = record(client, step, &finish, None).await;
 
     let body = client.history.lock().logins.attempts[index].body.clone();
@@ -194,19 +204,14 @@ async fn sign_on(client: &Client, step: &Step) -> Option<usize> {
     Some(index)
 }
 
-/// Begins a login on the server that the mark's higher bits select. Returns the request that finishes it.
-async fn begin_sign_on(client: &Client, step: &Step) -> Option<Request> {
-    let servers: Vec<usize> = client.swarm.servers().collect();
-    let begins_on = servers[(step.mark as usize >> CLAIMS.len()) % servers.len()];
+/// Begins a login with these claims. Returns the request that finishes it.
+pub(super) async fn begin_sign_on(client: &Client, node: usize, claims: &Value) -> Option<Request> {
     let begin = Request::json("POST", "/api/auth/sso", &json!({ "return_to": "http://127.0.0.1:1/" }));
-    let begun = client.send(begins_on, &begin).await.ok()?;
+    let begun = client.send(node, &begin).await.ok()?;
     let nonce = begun["url"].as_str()?.split(['?', '&']).find_map(|field| field.strip_prefix("nonce="))?;
 
-    // All subjects claim the name and the address of ann, who has a password. None may get her account.
-    let token = json!({
-        "iss": ISSUER, "aud": CLIENT_ID, "iat": 0, "exp": EXPIRY_S, "nonce": nonce, "sub": step.key,
-        "groups": claims(step), "preferred_username": "ann", "email": email("ann"), "email_verified": true,
-    });
+    let mut token = json!({ "iss": ISSUER, "aud": CLIENT_ID, "iat": 0, "exp": EXPIRY_S, "nonce": nonce });
+    apply_merge_patch(&mut token, claims);
 
     // The simulated provider signs the claims that it finds in the code.
     let finish = json!({ "secret": begun["secret"], "code": BASE64URL_NOPAD.encode(token.to_string().as_bytes()) });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use knot_server::accounts::Permission::{self, EditDocuments, ReadDocuments, UseSpaces, UseTokens};
 use serde_json::{Value, json};
 
+use super::set_up::renew_session;
 use super::{Client, text};
 use crate::harness::{Request, rows};
 use crate::scenario::bugs::PlantedBug;
@@ -22,6 +23,9 @@ pub(super) async fn change(client: &Client, step: &Step) {
     while client.now() < client.swarm.scenario.quiet_at() {
         if is_everywhere(client, step.user, &setting).await {
             client.history.lock().rights[index].known = Some(client.now());
+            if matches!(setting, Setting::Active(true)) {
+                renew_session(client, step.node, step.user).await;
+            }
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -56,6 +60,8 @@ pub(super) async fn repeat_lost(client: &Client) -> bool {
             // The giver may lack the grant for a share, but a revocation always works.
             let setting = if matches!(setting, Setting::Shares(_)) { Setting::Shares(Vec::new()) } else { setting };
             send(client, client.swarm.first_server(), user, &setting).await;
+        } else if matches!(setting, Setting::Active(true)) {
+            has_repeated |= renew_session(client, client.swarm.first_server(), user).await;
         }
     }
     has_repeated

@@ -12,7 +12,7 @@ use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
-use super::{Client, logins, rights, shelves, text};
+use super::{Client, logins, revocations, rights, shelves, text};
 use crate::harness::site::Order;
 use crate::harness::{Request, path};
 use crate::scenario::Target;
@@ -62,6 +62,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
         shelves::set_up(client).await?;
     }
     create_ledgers(client).await?;
+    Box::pin(revocations::set_up(client)).await?;
     Box::pin(logins::set_up(client)).await
 }
 
@@ -168,6 +169,19 @@ async fn create_token(client: &Client, user: usize, scopes: &[&str]) -> Result<S
     user.session = session;
     user.token_ids.push(text(&created["token_id"]));
     Ok(text(&created["token"]))
+}
+
+/// Logs a user in again if the server refuses their session, as it does after a block. Returns whether it has done so.
+pub(super) async fn renew_session(client: &Client, node: usize, number: usize) -> bool {
+    let User { session, email, .. } = client.user(number);
+    if client.send(node, &Request::get(logins::WHO_AM_I).by(&session)).await.is_ok() {
+        return false;
+    }
+
+    let login = Request::json("POST", "/api/auth", &json!({ "email": email, "password": PASSWORD }));
+    let Ok(answer) = client.send(node, &login).await else { return false };
+    client.users.lock()[number].session = text(&answer["token"]);
+    true
 }
 
 /// Writes the secrets that no leaf may ever receive.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use crate::draw::Draw;
 use crate::scenario::{Bounds, FaultKind};
-use crate::swarm::scenario::{Credential, LEDGERS, SIGN_ONS, SPACES, Settings, Step, Swarm, Verb, View};
+use crate::swarm::scenario::{Credential, LEDGERS, SPACES, Settings, Step, Swarm, Verb, View};
 
 /// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +51,7 @@ impl Swarm {
         // use single sign-on or manage spaces.
         self.settings.capped = false;
         self.settings.retires = false;
-        self.steps
-            .retain(|step| step.action != Verb::History && step.collection != SIGN_ONS && step.collection != SPACES);
+        self.steps.retain(|step| step.action != Verb::History && !step.needs_provider() && step.collection != SPACES);
 
         if let Some(release) = release {
             self.mix_with(release);

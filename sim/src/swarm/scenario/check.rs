@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::{DocumentId, Scope};
 
-use super::{COLLECTIONS, LEASE_TTL_MAX_S, LEDGERS, LONG_TTL_S, MARK_MAX, NOTES, SET_UP_MS, Swarm, TABLE};
+use super::{COLLECTIONS, LEASE_TTL_MAX_S, LEDGERS, LONG_TTL_S, MARK_MAX, NOTES, RIGHTS, SET_UP_MS, Swarm, TABLE};
 use super::{Right, Step, Verb, View};
 use crate::scenario::{Fault, FaultKind, Target};
 
@@ -238,6 +238,9 @@ fn check_document(step: &Step) -> Result<(), String> {
         || matches!(verb, Verb::Read | Verb::Stock);
     if needs_key && step.key.is_empty() {
         return Err(format!("{name} needs a key"));
+    }
+    if step.collection == RIGHTS && step.revocable().is_none() {
+        return Err(format!("{:?} is no kind of right, such as role or share", step.key));
     }
     if !step.key.chars().all(|letter| letter.is_ascii_alphanumeric() || ":-_".contains(letter)) {
         return Err("a key has only letters, digits, `:`, `-` and `_`".to_owned());

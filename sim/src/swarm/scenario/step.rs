@@ -6,7 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ACCOUNTS, BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, SHELVES, SIGN_ONS, SPACES};
+use super::{
+    ACCOUNTS, BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, RIGHTS, Revocable, SHELVES, SIGN_ONS, SPACES,
+};
 use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
 
 /// One entry of `requests` in a scenario file. Most fields apply only to some actions.
@@ -148,6 +150,9 @@ pub(crate) enum Verb {
     Withdraw,
     /// Restores a [`Right`] of the user.
     Return,
+    /// Grants a [`Revocable`].
+    Give,
+    Revoke,
     /// Writes a backup file.
     BackUp,
     /// Replaces the server with an empty one, and force-leaves the old member.
@@ -284,7 +289,7 @@ impl Verb {
             Self::Enrol => ("enrol", &[FACTORS]),
             Self::ResetFactor => ("reset_factor", &[FACTORS]),
             Self::SetPassword => ("set_password", &[FACTORS]),
-            Self::LogIn => ("log_in", &[FACTORS]),
+            Self::LogIn => ("log_in", &[FACTORS, RIGHTS]),
             Self::Recover => ("recover", &[FACTORS]),
             Self::Resume => ("resume", &[FACTORS, SIGN_ONS]),
             Self::SignOn => ("sign_on", &[SIGN_ONS]),
@@ -312,6 +317,8 @@ impl Verb {
             Self::Share => ("share", &[]),
             Self::Withdraw => ("withdraw", &[]),
             Self::Return => ("return", &[]),
+            Self::Give => ("give", &[RIGHTS]),
+            Self::Revoke => ("revoke", &[RIGHTS]),
             Self::BackUp => ("back_up", &[]),
             Self::Replace => ("replace", &[]),
             Self::RestoreServer => ("restore_server", &[]),
@@ -343,8 +350,17 @@ impl Step {
         Target { zone: self.zone.clone(), collection: collection.to_owned(), key: key.to_owned() }
     }
 
+    /// Whether the step belongs to the workload of factors, of sign-ons or of revocations.
     pub(crate) fn concerns_logins(&self) -> bool {
-        [FACTORS, SIGN_ONS].contains(&self.collection.as_str())
+        [FACTORS, SIGN_ONS, RIGHTS].contains(&self.collection.as_str())
+    }
+
+    pub(crate) fn revocable(&self) -> Option<Revocable> {
+        if self.collection == RIGHTS { Revocable::from_name(&self.key) } else { None }
+    }
+
+    pub(crate) fn needs_provider(&self) -> bool {
+        self.collection == SIGN_ONS || matches!(self.revocable(), Some(Revocable::SignOn | Revocable::Guard))
     }
 
     /// Whether the step belongs to the workload of accounts or to that of spaces.

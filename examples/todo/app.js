@@ -7,6 +7,8 @@ import { Client, KnotError } from "./dist/index.js";
 
 /** A write waits for a second server, so that it survives the loss of the first. */
 const SAFELY = { replicas: 1 };
+/** Any stranger can share a list, so the page limits what it shows. */
+const ITEMS_MAX = 2_000;
 
 /** @type {unknown} */
 const servers = await (await fetch("servers.json")).json();
@@ -31,6 +33,7 @@ const page = {
   share: element("share", HTMLFormElement),
   friend: element("friend", HTMLInputElement),
   shares: element("shares", HTMLUListElement),
+  crowded: element("crowded", HTMLElement),
   status: element("status", HTMLElement),
   logout: element("logout", HTMLButtonElement),
   problem: element("problem", HTMLElement),
@@ -88,12 +91,32 @@ addEventListener("pagehide", () => sessionStorage.setItem("causal", knot.shortCa
 
 await attempt(() => (sessionStorage.getItem("token") === null ? undefined : follow()));
 
+/** Follows all items. If the shared ones are too many, it follows only the user's own, who can then decline a share. */
 async function follow() {
-  const opened = await todos.mirror();
+  const opened = await todos.mirror({}, { documentsMax: ITEMS_MAX }).catch((/** @type {unknown} */ error) => {
+    if (!isTooLarge(error)) throw error;
+  });
+  page.crowded.hidden = opened !== undefined;
+  show(opened ?? (await todos.mirror({ prefix: `${sessionStorage.getItem("user") ?? ""}:` })));
+  await loadShares();
+}
+
+/** @param {TodoMirror} opened */
+function show(opened) {
   mirror?.close();
   mirror = opened;
-  mirror.subscribe(render);
-  await loadShares();
+  mirror.subscribe(() => (isTooLarge(opened.error) ? void attempt(follow) : render()));
+}
+
+/** @param {unknown} error */
+function isTooLarge(error) {
+  return error instanceof KnotError && error.kind === "too-large";
+}
+
+/** @param {string} id */
+async function revokeShare(id) {
+  await knot.revokeShare(id).finally(loadShares);
+  if (!page.crowded.hidden) await follow();
 }
 
 async function loadShares() {
@@ -155,6 +178,8 @@ function report(error) {
 
 function render() {
   const error = mirror?.error;
+  // A smaller mirror is about to replace this one.
+  if (isTooLarge(error)) return;
   if (mirror?.state === "ended") forgetSession();
   if (error instanceof KnotError && error.kind !== "unavailable") report(error);
   page.login.hidden = mirror !== undefined;
@@ -170,8 +195,8 @@ function render() {
   for (const [index, [key, todo]] of sorted.entries()) {
     const row = rows.get(key) ?? createRow(key);
     rows.set(key, row);
-    // Never innerHTML: the title is a user's text.
-    row.title.textContent = todo.title;
+    // Never innerHTML: the title is a user's text. A stranger's title need not even be a string.
+    row.title.textContent = typeof todo.title === "string" ? todo.title : "";
     row.done.checked = todo.done;
     row.friend.textContent = friendOf(key);
     const present = page.items.children.item(index);
@@ -200,7 +225,7 @@ function createRow(key) {
 function createShareRow(id, text, action) {
   const item = Object.assign(document.createElement("li"), { textContent: text });
   const revoke = item.appendChild(Object.assign(document.createElement("button"), { textContent: action }));
-  revoke.addEventListener("click", () => void attempt(() => knot.revokeShare(id).finally(loadShares)));
+  revoke.addEventListener("click", () => void attempt(() => revokeShare(id)));
   return item;
 }
 

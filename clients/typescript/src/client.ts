@@ -87,9 +87,17 @@ export class Client {
     return this.#adopt(await this.#route.json(request));
   }
 
-  /** Begins a login at the identity provider. The servers must list `returnTo` in `applications`. */
-  async beginSignOn(returnTo: string, { signal }: CallOptions = {}): Promise<SignOn> {
-    const request = { method: "POST", path: "/api/auth/sso", ...json({ return_to: returnTo }), shape: SIGN_ON, signal };
+  /**
+   * Begins a login at the identity provider. The servers must list `returnTo` in `applications`. With `link`, the login
+   * links that account, which loses its password.
+   */
+  async beginSignOn(
+    returnTo: string,
+    { link, signal }: CallOptions & { link?: { name: string; password: string; code?: string } } = {},
+  ): Promise<SignOn> {
+    const account = link && { email: link.name, password: link.password, code: link.code };
+    const body = json({ return_to: returnTo, link: account });
+    const request = { method: "POST", path: "/api/auth/sso", ...body, shape: SIGN_ON, signal };
     return (await this.#route.json({ ...request, isRepeatable: true })).body as SignOn;
   }
 
@@ -121,6 +129,17 @@ export class Client {
   async removeFactor(password: string, code: string, { signal }: CallOptions = {}): Promise<void> {
     const body = json({ password, code });
     await this.#route.json({ method: "POST", path: "/api/auth/factor/remove", ...body, shape: SUCCESS, signal });
+  }
+
+  /** Ends all other sessions of this client's user. */
+  async logoutOthers({ signal }: CallOptions = {}): Promise<void> {
+    await this.#route.json({ method: "DELETE", path: "/api/sessions", shape: SUCCESS, isRepeatable: true, signal });
+  }
+
+  /** Deletes this client's user, if the servers allow that. A user of single sign-on needs a fresh login instead. */
+  async deleteAccount(proof: { password?: string; code?: string }, { signal }: CallOptions = {}): Promise<void> {
+    await this.#route.json({ method: "POST", path: "/api/auth/delete", ...json(proof), shape: SUCCESS, signal });
+    this.#route.token = undefined;
   }
 
   #adopt({ body }: Answer): Login {

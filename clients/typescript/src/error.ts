@@ -51,7 +51,7 @@ export interface ErrorBody {
   etag?: string | null;
   /** With 422: the JSON Pointer of the field that breaks the collection's schema. */
   field?: string;
-  /** With 409: the quota that the write would exceed, `documents` or `bytes`. */
+  /** With 409: the quota that the write would exceed, `documents`, `bytes` or `history`. */
   quota?: string;
   /** With 421: servers of the zone. */
   urls?: string[];

@@ -10,6 +10,9 @@ export interface Quota {
   /** Of the keys, and of the values as compact JSON. */
   bytes: number;
   maxBytes?: number;
+  /** Of the stored changes, including those of deleted documents. Only with `maxBytes`. */
+  historyBytes?: number;
+  maxHistoryBytes?: number;
 }
 
 /** A document, with its first violation of the schema. */
@@ -21,16 +24,20 @@ export interface InvalidDocument {
   error: string;
 }
 
-interface QuotaInfo extends Omit<Quota, "maxDocuments" | "maxBytes"> {
+interface QuotaInfo extends Pick<Quota, "collection" | "prefix" | "documents" | "bytes"> {
   max_documents: number | bigint | null;
   max_bytes: number | bigint | null;
+  history_bytes?: number;
+  max_history_bytes?: number | bigint;
 }
 
 /** Reads the response of `GET /api/quotas`. */
 export function readQuotas(body: object): Quota[] {
-  return (body as { data: QuotaInfo[] }).data.map(({ max_documents, max_bytes, ...rest }) => ({
+  const { data } = body as { data: QuotaInfo[] };
+  return data.map(({ max_documents, max_bytes, history_bytes, max_history_bytes, ...rest }) => ({
     ...rest,
     ...(max_documents !== null && { maxDocuments: Number(max_documents) }),
     ...(max_bytes !== null && { maxBytes: Number(max_bytes) }),
+    ...(history_bytes !== undefined && { historyBytes: history_bytes, maxHistoryBytes: Number(max_history_bytes) }),
   }));
 }

@@ -39,6 +39,7 @@ const variables = {
   KNOT_OIDC_ROLES: "staff=Staff,ops=Ops,audit=Audit",
   KNOT_OIDC_GROUPS: "staff=web",
   KNOT_OIDC_APPLICATIONS: APPLICATION,
+  KNOT_ACCOUNTS_SELF_DELETION: "true",
 };
 const servers = await Servers.start({ origins: [origin], variables });
 const [au, gb, us] = servers.urls as [string, string, string];
@@ -244,6 +245,50 @@ test("the client sets up, uses and removes a second factor", async () => {
   await client.login("ann", PASSWORD, { code: totp(key, 1) });
   await client.removeFactor(PASSWORD, String(recoveryCodes[0]));
   await client.login("ann", PASSWORD);
+});
+
+/** Creates a user with a password, and an unrelated subject of the same name. Returns the user's id. */
+async function createUnlinked(username: string): Promise<string> {
+  provider.users.set(username, { preferred_username: "other", groups: ["staff"] });
+  return (await admin.call<{ user_id: string }>("POST", "/api/users", { username, password: PASSWORD })).user_id;
+}
+
+test("a user links their account on the pages, and another with the command", async () => {
+  await createUnlinked("gus");
+  const page = await visit(`${front}/login/sso/link`);
+  await page.getByLabel("Email or username").fill("gus");
+  await page.getByLabel("Password").fill(PASSWORD);
+  await click(page, "Continue");
+  await click(page, "Continue to single sign-on");
+  await logInAtProvider(page, "gus");
+  assert.match(await page.locator("main").innerText(), /^gus\s+Your roles: Staff\./);
+  await page.close();
+
+  const id = await createUnlinked("hal");
+  const login = command(mkdtempSync(resolve("home-")), `login hal --link --password-stdin --json --server ${au}`);
+  login.input.write(`${PASSWORD}\n`);
+  const tab = await visit(await login.printed(/^http.*\n/m));
+  await logInAtProvider(tab, "hal");
+  await click(tab, "Log in the command");
+  assert.ok((await login.ended).includes(id));
+  await tab.close();
+});
+
+test("the client ends other logins, links its account and deletes it", async () => {
+  const id = await createUnlinked("ida");
+  const [client, other] = [new Client({ servers: [au] }), new Client({ servers: [au] })];
+  await Promise.all([client.login("ida", PASSWORD), other.login("ida", PASSWORD)]);
+  await client.logoutOthers();
+  await assert.rejects(whoami(other), { status: 401 });
+
+  const begun = await client.beginSignOn(APPLICATION, { link: { name: "ida", password: PASSWORD } });
+  const page = await visit(begun.url);
+  await logInAtProvider(page, "ida");
+  await page.close();
+  assert.equal((await client.finishSignOn(begun, page.url())).userId, id);
+
+  await client.deleteAccount({});
+  await assert.rejects(admin.call("GET", `/api/users/${id}`), { status: 404 });
 });
 
 test("the client invites a visitor, and revokes an invitation", async () => {

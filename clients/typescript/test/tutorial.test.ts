@@ -186,6 +186,20 @@ test(
     const after = keys(await terminal.run("Kill a server"));
     assert.deepEqual([after.length, after.filter((key) => before.includes(key)).length], [3, 2]);
 
+    // A large share leaves its receiver their own items, also after a reload.
+    await share(bob, "ann");
+    await shows(ann, ...both(["Buy milk ✓"], ["Pay rent", "Call Ann"]));
+    const flood = `${String(await bob.evaluate(() => sessionStorage.getItem("user")))}:flood`;
+    const records = `jq -nc 'range(2001) | {key: "${flood}\\(.)", value: {title: {toString: 1}}}'`;
+    await terminal.type(`${records} > flood.jsonl; knot doc import flood.jsonl --collection todos`);
+    await ann.getByText("too long to show").waitFor();
+    await ann.reload();
+    await shows(ann, "Buy milk ✓");
+    await ann.getByRole("button", { name: "Decline" }).click();
+    await ann.getByText("too long to show").waitFor({ state: "hidden" });
+    await bob.close();
+    await terminal.type(`knot doc delete todos --prefix ${flood} --yes`);
+
     // The next user of a tab sees nothing of the last, and a blocked user's list disappears.
     await ann.getByRole("button", { name: "Log out" }).click();
     await logIn(ann, "bob", PASSWORDS.bob);

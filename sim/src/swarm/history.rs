@@ -223,6 +223,8 @@ pub(crate) struct WindowSession {
     pub(crate) events: Vec<FeedEvent>,
     /// Some of the events arrived after the list had been requested.
     pub(crate) has_later_events: bool,
+    /// When the reader stopped, the machine had yet to replay an edit in the collection.
+    pub(crate) awaits_replay: bool,
     /// The whole collection during that pause, in key order.
     pub(crate) rows: Value,
     /// The number of documents with an array, as the machine has counted them during that pause.

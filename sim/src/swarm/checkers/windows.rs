@@ -32,7 +32,11 @@ fn check_window(session: &WindowSession, verdicts: &mut Verdicts) {
     // the delete reached it.
     let is_unlisted = |key: &str| rows(&session.rows).all(|row| row["key"] != key);
     let is_short_lived = session.has_later_events && held.iter().flatten().any(|(key, _)| is_unlisted(key));
-    let excuse = is_short_lived.then_some("a document existed only between two lists");
+    let excuse = if is_short_lived {
+        Some("a document existed only between two lists")
+    } else {
+        session.awaits_replay.then_some("the feed can wait for a replay")
+    };
 
     let what = format!("the first of {} are {first:?}, and their reader has {held:?}", step.collection);
     verdicts.judge(Promise::Feeds, held.as_ref() == Some(&first), excuse, *at, step.node, &what);

@@ -8,8 +8,8 @@ use knot_engine::Instant;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::Client;
 use super::feed::{FOLLOWS_FOR, parse};
+use super::{Client, reads};
 use crate::harness::{Heard, Request};
 use crate::swarm::history::WindowSession;
 use crate::swarm::history::marks::LIST;
@@ -46,6 +46,7 @@ pub(super) async fn follow(client: &Client, step: &Step) {
     let path = format!("/api/documents/{collection}");
     let results = tokio::join!(listen(client, node, &request, ends_at), list_and_count(client, node, &path, ends_at));
     let (Some(stream), Some(Listing { asked_at, mut page, count })) = results else { return };
+    let awaits_replay = awaits_replay(client, step).await;
     if !is_whole_and_unchanged(client, node, &path, &page).await {
         return;
     }
@@ -61,6 +62,7 @@ pub(super) async fn follow(client: &Client, step: &Step) {
         is_filtered,
         events,
         has_later_events,
+        awaits_replay,
         rows,
         count,
     };
@@ -90,6 +92,11 @@ async fn list_and_count(client: &Client, node: usize, path: &str, ends_at: Insta
         return None;
     }
     Some(Listing { asked_at, page, count })
+}
+
+async fn awaits_replay(client: &Client, step: &Step) -> bool {
+    let listed = reads::listed(client, step.node, None).await.unwrap_or_default();
+    listed.iter().any(|entry| entry.is_pending && entry.document.starts_with(&format!("global/{}/", step.collection)))
 }
 
 /// Whether the page has the whole collection, and a second list still equals it.

@@ -1,7 +1,7 @@
 //! The laws of `docs/operate/revocation.md` that the swarm cannot judge: here the wider change comes last.
 
 use serde_json::{Value, json};
-use steps::grants::{OWN, User, add_grant, grant, put, share};
+use steps::grants::{OWN, USE_TOKENS, User, add_grant, grant, grants, put, share};
 use steps::operate::Shell;
 use steps::users::{enrol, is_valid, pair, partitioned, with_code};
 use support::accounts::{ADMINISTRATOR, PASSWORD, create_user, log_in};
@@ -99,6 +99,49 @@ fn the_narrower_quota_and_access_win() {
     change(&admin, grant("a", 2, 100), "write");
     assert_eq!(limits(), json!([[2, 100]]));
     put(&bob.client, &shared).expect(201);
+}
+
+#[test]
+fn a_grant_survives_repeated_clashes_of_its_quota() {
+    let mut servers = pair(None);
+    let ann = User::new(&servers[0].client(), "ann", &[], &[]);
+    let limit = |server: &Client, documents| add_grant(server, &ann, &grant("a", documents, 90)).expect(200);
+    for _ in 0..2 {
+        partitioned(&mut servers, |one| limit(one, 5), |two| limit(two, 50));
+        assert_eq!(ann.client.get("/api/quotas").json()["data"][0]["max_documents"], 5);
+    }
+}
+
+#[test]
+fn a_token_keeps_what_both_sides_allow() {
+    let mut servers = pair(None);
+    let ann = User::new(&servers[0].client(), "ann", &[USE_TOKENS], &[]).client;
+    let both = grants(&["read a", "read b"]);
+    // The field, its first value, the two changes, and their result.
+    let cases = [
+        ("scopes", json!([]), [json!(["documents:a"]), json!(["read"])], json!(["none"])),
+        ("scopes", json!(["leaf", "read"]), [json!([]), json!(["read"])], json!(["read"])),
+        ("grants", Value::Null, [both, grants(&["write a"])], grants(&["read a"])),
+    ];
+
+    let mut paths = Vec::new();
+    for (number, (field, first, ..)) in cases.iter().enumerate() {
+        let token = ann.post("/api/tokens", &json!({"name": number.to_string(), *field: first})).expect(201).json();
+        paths.push(format!("/api/tokens/{}", token["token_id"].as_str().unwrap()));
+    }
+    let change = |server: &Client, side: usize| {
+        for (path, (field, _, changes, _)) in paths.iter().zip(&cases) {
+            server.with_token(ann.token()).put(path, &json!({*field: changes[side]})).expect(200);
+        }
+    };
+
+    partitioned(&mut servers, |one| change(one, 0), |two| change(two, 1));
+    let merged = ann.get("/api/tokens").json();
+    change(&ann, 0);
+    let changed = ann.get("/api/tokens").json();
+    for (number, (field, _, changes, expected)) in cases.iter().enumerate() {
+        assert_eq!((&merged[number][field], &changed[number][field]), (expected, &changes[0]));
+    }
 }
 
 #[test]

@@ -77,8 +77,8 @@ impl Provider {
         self.try_link(client, claims, None, str::to_owned)
     }
 
-    /// Like [`Provider::try_sign_on`], with the password of an account to link. `between` runs after the first half, and
-    /// returns the secret to use.
+    /// Like [`Provider::try_sign_on`], with the password of an account to link. `between` runs after the first half,
+    /// and returns the secret to use.
     pub fn try_link(
         &self,
         client: &Client,

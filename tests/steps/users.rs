@@ -58,7 +58,8 @@ pub fn pair(second: Option<&releases::Release>) -> Vec<Server> {
     cluster::start(setups)
 }
 
-/// Runs `first` on the first of two servers and `second` on the other, each while its peer is down. Then lets them sync.
+/// Runs `first` on the first of two servers and `second` on the other, each while its peer is down. Then lets them
+/// sync.
 pub fn partitioned<A, B>(
     servers: &mut [Server],
     first: impl FnOnce(&Client) -> A,

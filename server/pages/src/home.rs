@@ -59,6 +59,12 @@ impl Home {
             None => used,
         }
     }
+
+    /// The size of the history and its limit. Empty without a limit.
+    fn history(QuotaUse { quota, history_bytes, .. }: &QuotaUse) -> String {
+        let sizes = history_bytes.zip(quota.history_bytes());
+        sizes.map(|(used, limit)| format!("{} of {}", format_bytes(used), format_bytes(limit))).unwrap_or_default()
+    }
 }
 
 /// Groups consecutive permissions that have the same heading.

@@ -60,16 +60,37 @@ fn a_manager_moves_an_account_to_another_subject() {
     let bob = create_user(&admin, "bob", &[]);
     let manager = User::new(&admin, "ann", &[0], &[]).client;
     manager.put(&format!("/api/users/{bob}/sso"), &json!({"subject": "3"})).expect_error(403, "Read Documents");
+    link_ann(&provider, &admin, &new_claims, str::to_owned).expect_error(403, "blocked or deleted");
+}
+
+/// Two servers with the provider, and the path of the user ann.
+fn pair() -> (Vec<Server>, Provider, String) {
+    let provider = Provider::new(&format!("127.0.0.1:{}", free_port()));
+    let mut setups = Setup::cluster(&["au", "au"]);
+    for setup in &mut setups {
+        setup.extra += &provider.settings("staff = 'Administrator'");
+    }
+    let servers = cluster::start(setups);
+    let ann = format!("/api/users/{}", create_user(&servers[0].client(), "ann", &[]));
+    (servers, provider, ann)
+}
+
+#[test]
+fn a_link_displaces_the_account_of_a_concurrent_first_login() {
+    let (mut servers, provider, ann) = pair();
+    let (_, session) = partitioned(
+        &mut servers,
+        |admin| admin.put(&format!("{ann}/sso"), &json!({"subject": "1"})).expect(200),
+        |server| provider.sign_on(server, &staff()),
+    );
+
+    assert!(!is_valid(&session));
+    assert!(ann.ends_with(&user_of(provider.try_sign_on(&servers[1].client(), &staff()))));
 }
 
 #[test]
 fn a_reset_beats_the_link_of_a_thief() {
-    let provider = Provider::new(&format!("127.0.0.1:{}", free_port()));
-    let mut setups = Setup::cluster(&["au", "au"]);
-    setups[1].extra += &provider.settings("staff = 'Administrator'");
-    let mut servers = cluster::start(setups);
-    let ann = format!("/api/users/{}", create_user(&servers[0].client(), "ann", &[]));
-
+    let (mut servers, provider, ann) = pair();
     let (_, login) = partitioned(
         &mut servers,
         |admin| admin.put(&ann, &json!({"password": "after the reset"})).expect(200),

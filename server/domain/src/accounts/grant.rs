@@ -188,11 +188,12 @@ pub(super) fn patch(patch: Option<Value>, old: &Grants, new: &Grants) -> Option<
     Some(patch)
 }
 
-/// What both sets allow. All their grants must be for the same documents.
+/// What both sets allow. It compares only grants with the same collection and prefix.
 pub(super) fn common(one: &Grants, other: &Grants) -> Grants {
     let mut common = Grants::new();
     for grant in one {
-        let narrowed: Grants = other.iter().map(|bound| grant.narrowed_to(bound)).collect();
+        let bounds = other.iter().filter(|bound| bound.collection == grant.collection && bound.prefix == grant.prefix);
+        let narrowed: Grants = bounds.map(|bound| grant.narrowed_to(bound)).collect();
         if narrowed.contains(grant) {
             common.insert(grant.clone());
         } else {

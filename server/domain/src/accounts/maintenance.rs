@@ -142,8 +142,10 @@ impl Maintenance {
             tracing::debug!(%error, "cannot hide a password hash; will retry");
         }
 
-        if rank.is_lowest_of_version {
-            self.revoke_overruled_shares().await?;
+        if rank.is_lowest_of_version
+            && let Err(error) = self.revoke_overruled_shares().await
+        {
+            tracing::debug!(%error, "cannot mark a share as revoked; will retry");
         }
 
         if !rank.is_lowest {

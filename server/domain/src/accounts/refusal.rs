@@ -219,6 +219,9 @@ pub enum Refusal {
     /// `self_deletion` is off in this server's configuration.
     #[error("users cannot delete their own account on this server")]
     NoSelfDeletion,
+    /// A user has asked to delete their own account without this proof.
+    #[error("deleting your own account requires {0}")]
+    UnconfirmedDeletion(&'static str),
 }
 
 impl Refusal {

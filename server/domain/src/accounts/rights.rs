@@ -121,7 +121,7 @@ pub(crate) fn settled<'a>(collection: &str, stored: &'a Value) -> Cow<'a, Value>
     for (name, decisions) in Decisions::new(stored).concurrent() {
         let Some(right) = Right::new(collection, name) else { continue };
         let present = right.read(&record);
-        let narrowest = decisions.iter().fold(present.clone(), |value, other| right.narrower(value, other.value));
+        let narrowest = right.settle(&present, decisions);
         planted!(grants, WiderWins, let narrowest = present.clone());
 
         if narrowest != present {
@@ -155,16 +155,30 @@ pub(crate) fn deciding<'a>(
     patch
 }
 
+/// Reads a global record for [`write()`], and waits until the directory is at least as new.
+pub(crate) async fn read(store: &RecordStore, collection: &str, key: Option<&str>) -> Result<Value, RecordError> {
+    let Some(key) = key else { return Ok(json!({})) };
+    let stored = match store.read(collection, key).await {
+        // The directory then reports the record as unknown.
+        Err(RecordError::InvalidKey) => None,
+        stored => stored?,
+    };
+    store.caught_up().await?;
+    Ok(stored.unwrap_or_else(|| json!({})))
+}
+
 /// Writes a patch of a global record, if there is one, together with its decisions.
+///
+/// Read `stored` before you compute the patch. A later read could take an unseen grant into the decisions.
 pub(crate) async fn write(
     store: &RecordStore,
     collection: &str,
     key: &str,
+    stored: &Value,
     patch: Option<Value>,
 ) -> Result<(), RecordError> {
     let Some(patch) = patch else { return Ok(()) };
-    let stored = store.read(collection, key).await?.unwrap_or_else(|| json!({}));
-    store.merge(collection, key, deciding(store, collection, &stored, patch).finish()).await
+    store.merge(collection, key, deciding(store, collection, stored, patch).finish()).await
 }
 
 /// Adds a second merge patch to the first. Unlike applying it, this keeps its nulls.

@@ -414,8 +414,8 @@ impl Feed {
                 return Ok(());
             }
 
-            // A share does not name what was deleted before it. If the reader might hold such a document, a new snapshot
-            // removes that without its name.
+            // A share does not name what was deleted before it. If the reader might hold such a document, a new
+            // snapshot removes that without its name.
             let last_hidden = page.changes.extract_if(.., |summary| self.was_deleted_before_share(summary)).last();
             if last_hidden.is_some_and(|summary| summary.sequence > self.snapshot_at) {
                 self.start_over(page.latest, "the position is older than a share");

@@ -114,15 +114,17 @@ pub(super) async fn quotas(QuotasArgs { user, client: args }: &QuotasArgs) -> Re
         return print(list.json());
     }
 
-    let mut shown = table(&["COLLECTION", "PREFIX", "DOCUMENTS", "SIZE"]);
+    let mut shown = table(&["COLLECTION", "PREFIX", "DOCUMENTS", "SIZE", "HISTORY"]);
     for quota in &list.data {
         let of_documents = quota.max_documents.map(|max| format!(" of {max}")).unwrap_or_default();
         let of_bytes = quota.max_bytes.map(|max| format!(" of {}", DecimalBytes(max))).unwrap_or_default();
+        let history = quota.history_bytes.zip(quota.max_history_bytes);
         shown.add_row([
             printable(&quota.collection),
             printable(&quota.prefix),
             format!("{}{of_documents}", quota.documents),
             format!("{}{of_bytes}", DecimalBytes(quota.bytes)),
+            history.map(|(used, max)| format!("{} of {}", DecimalBytes(used), DecimalBytes(max))).unwrap_or_default(),
         ]);
     }
     print_table(shown)

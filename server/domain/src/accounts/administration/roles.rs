@@ -45,6 +45,7 @@ impl Roles {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageRoles).await?;
 
+        let stored = rights::read(&self.store, ROLES, id).await?;
         let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let old_grants = self.store.directory().role_grants(&id).clone();
@@ -67,7 +68,7 @@ impl Roles {
             None => self.store.create(ROLES, &role.id, grant::with_grants(role.document(), &grants)).await?,
             Some(old) => {
                 let patch = grant::patch(old.patch(&role), &old_grants, &grants);
-                rights::write(&self.store, ROLES, &role.id, named.added_to(patch)).await?;
+                rights::write(&self.store, ROLES, &role.id, &stored, named.added_to(patch)).await?;
             }
         }
 
@@ -107,6 +108,7 @@ impl Roles {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageGroups).await?;
 
+        let stored = rights::read(&self.store, GROUPS, id).await?;
         let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let group = change(old.clone().unwrap_or_default())?;
@@ -121,7 +123,9 @@ impl Roles {
 
         match &old {
             None => self.store.create(GROUPS, &group.id, group.document()).await?,
-            Some(old) => rights::write(&self.store, GROUPS, &group.id, named.added_to(old.patch(&group))).await?,
+            Some(old) => {
+                rights::write(&self.store, GROUPS, &group.id, &stored, named.added_to(old.patch(&group))).await?
+            }
         }
 
         let event = if old.is_none() { "group.create" } else { "group.update" };

@@ -61,10 +61,11 @@ impl SelfDeletion {
         let id = by.user().ok_or(Refusal::NeedsUser)?;
         let has_password = !self.store.directory().uses_sign_on(id);
         if has_password {
-            let verified = self.logins.confirm(id, password.ok_or(Refusal::NeedsPassword("account"))?, from).await?;
+            let verified =
+                self.logins.confirm(id, password.ok_or(Refusal::UnconfirmedDeletion("your password"))?, from).await?;
             self.logins.codes().check(&verified, code).await?;
         } else if !self.sessions.has_just_signed_on(by).await? {
-            return Err(Refusal::NeedsFreshLogin("account").into());
+            return Err(Refusal::UnconfirmedDeletion("a login within the last five minutes").into());
         }
         self.users.delete(by, id).await
     }

@@ -82,7 +82,8 @@ impl Shares {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let PlannedShare { mut share, replaced } = plan(&self.store.directory(), by, to, grant)?;
 
-        // A repeated request keeps the share. It still counts as a decision, against a wider share that has not arrived.
+        // A repeated request keeps the share. It still counts as a decision, against a wider share that has not
+        // arrived.
         if let [same] = replaced.as_slice()
             && same.grant == share.grant
             && self.store.directory().shares().get(&same.id) == Some(same)

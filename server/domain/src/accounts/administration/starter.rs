@@ -93,7 +93,7 @@ async fn write_once(
     if store.read(collection, key).await?.is_some() {
         return Ok(());
     }
-    Ok(rights::write(store, collection, key, value).await?)
+    Ok(rights::write(store, collection, key, &json!({}), value).await?)
 }
 
 fn role() -> Role {

@@ -310,6 +310,7 @@ impl Users {
     ) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (mut lock, mut by) = self.store.lock_for(by).await?;
+        let stored = rights::read(&self.store, USERS, Some(id)).await?;
         let PlannedChange { old, new, password, needs_manager, named } = self.plan_change(&by, id, named, change)?;
         if password.is_some() {
             self.check_password_change(&by, &old, &new)?;
@@ -346,7 +347,7 @@ impl Users {
         let patch = old.patch(&new);
         let mut changed = patch.as_ref().map(audited_fields).unwrap_or_default();
         if let Some(patch) = named.added_to(patch) {
-            self.write(id, patch).await?;
+            self.write(id, &stored, patch).await?;
         }
 
         if password.is_some() {
@@ -380,7 +381,7 @@ impl Users {
 
     /// Writes a patch of a user. A block ends the user's sessions. So does an unblock, because the block of an earlier
     /// release has not.
-    async fn write(&self, id: &str, mut patch: Value) -> Result<(), AccountError> {
+    async fn write(&self, id: &str, stored: &Value, mut patch: Value) -> Result<(), AccountError> {
         let is_active = patch["active"].as_bool();
         if is_active == Some(true) {
             self.sessions.mark_revoked(id, None).await?;
@@ -390,7 +391,7 @@ impl Users {
             }
         }
 
-        rights::write(&self.store, USERS, id, Some(patch)).await?;
+        rights::write(&self.store, USERS, id, stored, Some(patch)).await?;
         if is_active == Some(false) {
             self.sessions.mark_revoked(id, None).await?;
         }

@@ -16,7 +16,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
-use crate::accounts::rights::{self, Restrictions};
+use crate::accounts::rights::{self, Decisions, Restrictions};
 use crate::accounts::secret::Secret;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
@@ -182,11 +182,13 @@ impl Tokens {
         change_grants: impl FnOnce(Option<&Grants>) -> Result<Option<Grants>, Refusal>,
     ) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::UseTokens).await?;
+        let stored = rights::read(&self.store, TOKENS, Some(id)).await?;
         let old = self.manageable_token(by, id)?;
         if by.user() != Some(&old.user) {
             return Err(Refusal::Unknown("token").into());
         }
 
+        let named = named.setting("limited", change.scopes.as_ref().map(|scopes| !scopes.is_empty()));
         let new = Token {
             name: change.name.map_or_else(|| old.name.clone(), |name| tidy(&name)),
             scopes: change.scopes.unwrap_or_else(|| old.scopes.clone()),
@@ -197,7 +199,9 @@ impl Tokens {
 
         let old_grants = self.store.directory().token_grants(id).cloned();
         let grants = change_grants(old_grants.as_ref())?;
-        if grants.is_some() && old_grants.is_none() {
+        // Concurrent first grants narrow all later ones, until a change decides again.
+        let are_first_grants = old_grants.is_none() || Decisions::new(&stored).about(OWNER).len() > 1;
+        if grants.is_some() && are_first_grants {
             // With its first grants, the token must stop working on releases that would ignore them.
             patch.insert("user".to_owned(), Value::Null);
             patch.insert(OWNER.to_owned(), old.user.as_str().into());
@@ -207,7 +211,7 @@ impl Tokens {
         grant::check_for_token(&old_grants, grants)?;
 
         let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
-        rights::write(&self.store, TOKENS, id, named.added_to(patch)).await?;
+        rights::write(&self.store, TOKENS, id, &stored, named.added_to(patch)).await?;
         self.audit.record(by, "token.update", format!("changed the token {:?}", new.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
     }

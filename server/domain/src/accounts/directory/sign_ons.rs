@@ -69,8 +69,17 @@ impl SignOns {
         self.by_user.get(user)
     }
 
+    /// Whether the provider no longer vouches for this account.
     pub(super) fn has_lapsed(&self, user: &str) -> bool {
-        self.get(user).is_some_and(|last| last.confirmed_until <= self.now_ms)
+        self.get(user).is_some_and(|last| last.confirmed_until <= self.now_ms || self.is_displaced(user))
+    }
+
+    /// Whether another account was linked to the user's identity concurrently. A block of that one must not miss this.
+    fn is_displaced(&self, user: &str) -> bool {
+        match self.links.get(user) {
+            Some(identity) => self.accounts_of(identity).iter().any(|other| other != user && self.get(other).is_some()),
+            None => self.accounts_of(user) != [user],
+        }
     }
 
     /// A link erases the password. If the user has one, it was set concurrently, perhaps to lock out the link's author.

@@ -2,6 +2,9 @@
 //!
 //! A right is named for its field, as `active` is, or for a set and its element, as in `roles/ID`. All grants for the
 //! same documents are one right, `grants/COLLECTION/PREFIX`, so that a changed access or quota is no new right.
+//!
+//! The first scopes or grants of a token take all else away. So `limited` stands for all its scopes, and `owner` for
+//! all its grants.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +12,13 @@ use knot_spaces::choices::Audience;
 use knot_spaces::record::SPACES;
 use serde_json::{Value, json};
 
+use super::decisions::Decision;
 use crate::accounts::collections::{GROUPS, ROLES, TOKENS, USERS};
 use crate::accounts::grant::{self, Grant, Grants};
 use crate::accounts::role::SECOND_FACTOR;
+use crate::accounts::token::{OWNER, Token};
 use crate::accounts::user::{CONFIRMED_UNTIL, IDENTITY, claimed_memberships, given_by_provider};
+use crate::records::fields::{set, set_patch};
 
 /// The roles and groups that the identity provider gives to a user. Each login decides about all of them, and so also
 /// about those that its server has not seen.
@@ -21,6 +27,9 @@ pub(crate) const CLAIMS: &str = "claims";
 /// Whether guests may enter a space. The field holds the id of the owner, and counts only while that user owns the
 /// space. So it ends with a transfer even on a server of an earlier release, which keeps the field without knowing it.
 pub(crate) const GUESTS_ADMITTED_BY: &str = "guests_admitted_by";
+
+/// An unknown scope, which allows nothing. Clients would show an empty list as unlimited.
+const NO_SCOPE: &str = "none";
 
 #[derive(Debug)]
 pub(super) struct Right {
@@ -51,6 +60,8 @@ enum Rule {
     Grants,
     /// A list of ids. Those in both lists remain.
     Claims,
+    /// A list of scopes, or true for no limit. Those in both lists remain.
+    Scopes,
 }
 
 /// Whether the records of this collection have fields that are rights.
@@ -68,12 +79,12 @@ impl Right {
             (USERS, (CONFIRMED_UNTIL, None)) => Rule::Confirmation,
             (USERS, (CLAIMS, None)) => Rule::Claims,
             (USERS, (IDENTITY, None)) | (SPACES, (GUESTS_ADMITTED_BY, None)) => Rule::Admission,
-            (ROLES, ("permissions", Some(SECOND_FACTOR))) | (TOKENS, ("limited", None)) => Rule::Restriction,
+            (ROLES, ("permissions", Some(SECOND_FACTOR))) => Rule::Restriction,
+            (TOKENS, ("limited", None)) => Rule::Scopes,
             (USERS, ("roles" | "groups", Some(_)))
             | (ROLES, ("permissions", Some(_)))
-            | (TOKENS, ("scopes", Some(_)))
             | (SPACES, ("shares", Some(_))) => Rule::Element,
-            (ROLES | TOKENS, ("grants", Some(_))) => Rule::Grants,
+            (ROLES | TOKENS, ("grants", Some(_))) | (TOKENS, (OWNER, None)) => Rule::Grants,
             (SPACES, ("web_ports", Some(_))) => Rule::Audience,
             _ => return None,
         };
@@ -88,6 +99,7 @@ impl Right {
                 Some(grants) if field == "grants" => {
                     names.extend(grants.keys().filter_map(|text| text.parse().ok()).map(|grant| name_of(&grant)));
                 }
+                Some(_) if field == "scopes" => names.extend(["limited".to_owned()]),
                 Some(set) => names.extend(set.keys().map(|element| format!("{field}/{element}"))),
                 None => names.extend([field.clone()]),
             }
@@ -100,7 +112,7 @@ impl Right {
     }
 
     pub(super) fn has_several_fields(&self) -> bool {
-        matches!(self.rule, Rule::Grants | Rule::Claims)
+        matches!(self.rule, Rule::Grants | Rule::Claims | Rule::Scopes)
     }
 
     /// The value of the right in a record. It is never null.
@@ -117,11 +129,25 @@ impl Right {
             Rule::Admission | Rule::Audience => json!(field.as_str().unwrap_or_default()),
             Rule::Grants => self.grants_in(record).iter().map(Grant::to_string).collect(),
             Rule::Claims => json!(claimed_memberships(record)),
+            Rule::Scopes if Token::read("", record).limits().is_none() => json!(true),
+            Rule::Scopes => json!(set(record, "scopes")),
         }
     }
 
+    /// What concurrent decisions leave of the right. `stored` is its value in the merged fields.
+    pub(super) fn settle(&self, stored: &Value, decisions: &[Decision<'_>]) -> Value {
+        // The fields count too, because an earlier release revokes only there. But different decisions about a set can
+        // each remove what the other has kept, which leaves less than both allow.
+        let first = decisions[0].value;
+        let is_set = matches!(self.rule, Rule::Grants | Rule::Scopes) && self.name != OWNER;
+        let may_lack_elements = is_set && decisions.iter().any(|decision| decision.value != first);
+
+        let widest = if may_lack_elements { first } else { stored };
+        decisions.iter().fold(widest.clone(), |value, decision| self.narrower(value, decision.value))
+    }
+
     /// The widest value that is no wider than either.
-    pub(super) fn narrower(&self, one: Value, other: &Value) -> Value {
+    fn narrower(&self, one: Value, other: &Value) -> Value {
         let numbers = [number(&one), number(other)];
         match self.rule {
             Rule::Unblocked | Rule::Element => json!(one == true && *other == true),
@@ -134,7 +160,10 @@ impl Right {
             Rule::Admission => json!(""),
             Rule::Audience => std::cmp::min_by_key(one, other.clone(), audience),
             Rule::Grants => grant::common(&grants(&one), &grants(other)).iter().map(Grant::to_string).collect(),
-            Rule::Claims => json!(&texts(&one) & &texts(other)),
+            Rule::Scopes if one == true => other.clone(),
+            Rule::Scopes if *other == true => one,
+            Rule::Scopes if texts(&one).is_disjoint(&texts(other)) => json!([NO_SCOPE]),
+            Rule::Scopes | Rule::Claims => json!(&texts(&one) & &texts(other)),
         }
     }
 
@@ -142,6 +171,11 @@ impl Right {
     pub(super) fn patch(&self, record: &Value, value: &Value) -> Value {
         match (self.rule, split(&self.name)) {
             (Rule::Grants, _) => grant::patch(None, &self.grants_in(record), &grants(value)).unwrap_or(json!({})),
+            (Rule::Scopes, _) => {
+                let wanted = texts(value).into_iter().map(str::to_owned).collect();
+                let scopes = set_patch(&set(record, "scopes"), &wanted).unwrap_or(json!({}));
+                json!({"limited": *value != true, "scopes": scopes})
+            }
             (Rule::Claims, _) => keep_claims(record, &texts(value)),
             (_, (set, Some(element))) if *value == false => json!({set: {element: null}}),
             (_, (set, Some(element))) => json!({set: {element: value}}),
@@ -150,7 +184,7 @@ impl Right {
     }
 
     fn grants_in(&self, record: &Value) -> Grants {
-        grant::read(record).into_iter().filter(|grant| name_of(grant) == self.name).collect()
+        grant::read(record).into_iter().filter(|grant| self.name == OWNER || name_of(grant) == self.name).collect()
     }
 }
 

@@ -62,9 +62,10 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
         Refusal::NeedsFreshLogin(_) => (StatusCode::FORBIDDEN, "nothing was changed; log out, log in and repeat the change".into()),
         Refusal::NeedsAdminToken => (StatusCode::FORBIDDEN, "run the command on the server's machine, without --server".into()),
         Refusal::BeforeShare => (StatusCode::FORBIDDEN, "ask the user who shares it".into()),
-        Refusal::IdentityTaken(_) => (StatusCode::CONFLICT, "nothing was changed; a manager can delete that user first".into()),
+        Refusal::IdentityTaken(_) => (StatusCode::CONFLICT, "nothing was changed; a manager can delete that user first, or link them to another subject".into()),
         Refusal::LinkDisputed => (StatusCode::FORBIDDEN, "ask an administrator to run `knot user link`".into()),
         Refusal::NoSelfDeletion => (StatusCode::FORBIDDEN, "ask an administrator to delete it, or to set `self_deletion`".into()),
+        Refusal::UnconfirmedDeletion(_) => (StatusCode::FORBIDDEN, "nothing was changed".into()),
         Refusal::BuiltIn => (StatusCode::CONFLICT, "create a custom role instead".into()),
         Refusal::WrongPassword => (
             StatusCode::UNAUTHORIZED,

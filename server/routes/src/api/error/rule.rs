@@ -21,7 +21,7 @@ pub(super) fn describe(error: &RuleError) -> ErrorParts {
         ),
         RuleError::History { .. } => (
             StatusCode::CONFLICT,
-            "old versions and deleted documents count until their retention ends; ask an administrator for more",
+            "delete documents and wait for their retention to end, or ask an administrator for more",
         ),
     };
     parts(status, error.to_string(), hint)

@@ -102,7 +102,7 @@ impl Links {
         user: &User,
         credential: &Credential,
     ) -> Result<(), AccountError> {
-        if !(1..=SUBJECT_BYTES_MAX).contains(&subject.len()) || subject.chars().any(char::is_control) {
+        if subject.trim().is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.chars().any(char::is_control) {
             return Err(Refusal::invalid("subject", format!("one line of 1 to {SUBJECT_BYTES_MAX} bytes")).into());
         }
         let identity = identity_of(settings, subject);
@@ -110,10 +110,16 @@ impl Links {
             return Err(Refusal::IdentityTaken(self.store.directory().username(other).into_owned()).into());
         }
 
+        // Only a manager may readmit an identity whose account was deleted or moved.
+        let authority = if by.user() == Some(&user.id) { Authority::Holder } else { Authority::Reset };
+        if authority == Authority::Holder && self.store.read(USERS, &self.account_of(&identity).await?).await?.is_some()
+        {
+            return Err(Refusal::AccountClosed.into());
+        }
+
         let stored = self.store.read(USERS, &user.id).await?.unwrap_or_default();
         let mut patch = rights::deciding(&self.store, USERS, &stored, self.fields(settings, subject, &stored));
         patch.decide(LOGOUT, true);
-        let authority = if by.user() == Some(&user.id) { Authority::Holder } else { Authority::Reset };
 
         // Either write alone would lock the user out, so they are submitted together.
         tokio::try_join!(

@@ -63,6 +63,8 @@ pub mod wire;
 pub mod transfer {
     pub use crate::documents::replay::Additions;
     pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
+    #[doc(hidden)]
+    pub use crate::replication::{SharedHistory, SharedLog};
 }
 
 pub use self::api::*;

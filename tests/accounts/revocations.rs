@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use steps::grants::{OWN, USE_TOKENS, User, add_grant, grant, grants, put, share};
+use steps::leaves::fixture::create;
 use steps::operate::Shell;
 use steps::users::{enrol, is_valid, pair, partitioned, with_code};
 use support::accounts::{ADMINISTRATOR, PASSWORD, create_user, log_in};
@@ -110,6 +111,33 @@ fn a_grant_survives_repeated_clashes_of_its_quota() {
         partitioned(&mut servers, |one| limit(one, 5), |two| limit(two, 50));
         assert_eq!(ann.client.get("/api/quotas").json()["data"][0]["max_documents"], 5);
     }
+}
+
+#[test]
+fn a_user_keeps_the_ssh_keys_that_both_sides_have_kept() {
+    let (mut servers, ann) = pair_with_ann();
+    let set = |admin: &Client, keys: &str| admin.put(&ann, &json!({"ssh_public_key": keys})).expect(200);
+    set(&servers[0].client(), "desk\nlaptop\nphone");
+    partitioned(&mut servers, |one| set(one, "desk\nphone"), |two| set(two, "desk\nlaptop"));
+    assert_eq!(servers[1].client().get(&ann).json()["ssh_public_key"], "desk");
+
+    set(&servers[1].client(), "desk\nlaptop");
+    assert_eq!(servers[1].client().get(&ann).json()["ssh_public_key"], "desk\nlaptop");
+}
+
+#[test]
+fn a_template_that_loses_one_group_on_each_side_is_open_to_nobody() {
+    let mut servers = pair(None);
+    let admin = servers[0].client();
+    let template = json!({"name": "shell", "job": "image: a", "groups": ["db", "web"]});
+    let path = format!("/api/templates/{}", create(&admin, "templates", "template_id", &template));
+    let set = |admin: &Client, group: &str| admin.put(&path, &json!({"groups": [group]})).expect(200);
+
+    partitioned(&mut servers, |one| set(one, "db"), |two| set(two, "web"));
+    assert_eq!(admin.get(&path).json()["groups"], json!(["(nobody)"]));
+
+    set(&admin, "web");
+    assert_eq!(admin.get(&path).json()["groups"], json!(["web"]));
 }
 
 #[test]

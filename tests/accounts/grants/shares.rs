@@ -10,7 +10,7 @@ use steps::leaves::fixture::{Cluster, create, path};
 use steps::operate::Shell;
 use support::accounts::{PASSWORD, log_in, standalone};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Server, wait_until};
+use support::{Client, Server, is_on_disk, wait_until};
 
 use super::feed::Mirror;
 
@@ -244,4 +244,43 @@ fn a_share_hides_what_was_removed_before_it() {
     let comparison = format!("/documents/global/todos/{}:kept?from=start&to={}", ann.id, versions(&kept)[0]);
     assert!(ann.client.get(&comparison).text().contains(SECRET));
     bob.client.get(&comparison).expect(403);
+}
+
+#[test]
+fn a_leaf_gets_nothing_that_was_removed_before_a_share() {
+    let cluster = Cluster::start(1, "1h");
+    let [ann, bob] = ["ann", "bob"].map(|name| User::new(&cluster.admin(), name, &[USE_TOKENS], &[OWN]));
+    let key = |name: &str| format!("{}:{name}", ann.id);
+    let [gone, again, kept, large] =
+        [SECRET, "again", "kept", "large"].map(|name| path(&format!("todos/{}", key(name))));
+
+    // The base of the large document has more parts than it has changes.
+    let filler: String =
+        (0..40_000_u64).map(|number| format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect();
+    for document in [&gone, &again, &kept, &large] {
+        ann.client.put(document, &json!({"title": SECRET, "notes": {"pin": SECRET}, "list": [SECRET, 1]})).expect(201);
+    }
+    ann.client.delete(&gone).expect(200);
+    ann.client.delete(&again).expect(200);
+    ann.client.put(&kept, &json!({"title": "bank", "list": [1]})).expect(200);
+    ann.client.put(&large, &json!({"title": filler})).expect(200);
+    share(&ann.client, "bob", "write", "{user_id}:");
+    ann.client.put(&again, &json!({"new": true})).expect(201);
+
+    let leaf = Server::start(leaf_setup(&cluster, bob.token(&["leaf"], &["write todos"]).0.token().unwrap()));
+    wait_for_keys(&leaf, &[&key("again"), &key("kept"), &key("large")]);
+    let local = log_in(&leaf.client(), "bob");
+
+    // Edits merge in both directions.
+    for document in [&again, &kept, &large] {
+        let mut value = local.get(document).expect(200).json();
+        value["bob"] = true.into();
+        local.put(&format!("{document}?w=1"), &value).expect(200);
+        assert_eq!(ann.client.get(document).json(), value);
+
+        value["ann"] = true.into();
+        ann.client.put(document, &value).expect(200);
+        wait_until("the leaf has the edit", || local.get(document).json() == value);
+    }
+    assert!(is_on_disk(&cluster.servers[0].data_dir(), SECRET) && !is_on_disk(&leaf.data_dir(), SECRET));
 }

@@ -19,7 +19,7 @@
 //! log at the stored cut. A cut also carries *landmarks*, a few hashes of replaced changes, with which repair can still
 //! find the history that a peer shares.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -74,6 +74,11 @@ impl Cut {
     #[must_use]
     pub const fn changes(&self) -> u32 {
         self.changes
+    }
+
+    /// The same cut, which claims to replace at least this many changes.
+    pub(crate) fn with_changes_min(self, changes_min: u32) -> Self {
+        Self { changes: self.changes.max(changes_min), ..self }
     }
 
     pub(crate) fn heads(&self) -> impl Iterator<Item = &ChangeHash> {
@@ -177,6 +182,37 @@ impl Log {
             return None;
         }
         Some(self.cut_after(last, &self.heads_at(last)))
+    }
+
+    /// The earliest cut that replaces at least `changes_min` changes, that all later changes descend from, and at which
+    /// the document is not deleted. A tombstone would keep the deleted values, because an edit can revive them.
+    pub(crate) fn first_clean_cut(&self, changes_min: usize) -> Option<Cut> {
+        if self.entries.iter().any(|entry| entry.quarantined.is_some()) {
+            return None;
+        }
+
+        let positions = 1..position_of(self.entries.len());
+        let mut by_last_dep: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for position in positions.clone() {
+            let last_dep = self.deps_at(position).iter().copied().max().unwrap_or(GENESIS_POSITION);
+            by_last_dep.entry(last_dep).or_default().push(position);
+        }
+
+        // `next` has the changes after `last` that depend only on changes up to it. All others descend from those.
+        let mut heads = vec![GENESIS_POSITION];
+        let mut next = by_last_dep.remove(&GENESIS_POSITION).unwrap_or_default();
+        for last in positions {
+            advance_heads(&mut heads, self.deps_at(last), last);
+            next.retain(|position| *position != last);
+            next.extend(by_last_dep.remove(&last).unwrap_or_default());
+
+            let is_clean = next.iter().all(|position| heads.iter().all(|head| self.deps_at(*position).contains(head)));
+            let is_live = heads.iter().filter_map(|head| self.entry(*head)).any(|head| head.kind != ChangeKind::Delete);
+            if last as usize + self.dropped >= changes_min && is_clean && is_live {
+                return Some(self.cut_after(last, &heads));
+            }
+        }
+        None
     }
 
     /// The positions from which all selected changes descend.

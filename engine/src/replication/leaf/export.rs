@@ -3,10 +3,11 @@
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest. A change's `order` is its index in the log. A leaf's changes are *unsent* until a server confirms them.
 //!
-//! Two modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, and [`unsent`]
-//! tells a leaf what its own changes have done.
+//! Three modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`] hides
+//! what was removed before a share, and [`unsent`] tells a leaf what its own changes have done.
 
 mod check;
+mod shared;
 mod unsent;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::check::Rejection;
+pub use self::shared::{SharedHistory, SharedLog};
 use super::Unsent;
 use crate::api::Etag;
 use crate::documents::{Actor, Document, DocumentId, Horizon, Log};
@@ -197,6 +199,7 @@ impl StoredDocument {
             let is_exact = log.knows_all(&holding.heads);
             if let Some(lacking) = log.lacking(if is_exact { &holding.heads } else { &known }) {
                 let changes = stored.changes.into_iter().filter(|change| lacking.binary_search(&change.order).is_ok());
+                let changes = changes.map(|change| (change.order, change.chunk));
                 return Some(Export { is_exact, ..window(changes, bytes_max) });
             }
         }
@@ -213,7 +216,7 @@ impl StoredDocument {
         let rows: Vec<_> = rows.iter().map(|(key, value)| StoredChange::read(key, value)).collect::<Option<_>>()?;
         let after_last = rows.last()?.order + 1;
         let next = (after_last < end).then_some(after_last);
-        Some(Export { next, ..window(rows.into_iter(), usize::MAX) })
+        Some(Export { changes: rows.into_iter().map(|row| row.chunk).collect(), next, is_exact: false })
     }
 
     /// Builds the content, from the latest snapshot if that suffices.
@@ -267,17 +270,17 @@ impl StoredDocument {
     }
 }
 
-/// Takes changes until they exceed `bytes_max`.
-fn window(changes: impl Iterator<Item = StoredChange>, bytes_max: usize) -> Export {
+/// Takes chunks until they exceed `bytes_max`. Each comes with the position at which an export can continue with it.
+fn window(chunks: impl Iterator<Item = (u32, Bytes)>, bytes_max: usize) -> Export {
     let mut export = Export::default();
     let mut bytes = 0;
-    for change in changes {
+    for (position, chunk) in chunks {
         if bytes > bytes_max {
-            export.next = Some(change.order);
+            export.next = Some(position);
             break;
         }
-        bytes += change.chunk.len();
-        export.changes.push(change.chunk);
+        bytes += chunk.len();
+        export.changes.push(chunk);
     }
     export
 }

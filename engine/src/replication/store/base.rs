@@ -23,6 +23,8 @@ use crate::storage::Write;
 const MAGIC: &[u8] = b"knot-base";
 /// With 255 parts, a base holds up to 32 MiB.
 const PART_BYTES: usize = 128 << 10;
+/// The lengths and counts that an encoded base adds to its snapshot.
+const FRAMING_BYTES_MAX: usize = 32;
 
 /// Orders a document's bases. If replicas cannot exchange changes, the higher rank wins. The default means no base.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,6 +85,23 @@ impl Base {
 
         let base = Self { rank, snapshot, concurrent, parts };
         base.is_valid(log.genesis()).then_some(base)
+    }
+
+    /// Encodes a base that no change is concurrent with, and that only a leaf stores.
+    ///
+    /// Each part needs the row of a replaced change, and a large document may have too few changes. The cut then claims
+    /// more. That shifts only the indexes in the leaf's own log.
+    pub(crate) fn for_leaf(Snapshot { cut, kept }: Snapshot, genesis: &ChangeHash) -> Option<Self> {
+        let cut_bytes = postcard::to_stdvec(&cut).ok()?.len();
+        let parts_max = (cut_bytes + kept.len() + FRAMING_BYTES_MAX).div_ceil(PART_BYTES);
+        let cut = cut.with_changes_min(u32::try_from(parts_max).ok()?);
+
+        let log = Log::from_cut(genesis, &cut);
+        Self::new(Snapshot { cut, kept }, &log)
+    }
+
+    pub(crate) fn into_parts(self) -> Vec<Bytes> {
+        self.parts
     }
 
     /// Joins the parts of a base. Returns `None` if they are damaged, incomplete, or belong to another document.

@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use knot_engine::Wall;
 use knot_engine::documents::DocumentId;
 
 use super::caller::Caller;
@@ -113,6 +114,11 @@ impl Access {
             return None;
         }
         shares.iter().filter(|(area, _)| area.contains(id)).map(|(_, at)| *at).min()
+    }
+
+    /// Whether a delete at this time precedes the shares that give the document. Its name then stays hidden too.
+    pub(crate) fn hides_delete(&self, id: &DocumentId, deleted_at: Wall) -> bool {
+        self.shared_at(id).is_some_and(|shared_at| deleted_at.0 <= shared_at)
     }
 
     /// The quotas that apply to a write of this document. The write needs room under only one of them. The list is

@@ -437,9 +437,7 @@ impl Feed {
     }
 
     fn was_deleted_before_share(&self, summary: &Summary) -> bool {
-        summary.deleted
-            && self.is_in_view(&summary.id)
-            && self.access.shared_at(&summary.id).is_some_and(|at| summary.modified.0 <= at)
+        summary.deleted && self.is_in_view(&summary.id) && self.access.hides_delete(&summary.id, summary.modified)
     }
 
     async fn end_snapshot(&mut self) -> Result<(), End> {

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use knot_engine::Etag;
 use knot_engine::documents::DocumentId;
+use knot_engine::{Etag, Summary, Wall};
 use serde::{Deserialize, Serialize};
 
 use super::selection::SyncSet;
@@ -37,7 +37,16 @@ pub enum Contents {
 
 /// Fingerprints by collection and name hash, including tombstones.
 #[derive(Debug, Default)]
-pub(super) struct Catalog(BTreeMap<String, BTreeMap<u128, (DocumentId, u64)>>);
+pub(super) struct Catalog(BTreeMap<String, BTreeMap<u128, CatalogEntry>>);
+
+/// The latest state of one document.
+#[derive(Clone, Debug)]
+pub(super) struct CatalogEntry {
+    pub(super) id: DocumentId,
+    /// `None` once the document is purged, which removes the entry from a catalog.
+    pub(super) fingerprint: Option<u64>,
+    pub(super) deleted_at: Option<Wall>,
+}
 
 /// What the comparison of one bucket has found.
 #[derive(Default)]
@@ -69,15 +78,22 @@ impl Bucket {
     }
 }
 
+impl CatalogEntry {
+    pub(super) fn new(summary: Summary) -> Self {
+        let deleted_at = summary.deleted.then_some(summary.modified);
+        Self { id: summary.id, fingerprint: Some(fingerprint(summary.etag)), deleted_at }
+    }
+}
+
 impl Catalog {
-    /// Sets a document's fingerprint. `None` removes the document.
-    pub(super) fn set(&mut self, id: &DocumentId, fingerprint: Option<u64>) {
+    pub(super) fn set(&mut self, entry: &CatalogEntry) {
+        let id = &entry.id;
         let hash = blake3::hash(id.to_string().as_bytes());
         let hash = hash.as_bytes().first_chunk().copied().map_or(0, u128::from_be_bytes);
 
         let documents = self.0.entry(id.collection().to_owned()).or_default();
-        match fingerprint {
-            Some(fingerprint) => documents.insert(hash, (id.clone(), fingerprint)),
+        match entry.fingerprint {
+            Some(_) => documents.insert(hash, entry.clone()),
             None => documents.remove(&hash),
         };
         if documents.is_empty() {
@@ -95,7 +111,7 @@ impl Catalog {
         if bucket.depth < DEPTH_MAX && self.within(synced, bucket).nth(listed_max).is_some() {
             return Contents::Sums(self.sums(synced, bucket));
         }
-        Contents::Documents(self.within(synced, bucket).map(|(_, entry)| entry.clone()).collect())
+        Contents::Documents(self.within(synced, bucket).map(|(_, id, fingerprint)| (id.clone(), fingerprint)).collect())
     }
 
     /// Compares one bucket with the server's answer.
@@ -108,11 +124,11 @@ impl Catalog {
             }
             Contents::Documents(theirs) => {
                 let mut differing = BTreeMap::from_iter(theirs);
-                for (_, (id, ours)) in self.within(synced, bucket) {
-                    if differing.get(id) == Some(ours) {
+                for (_, id, ours) in self.within(synced, bucket) {
+                    if differing.get(id) == Some(&ours) {
                         differing.remove(id);
                     } else {
-                        differing.insert(id.clone(), *ours);
+                        differing.insert(id.clone(), ours);
                     }
                 }
                 Differences { documents: differing.into_keys().collect(), ..Differences::default() }
@@ -122,21 +138,23 @@ impl Catalog {
 
     fn sums(&self, synced: SyncSet<'_>, bucket: Bucket) -> [u64; FANOUT] {
         let mut sums = [0_u64; FANOUT];
-        for (hash, (_, fingerprint)) in self.within(synced, bucket) {
-            let sum = &mut sums[bucket.child_of(*hash)];
-            *sum = sum.wrapping_add(*fingerprint);
+        for (hash, _, fingerprint) in self.within(synced, bucket) {
+            let sum = &mut sums[bucket.child_of(hash)];
+            *sum = sum.wrapping_add(fingerprint);
         }
         sums
     }
 
     /// The synced documents of a bucket, each with its name hash and its fingerprint.
-    fn within(&self, synced: SyncSet<'_>, bucket: Bucket) -> impl Iterator<Item = (&u128, &(DocumentId, u64))> {
+    fn within(&self, synced: SyncSet<'_>, bucket: Bucket) -> impl Iterator<Item = (u128, &DocumentId, u64)> {
         let selected = self.0.iter().filter(move |(collection, _)| synced.selection.matches(collection));
         selected.flat_map(move |(collection, documents)| {
             let keys = synced.readable.keys(collection);
             // A collection without readable keys is not walked at all.
             let documents = (!keys.is_empty()).then(|| documents.range(bucket.range())).into_iter().flatten();
-            documents.filter(move |(_, (id, _))| keys.contains(id.key()))
+            documents
+                .filter(move |(_, entry)| keys.contains(entry.id.key()) && !synced.hides(&entry.id, entry.deleted_at))
+                .filter_map(|(hash, entry)| Some((*hash, &entry.id, entry.fingerprint?)))
         })
     }
 }

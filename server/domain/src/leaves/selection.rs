@@ -1,10 +1,11 @@
 //! The collections that a leaf holds.
 
+use knot_engine::Wall;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::quota::matches_collection;
-use crate::accounts::{Coverage, GROUPS, OWN_COLLECTIONS, ROLES, USERS};
+use crate::accounts::{Access, Coverage, GROUPS, OWN_COLLECTIONS, ROLES, USERS};
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 /// The zone of every leaf.
@@ -23,11 +24,18 @@ pub struct Selection(Vec<String>);
 pub(super) struct SyncSet<'a> {
     pub(super) selection: &'a Selection,
     pub(super) readable: &'a Coverage,
+    /// On a server, the rights of the leaf's user.
+    pub(super) access: Option<&'a Access>,
 }
 
 impl SyncSet<'_> {
     pub(super) fn contains(self, id: &DocumentId) -> bool {
         self.selection.contains(id) && self.readable.contains(id.collection(), id.key())
+    }
+
+    /// Whether the leaf must not learn of this document, because it was deleted before it was shared.
+    pub(super) fn hides(self, id: &DocumentId, deleted_at: Option<Wall>) -> bool {
+        self.access.zip(deleted_at).is_some_and(|(access, deleted_at)| access.hides_delete(id, deleted_at))
     }
 }
 

@@ -17,10 +17,12 @@ use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::rights;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
+use crate::records;
 use crate::records::fields::deletion;
 
 /// A server creates no template while it has this many. The same limit applies to variables.
@@ -142,7 +144,8 @@ impl Library {
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageTemplates).await?;
 
         let is_new = id.is_none();
-        let (template, patch) = self.plan_template(id, change).await?;
+        let stored = rights::read(&self.store, TEMPLATES, id).await?;
+        let (template, patch) = self.plan_template(id, &stored, change)?;
         if let Some(mut patch) = patch {
             // The time of the claim decides a conflict between two templates of one name.
             if let Some(fields) = patch.as_object_mut()
@@ -150,7 +153,7 @@ impl Library {
             {
                 fields.insert("name_at".to_owned(), self.clock.naming_time().into());
             }
-            self.store.merge(TEMPLATES, &template.id, patch).await?;
+            rights::write(&self.store, TEMPLATES, &template.id, &stored, Some(patch)).await?;
         }
 
         let event = if is_new { "template.create" } else { "template.update" };
@@ -167,14 +170,16 @@ impl Library {
     ) -> Result<Vec<String>, AccountError> {
         self.store.refuse_on_leaf()?;
         self.store.caught_up().await?;
-        let (_, patch) = self.plan_template(id, change).await?;
+        let stored = rights::read(&self.store, TEMPLATES, id).await?;
+        let (_, patch) = self.plan_template(id, &stored, change)?;
         Ok(patch.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys().cloned()).collect())
     }
 
     /// Returns the checked template, and the merge patch that stores it unless it is unchanged.
-    async fn plan_template(
+    fn plan_template(
         &self,
         id: Option<&str>,
+        stored: &Value,
         change: impl FnOnce(Template, Rules) -> Result<(Template, Rules), Refusal>,
     ) -> Result<(Template, Option<Value>), AccountError> {
         let is_new = id.is_none();
@@ -194,9 +199,10 @@ impl Library {
         }
 
         // The template and its rules share one document.
-        let mut patch = self.store.patch_for(Scope::Global, &template.id, &template).await?;
+        let settled = rights::settled(TEMPLATES, stored);
+        let mut patch = records::patch(&settled, &template);
         if rules != old_rules
-            && let Some(Value::Object(fields)) = self.store.patch_for(Scope::Global, &template.id, &rules).await?
+            && let Some(Value::Object(fields)) = records::patch(&settled, &rules)
         {
             for (name, value) in fields {
                 patch.get_or_insert_default()[name] = value;

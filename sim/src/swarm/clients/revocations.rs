@@ -15,6 +15,9 @@ use crate::swarm::scenario::{Revocable, Step, Verb};
 /// The collection of the shares, and that of the grants which come and go. Neither has documents.
 const SHARED: &str = "shared";
 const GRANTED: &str = "granted";
+/// The group that stays in a template, and the SSH key that stays with a user.
+const LASTING: &str = "lasting";
+const REVOCABLE_KEY: &str = "revocable";
 
 /// One right, as a client reaches it through one server.
 struct RightOnServer<'a> {
@@ -116,6 +119,9 @@ impl<'a> RightOnServer<'a> {
             self.holder.token = text(&client.send(node, &token.by(&self.holder.session)).await?["token_id"]);
         } else if kind == Revocable::SignOn {
             client.send(node, &self.share("read")).await?;
+        } else if kind == Revocable::TemplateGroup {
+            let template = json!({ "name": name, "job": "image: a", "groups": [LASTING] });
+            self.holder.template = create(client, "template", template).await?;
         }
         Ok(())
     }
@@ -147,6 +153,8 @@ impl<'a> RightOnServer<'a> {
             Revocable::Sessions | Revocable::SessionsOfBlocked => self.log_in(),
             Revocable::SignOn => self.sign_on(&[ADMITTED]).await?,
             Revocable::Guard => self.put_role(&json!({ "name": GUARD })),
+            Revocable::SshKey => self.put_user(&json!({ "ssh_public_key": format!("{LASTING}\n{REVOCABLE_KEY}") })),
+            Revocable::TemplateGroup => self.put_template(&json!({ "groups": [LASTING, group] })),
         })
     }
 
@@ -168,6 +176,10 @@ impl<'a> RightOnServer<'a> {
             Revocable::Sessions => Request::empty("DELETE", &format!("{}/sessions", self.user_path())),
             Revocable::SignOn => self.sign_on(&[]).await?,
             Revocable::Guard => self.put_role(&json!({ "name": "renamed" })),
+            // A whole list revokes only what its server holds.
+            Revocable::SshKey | Revocable::TemplateGroup if !self.is_allowed(None).await? => return None,
+            Revocable::SshKey => self.put_user(&json!({ "ssh_public_key": LASTING })),
+            Revocable::TemplateGroup => self.put_template(&json!({ "groups": [LASTING] })),
         })
     }
 
@@ -200,6 +212,10 @@ impl<'a> RightOnServer<'a> {
                 self.accepts(&Request::get(WHO_AM_I).by(session?)).await?
             }
             Revocable::Guard => self.accepts(&self.sign_on(&[ADMITTED, GUARD]).await?).await?,
+            Revocable::SshKey => text(&user["ssh_public_key"]).contains(REVOCABLE_KEY),
+            Revocable::TemplateGroup => {
+                self.read(&Request::get(&self.template_path())).await?["groups"] != json!([LASTING])
+            }
         })
     }
 
@@ -257,6 +273,14 @@ impl<'a> RightOnServer<'a> {
 
     fn put_token(&self, change: &Value) -> Request {
         Request::json("PUT", &format!("/api/tokens/{}", self.holder.token), change).by(&self.holder.session)
+    }
+
+    fn put_template(&self, change: &Value) -> Request {
+        Request::json("PUT", &self.template_path(), change)
+    }
+
+    fn template_path(&self) -> String {
+        format!("/api/templates/{}", self.holder.template)
     }
 
     fn user_path(&self) -> String {

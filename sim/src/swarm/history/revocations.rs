@@ -24,6 +24,7 @@ pub(crate) struct Holder {
     pub(crate) user: String,
     pub(crate) role: String,
     pub(crate) group: String,
+    pub(crate) template: String,
     pub(crate) token: String,
     pub(crate) session: String,
 }

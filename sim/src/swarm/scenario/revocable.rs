@@ -32,6 +32,10 @@ pub(crate) enum Revocable {
     SignOn,
     /// A sign-on without the second factor that a role requires. Nothing gives that; the steps rename the role.
     Guard,
+    /// An SSH key of the user.
+    SshKey,
+    /// That a template is open to the group.
+    TemplateGroup,
 }
 
 impl Revocable {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use knot_spaces::choices::Audience;
 use knot_spaces::record::SPACES;
+use knot_spaces::templates::TEMPLATES;
 use serde_json::{Value, json};
 
 use super::decisions::Decision;
@@ -30,6 +31,8 @@ pub(crate) const GUESTS_ADMITTED_BY: &str = "guests_admitted_by";
 
 /// An unknown scope, which allows nothing. Clients would show an empty list as unlimited.
 const NO_SCOPE: &str = "none";
+/// Stands for a group without members. An empty list would open a template to all users.
+const NO_GROUP: &str = "(nobody)";
 
 #[derive(Debug)]
 pub(super) struct Right {
@@ -40,7 +43,7 @@ pub(super) struct Right {
 /// What the value of a right is, and how two values merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// Whether a user is not blocked. False wins.
+    /// Whether a user or template is active. False wins.
     Unblocked,
     /// Whether a set has an element. False wins.
     Element,
@@ -62,21 +65,27 @@ enum Rule {
     Claims,
     /// A list of scopes, or true for no limit. Those in both lists remain.
     Scopes,
+    /// A list of groups, which is empty for no limit. Those in both lists remain.
+    Groups,
+    /// A text with one SSH key on each line. Those in both texts remain.
+    Keys,
 }
 
 /// Whether the records of this collection have fields that are rights.
 pub(crate) fn has_rights(collection: &str) -> bool {
-    matches!(collection, USERS | GROUPS | ROLES | TOKENS | SPACES)
+    matches!(collection, USERS | GROUPS | ROLES | TOKENS | SPACES | TEMPLATES)
 }
 
 impl Right {
     /// Returns `None` if the records of the collection have no such right.
     pub(super) fn new(collection: &str, name: &str) -> Option<Self> {
         let rule = match (collection, split(name)) {
-            (USERS, ("active", None)) => Rule::Unblocked,
+            (USERS | TEMPLATES, ("active", None)) => Rule::Unblocked,
             (USERS, ("max_spaces" | "compute_units" | "storage_units", None)) => Rule::Limit,
             (GROUPS, ("max_spaces" | "compute_units" | "storage_units", None)) => Rule::Allowance,
             (USERS, (CONFIRMED_UNTIL, None)) => Rule::Confirmation,
+            (USERS, ("ssh_public_key", None)) => Rule::Keys,
+            (TEMPLATES, ("groups", None)) => Rule::Groups,
             (USERS, (CLAIMS, None)) => Rule::Claims,
             (USERS, (IDENTITY, None)) | (SPACES, (GUESTS_ADMITTED_BY, None)) => Rule::Admission,
             (ROLES, ("permissions", Some(SECOND_FACTOR))) => Rule::Restriction,
@@ -126,7 +135,8 @@ impl Right {
             Rule::Unblocked => json!(*field != false),
             Rule::Element | Rule::Restriction => json!(!field.is_null() && *field != false),
             Rule::Limit | Rule::Allowance | Rule::Confirmation => json!(number(field)),
-            Rule::Admission | Rule::Audience => json!(field.as_str().unwrap_or_default()),
+            Rule::Admission | Rule::Audience | Rule::Keys => json!(field.as_str().unwrap_or_default()),
+            Rule::Groups => json!(texts(field)),
             Rule::Grants => self.grants_in(record).iter().map(Grant::to_string).collect(),
             Rule::Claims => json!(claimed_memberships(record)),
             Rule::Scopes if Token::read("", record).limits().is_none() => json!(true),
@@ -139,7 +149,7 @@ impl Right {
         // The fields count too, because an earlier release revokes only there. But different decisions about a set can
         // each remove what the other has kept, which leaves less than both allow.
         let first = decisions[0].value;
-        let is_set = matches!(self.rule, Rule::Grants | Rule::Scopes) && self.name != OWNER;
+        let is_set = matches!(self.rule, Rule::Grants | Rule::Scopes | Rule::Groups) && self.name != OWNER;
         let may_lack_elements = is_set && decisions.iter().any(|decision| decision.value != first);
 
         let widest = if may_lack_elements { first } else { stored };
@@ -163,7 +173,11 @@ impl Right {
             Rule::Scopes if one == true => other.clone(),
             Rule::Scopes if *other == true => one,
             Rule::Scopes if texts(&one).is_disjoint(&texts(other)) => json!([NO_SCOPE]),
-            Rule::Scopes | Rule::Claims => json!(&texts(&one) & &texts(other)),
+            Rule::Groups if texts(&one).is_empty() => other.clone(),
+            Rule::Groups if texts(other).is_empty() => one,
+            Rule::Groups if texts(&one).is_disjoint(&texts(other)) => json!([NO_GROUP]),
+            Rule::Scopes | Rule::Claims | Rule::Groups => json!(&texts(&one) & &texts(other)),
+            Rule::Keys => json!(common_lines(&one, other)),
         }
     }
 
@@ -214,6 +228,12 @@ fn number(value: &Value) -> u64 {
 
 fn texts(list: &Value) -> BTreeSet<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+fn common_lines(one: &Value, other: &Value) -> String {
+    let others: BTreeSet<&str> = other.as_str().unwrap_or_default().lines().collect();
+    let common: Vec<&str> = one.as_str().unwrap_or_default().lines().filter(|line| others.contains(line)).collect();
+    common.join("\n")
 }
 
 fn grants(list: &Value) -> Grants {

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, DocumentId, Scope};
 use knot_engine::membership::Status;
-use knot_engine::transfer::{Export, Holding, Rejection, Scan, StoredDocument, Transfer};
-use knot_engine::{ChangeHash, Etag, NodeId};
+use knot_engine::transfer::{Export, Holding, Rejection, Scan, SharedHistory, StoredDocument, Transfer};
+use knot_engine::{ChangeHash, Etag, NodeId, Wall};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -89,6 +89,8 @@ struct Push {
 enum Validation {
     /// The user may not edit the document, so nothing was validated.
     Forbidden,
+    /// The changes could revive what was removed before a share.
+    BeforeShare,
     Rejected(Rejection),
     WellFormed(ValidChanges),
 }
@@ -109,16 +111,41 @@ impl From<Response> for Served {
 
 impl Requester {
     fn may_read(&self, id: &DocumentId) -> bool {
-        SyncSet { selection: &self.selection, readable: &self.readable }.contains(id)
+        SyncSet { selection: &self.selection, readable: &self.readable, access: None }.contains(id)
     }
 
     fn may_edit(&self, id: &DocumentId) -> bool {
         self.may_read(id) && check_right(&self.access, id).is_ok()
     }
 
+    /// What the leaf may get of a document. `None` if its log cannot be read.
+    fn visible_history(&self, scan: Scan<'_>, stored: &StoredDocument) -> Option<SharedHistory> {
+        match self.access.shared_at(&stored.id) {
+            Some(shared_at) => stored.shared_history::<AutomergeDocument>(scan, Wall(shared_at)),
+            None => Some(SharedHistory::Whole),
+        }
+    }
+
+    /// Answers as if the server lacked the document. A leaf that has it from an earlier share must drop it.
+    fn withhold(&self, stored: &StoredDocument, holding: &Holding) -> Pulled {
+        let has_other_authors =
+            holding.actors.iter().any(|actor| !Actor(actor.clone()).is_of_leaf(self.node, &stored.id));
+        if has_other_authors || holding.heads == stored.heads() {
+            return Pulled::Purged { with_latest_actor: true };
+        }
+        Pulled::Changes { heads: Vec::new(), export: Export::default() }
+    }
+
     fn validate_push(&self, scan: Scan<'_>, push: &Push) -> Validation {
         if !self.may_edit(&push.stored.id) {
             return Validation::Forbidden;
+        }
+
+        match self.visible_history(scan, &push.stored) {
+            Some(SharedHistory::Whole) => {}
+            Some(SharedHistory::AfterBase(log)) if log.is_followed_by::<AutomergeDocument>(&push.changes) => {}
+            Some(SharedHistory::AfterBase(_) | SharedHistory::Withheld) => return Validation::BeforeShare,
+            None => return Validation::Rejected(Rejection::Outdated),
         }
 
         let editor = self.access.caller().editor();
@@ -141,9 +168,9 @@ impl Documents {
 
         let query = move |engine: &ServerEngine, _| {
             let found: Vec<_> = pulls.into_iter().map(|pull| (document_to_export(engine, &by, &pull), pull)).collect();
-            (found, is_complete(engine))
+            (by, found, is_complete(engine))
         };
-        let (found, is_complete) = self.handle.query(query).await?;
+        let (by, found, is_complete) = self.handle.query(query).await?;
 
         let exports = self.exports.clone();
         let mut bytes = 0;
@@ -155,10 +182,26 @@ impl Documents {
                 Ok(stored) => stored,
                 Err(answer) => return Some(answer),
             };
+
             let room = WINDOW_BYTES - bytes;
-            let Some(export) = exports.export(scan, &stored, &pull, room) else { return Some(Pulled::Retry) };
-            bytes += bytes_of(&export.changes) + size_of_val(stored.heads());
-            Some(Pulled::Changes { heads: stored.heads().to_vec(), export })
+            let answer = match by.visible_history(scan, &stored) {
+                Some(SharedHistory::Whole) => {
+                    exports.export(scan, &stored, &pull, room).map_or(Pulled::Retry, |export| changes(&stored, export))
+                }
+                // Another server may have accepted the changes that the leaf would replay on a new base.
+                Some(SharedHistory::AfterBase(log)) if !is_complete && log.makes_replay(&pull.holding) => Pulled::Retry,
+                Some(SharedHistory::AfterBase(log)) => {
+                    let export = log.export::<AutomergeDocument>(&pull.holding, pull.resume, room);
+                    export.map_or_else(|| by.withhold(&stored, &pull.holding), |export| changes(&stored, export))
+                }
+                Some(SharedHistory::Withheld) => by.withhold(&stored, &pull.holding),
+                None => Pulled::Retry,
+            };
+
+            if let Pulled::Changes { heads, export } = &answer {
+                bytes += bytes_of(&export.changes) + size_of_val(&heads[..]);
+            }
+            Some(answer)
         };
 
         let (documents, work) = self.map_on_storage_thread(found, export).await?;
@@ -334,6 +377,9 @@ impl PushJudge {
             },
             Validation::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
             Validation::Forbidden => "the user may not edit this collection".to_owned(),
+            Validation::BeforeShare => {
+                "the document had other versions before it was shared; make this edit on a server".to_owned()
+            }
             Validation::Rejected(Rejection::Outdated) => return Pushed::Retry,
             // A gap in the history goes into the audit log. But a purge since the leaf's pull also causes one, so the
             // leaf may retry.
@@ -387,6 +433,10 @@ impl RecentExports {
         }
         Some(export)
     }
+}
+
+fn changes(stored: &StoredDocument, export: Export) -> Pulled {
+    Pulled::Changes { heads: stored.heads().to_vec(), export }
 }
 
 /// Whether the document's log has this change. Returns `None` if the log cannot be read, or has no change of the leaf.

@@ -4,12 +4,12 @@
 //! [`Recent`] has the latest changes, which sessions *announce* to their leaves. A session keeps only its position
 //! there.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use knot_engine::Summary;
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::{Summary, Wall};
 use knot_node::handle::{Handle, Stopped};
 use knot_node::ordered;
 use tokio::sync::{Notify, watch};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::accounts::OWN_COLLECTIONS;
 use crate::collections::COLLECTION_SETTINGS;
-use crate::leaves::catalog::{Catalog, fingerprint};
+use crate::leaves::catalog::{Catalog, CatalogEntry};
 use crate::leaves::selection::SyncSet;
 use crate::leaves::wire::{BATCH_MAX, FromHub};
 use crate::records::store::RecordStore;
@@ -31,9 +31,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(25);
 /// millisecond.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A changed document with its new fingerprint, or with `None` if it was purged.
-type Change = (DocumentId, Option<u64>);
-
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     catalog: RwLock<Catalog>,
@@ -45,7 +42,7 @@ pub(super) struct Feed {
 /// The latest changes, up to [`RECENT_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    changes: VecDeque<Change>,
+    changes: VecDeque<CatalogEntry>,
     /// The position after the last change. Positions count all changes, also the dropped ones.
     pub(super) end: usize,
     /// Whether the catalog has all documents.
@@ -54,7 +51,7 @@ pub(super) struct Recent {
 
 /// The deleted documents of the catalog, which must leave it when they are purged.
 struct Tombstones {
-    ids: BTreeSet<DocumentId>,
+    deleted_at: BTreeMap<DocumentId, Wall>,
     /// The engine's count of purged documents at the last check.
     purges_seen: u64,
     check_at: Instant,
@@ -93,7 +90,7 @@ impl Feed {
 
         let handle = store.handle();
         let mut stream = handle.changes(0);
-        let mut tombstones = Tombstones { ids: BTreeSet::new(), purges_seen: 0, check_at: Instant::now() };
+        let mut tombstones = Tombstones { deleted_at: BTreeMap::new(), purges_seen: 0, check_at: Instant::now() };
         loop {
             let purges = handle.history_status().await?.purged_documents;
             let page = stream.next_page(PAGE).await?;
@@ -106,11 +103,10 @@ impl Feed {
             let mut changes = Vec::new();
             for summary in page.changes.into_iter().filter(can_be_synced) {
                 tombstones.note(&summary);
-                changes.push((summary.id, Some(fingerprint(summary.etag))));
+                changes.push(CatalogEntry::new(summary));
             }
             if !page.has_more && tombstones.check_at <= Instant::now() {
-                let purged = tombstones.take_purged(handle, purges).await?;
-                changes.extend(purged.into_iter().map(|id| (id, None)));
+                changes.extend(tombstones.take_purged(handle, purges).await?);
             }
             self.publish(changes, !page.has_more);
 
@@ -124,10 +120,10 @@ impl Feed {
         }
     }
 
-    fn publish(&self, changes: Vec<Change>, is_loaded: bool) {
+    fn publish(&self, changes: Vec<CatalogEntry>, is_loaded: bool) {
         let mut catalog = self.catalog.write().unwrap_or_else(PoisonError::into_inner);
-        for (id, fingerprint) in &changes {
-            catalog.set(id, *fingerprint);
+        for change in &changes {
+            catalog.set(change);
         }
 
         self.recent.send_if_modified(|recent| {
@@ -150,9 +146,9 @@ impl Recent {
         };
 
         let mut changes = Vec::new();
-        for (id, fingerprint) in self.changes.range(first..) {
+        for CatalogEntry { id, fingerprint, deleted_at } in self.changes.range(first..) {
             *position += 1;
-            if synced.contains(id) {
+            if synced.contains(id) && !synced.hides(id, *deleted_at) {
                 changes.push((id.clone(), *fingerprint));
             }
             if changes.len() == BATCH_MAX {
@@ -166,24 +162,24 @@ impl Recent {
 impl Tombstones {
     fn note(&mut self, summary: &Summary) {
         if summary.deleted {
-            self.ids.insert(summary.id.clone());
+            self.deleted_at.insert(summary.id.clone(), summary.modified);
         } else {
-            self.ids.remove(&summary.id);
+            self.deleted_at.remove(&summary.id);
         }
     }
 
     /// Removes and returns the purged tombstones, and schedules the next check. `purges` is the engine's count.
-    async fn take_purged(&mut self, handle: &Handle, purges: u64) -> Result<Vec<DocumentId>, Stopped> {
+    async fn take_purged(&mut self, handle: &Handle, purges: u64) -> Result<Vec<CatalogEntry>, Stopped> {
         let mut purged = Vec::new();
         if purges != self.purges_seen {
             self.purges_seen = purges;
-            purged = handle.purged_among(&Vec::from_iter(self.ids.clone())).await?;
-            for id in &purged {
-                self.ids.remove(id);
+            for id in handle.purged_among(&Vec::from_iter(self.deleted_at.keys().cloned())).await? {
+                let deleted_at = self.deleted_at.remove(&id);
+                purged.push(CatalogEntry { id, fingerprint: None, deleted_at });
             }
         }
 
-        self.check_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(self.ids.len() as u64);
+        self.check_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(self.deleted_at.len() as u64);
         Ok(purged)
     }
 }

@@ -37,7 +37,7 @@ use super::reason::Reason;
 use super::resend::Resend;
 use super::store::Store;
 use crate::accounts::{AccountError, Secret};
-use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
+use crate::leaves::catalog::{Bucket, Catalog, CatalogEntry, fingerprint};
 use crate::leaves::link::HEARTBEAT;
 use crate::leaves::roster::Report;
 use crate::leaves::selection::{Selection, SyncSet};
@@ -444,7 +444,7 @@ impl<'a> UplinkSession<'a> {
             self.compare_at = Instant::now();
         }
         let readable = self.connection.readable.clone();
-        let synced = SyncSet { selection: &self.selection, readable: &readable };
+        let synced = SyncSet { selection: &self.selection, readable: &readable, access: None };
         if self.comparison.is_none() && self.compare_at <= Instant::now() {
             self.compare_at = Instant::now() + COMPARE_INTERVAL;
             self.comparison = Some(Comparison::begin(self.store, synced).await?);
@@ -536,7 +536,7 @@ impl Comparison {
         let mut catalog = Catalog::default();
         let add = |summary: Summary| {
             if synced.contains(&summary.id) {
-                catalog.set(&summary.id, Some(fingerprint(summary.etag)));
+                catalog.set(&CatalogEntry::new(summary));
             }
         };
         store.rows.for_each_document(add).await?;

@@ -166,12 +166,12 @@ impl HubSession<'_> {
     /// The documents to compare and announce: those that the leaf was last told it may read. `None` if the user has
     /// lost one of those rights since. Skipping only the affected changes would lose them if the right returned before
     /// the next check.
-    fn sync_set<'a>(&'a self, by: &Requester, conversation: &'a Conversation) -> Option<SyncSet<'a>> {
+    fn sync_set<'a>(&'a self, by: &'a Requester, conversation: &'a Conversation) -> Option<SyncSet<'a>> {
         let readable = &conversation.rights.readable;
         if readable.is_empty() || !by.readable.covers(readable) {
             return None;
         }
-        Some(SyncSet { selection: &self.by.selection, readable })
+        Some(SyncSet { selection: &self.by.selection, readable, access: Some(&by.access) })
     }
 
     /// Decodes and answers one request, and charges it to the user's budget.

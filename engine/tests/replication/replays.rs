@@ -76,6 +76,39 @@ fn any_late_increment_counts_once_beside_its_retry() {
 }
 
 #[test]
+fn a_late_increment_counts_if_the_retry_of_its_counters_first_has_gone_to_another() {
+    let mut cluster = Cluster::new(3);
+    cluster.patch(0, &page(), json!({"title": "start"}));
+    cluster.run(1_000);
+
+    // Each side begins the counter. The late one has the greater id, and so gets the next increment.
+    cluster.split(&[&[0], &[LATE]]);
+    count(&mut cluster, 0, 0..1, true);
+    for title in ["one", "two", "three"] {
+        cluster.patch(LATE, &page(), json!({"title": title}));
+    }
+    count(&mut cluster, LATE, 1..2, true);
+
+    // The late node learns of the cluster's counter, but the cluster loses the late one.
+    let disk = cluster.nodes[0].disk.clone();
+    let late_disk = cluster.nodes[LATE].disk.clone();
+    meet(&mut cluster, late_disk, 0);
+    cluster.split(&[&[0], &[LATE]]);
+    cluster.start(0, disk);
+    cluster.partition(&[LATE]);
+    cluster.restart(1);
+
+    count(&mut cluster, LATE, 2..3, false);
+    assert_eq!(cluster.read(LATE, &page()).unwrap()["visits"], 3);
+    count(&mut cluster, 0, 1..2, true);
+    leave_behind(&mut cluster, &[LATE], &page());
+
+    cluster.converge();
+    cluster.assert_all_read(&page(), &Ok(json!({"title": "three", "visits": 3, "count": 49})));
+    assert!(cluster.contested(0, &page()).is_empty());
+}
+
+#[test]
 fn a_replay_continues_after_a_crash_and_before_any_read() {
     for crash in 0..2 {
         let mut cluster = with_late_node();

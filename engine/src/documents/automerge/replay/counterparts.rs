@@ -303,6 +303,11 @@ impl<'a> Counterparts<'a> {
         self.trace_of(container).is_some_and(|trace| trace.is_fresh && trace.links_to(self.tree().id(only)))
     }
 
+    /// Whether the change of an old value has reached the document without a link, as through a retry.
+    pub(super) fn has_arrived_unlinked(&self, value: Serial) -> bool {
+        self.trace_of(value).is_some_and(|trace| trace.has_unlinked_values)
+    }
+
     /// Whether the document shows a copy of an old value as a conflict.
     pub(super) fn is_copied(&self, value: Serial) -> bool {
         self.traces.copied.contains(&value)

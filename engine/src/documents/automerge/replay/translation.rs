@@ -289,16 +289,32 @@ impl<'a> Translation<'a> {
             return self.draft.increment(*counterpart, by);
         }
 
-        // Another author has begun the counter, and has yet to replay that. Two such counters add up.
-        let begun_by = self.found.old.change_of(counter).filter(|change| change.counts);
-        if begun_by.is_some_and(|change| !change.is_covered_by(self.found.present))
-            && !self.old.is_position(self.old.slot_of(counter))
+        // Two counters that have begun in a missing field add up.
+        if self.has_not_arrived(counter)
             && let Some(map) = self.destination(self.old.container(counter))
         {
             self.draft.put(Target::field(map, &self.old.name(self.old.slot_of(counter)).into()), Atom::Counter(by));
         } else if self.old.tally(counter).is_some_and(|tally| tally.uncovered.contains_key(&self.change.actor())) {
             self.strand(counter);
         }
+    }
+
+    /// Whether a late change has begun this counter in a field, and the document has never had it.
+    fn has_not_arrived(&mut self, counter: Serial) -> bool {
+        let slot = self.old.slot_of(counter);
+        let Some(begun_by) = self.found.old.change_of(counter).filter(|change| change.counts) else { return false };
+        if self.old.is_position(slot) {
+            return false;
+        }
+
+        // Its author has yet to replay it.
+        if !begun_by.is_covered_by(self.found.present) {
+            return true;
+        }
+
+        // The retry of its first increment has added to another counter, so its replay has begun none.
+        let live = self.present.live_descending(&self.found.slots(slot));
+        self.found.has_arrived_unlinked(counter) && live.iter().any(|other| self.present.is_counter(*other))
     }
 
     /// Shows the outermost removed value around a stranded write as a conflict. The copy has all late edits of that

@@ -84,8 +84,8 @@ fn the_narrower_quota_and_access_win() {
     };
     partitioned(
         &mut servers,
-        |one| change(one, grant("a", 1, 900), "read"),
-        |two| change(two, grant("a", 5, 90), "write"),
+        |one| change(one, grant("own", 1, 900), "read"),
+        |two| change(two, grant("own", 5, 90), "write"),
     );
 
     let limits = || {
@@ -97,7 +97,7 @@ fn the_narrower_quota_and_access_win() {
     assert_eq!(limits(), json!([[1, 90]]));
     put(&bob.client, &shared).expect(403);
 
-    change(&admin, grant("a", 2, 100), "write");
+    change(&admin, grant("own", 2, 100), "write");
     assert_eq!(limits(), json!([[2, 100]]));
     put(&bob.client, &shared).expect(201);
 }

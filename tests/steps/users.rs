@@ -66,6 +66,9 @@ pub fn partitioned<A, B>(
     second: impl FnOnce(&Client) -> B,
 ) -> (A, B) {
     cluster::wait_until_equal(&*servers, cluster::JOIN_TIMEOUT);
+    // A server that restarts without knowing its peer has not joined its cluster.
+    cluster::wait_until_remembered(&servers[0], &servers[1]);
+    cluster::wait_until_remembered(&servers[1], &servers[0]);
     servers[1].kill();
     let first = first(&servers[0].client());
 

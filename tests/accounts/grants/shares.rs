@@ -284,3 +284,34 @@ fn a_leaf_gets_nothing_that_was_removed_before_a_share() {
     }
     assert!(is_on_disk(&cluster.servers[0].data_dir(), SECRET) && !is_on_disk(&leaf.data_dir(), SECRET));
 }
+
+#[test]
+fn a_delete_from_before_a_share_reaches_its_receiver_without_the_name() {
+    let mut cluster = Cluster::start(3, "1h");
+    let [ann, bob] = ["ann", "bob"].map(|name| User::new(&cluster.admin(), name, &[USE_TOKENS], &[OWN]));
+    let token = bob.token(&["leaf"], &["write todos"]).0;
+    let key = format!("{}:1", ann.id);
+    let [held, secret] = [key.clone(), format!("{}:{SECRET}", ann.id)].map(|key| path(&format!("todos/{key}")));
+    ann.client.put(&held, &json!({})).expect(201);
+    cluster::wait_until_equal(&cluster.servers, SPREAD_TIMEOUT);
+
+    // Only the third server has the deletes when Ann shares.
+    cluster.servers[..2].iter_mut().for_each(Server::kill);
+    let away = cluster.servers[2].client();
+    away.put(&secret, &json!({})).expect(201);
+    away.delete(&secret).expect(200);
+    away.delete(&held).expect(200);
+    cluster.servers[2].kill();
+    cluster.servers[..2].iter_mut().for_each(Server::restart);
+    share(&ann.client, "bob", "write", "{user_id}:");
+
+    let leaf = Server::start(leaf_setup(&cluster, token.token().unwrap()));
+    wait_for_keys(&leaf, &[&key]);
+    let mut feed = bob.client.changes("?collection=todos", &[]);
+    assert_eq!(feed.snapshot().0.len(), 1);
+
+    cluster.servers[2].restart();
+    wait_for_keys(&leaf, &[]);
+    let next = feed.find(|event| event.name == "reset" || event.data.to_string().contains(SECRET)).unwrap();
+    assert_eq!(next.name, "reset");
+}

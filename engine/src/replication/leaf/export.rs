@@ -3,8 +3,8 @@
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest. A change's `order` is its index in the log. A leaf's changes are *unsent* until a server confirms them.
 //!
-//! Three modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`] hides
-//! what was removed before a share, and [`unsent`] tells a leaf what its own changes have done.
+//! Three modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`]
+//! hides what was removed before a share, and [`unsent`] tells a leaf what its own changes have done.
 
 mod check;
 mod shared;

@@ -116,9 +116,9 @@ impl Access {
         shares.iter().filter(|(area, _)| area.contains(id)).map(|(_, at)| *at).min()
     }
 
-    /// Whether a delete at this time precedes the shares that give the document. Its name then stays hidden too.
-    pub(crate) fn hides_delete(&self, id: &DocumentId, deleted_at: Wall) -> bool {
-        self.shared_at(id).is_some_and(|shared_at| deleted_at.0 <= shared_at)
+    /// Whether only shares give the document, and a change at this time precedes them all.
+    pub(crate) fn precedes_share(&self, id: &DocumentId, at: Wall) -> bool {
+        self.shared_at(id).is_some_and(|shared_at| at.0 <= shared_at)
     }
 
     /// The quotas that apply to a write of this document. The write needs room under only one of them. The list is

@@ -437,7 +437,7 @@ impl Feed {
     }
 
     fn was_deleted_before_share(&self, summary: &Summary) -> bool {
-        summary.deleted && self.is_in_view(&summary.id) && self.access.hides_delete(&summary.id, summary.modified)
+        summary.deleted && self.is_in_view(&summary.id) && self.access.precedes_share(&summary.id, summary.modified)
     }
 
     async fn end_snapshot(&mut self) -> Result<(), End> {
@@ -603,6 +603,11 @@ impl Feed {
         for sent in 1..=LIVE_BATCH_MAX {
             // The snapshot may have covered it.
             if summary.sequence > self.cursor && self.is_in_view(&summary.id) {
+                // This update may be followed by a delete from before the share. The reader resumes from the present
+                // state, which then hides the name.
+                if self.access.precedes_share(&summary.id, summary.modified) {
+                    return Err(End::Reset("a change from before a share has arrived"));
+                }
                 self.live.watch(&summary.id);
                 self.push_change(&summary, None, summary.sequence).await?;
             }

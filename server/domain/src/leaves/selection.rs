@@ -35,7 +35,7 @@ impl SyncSet<'_> {
 
     /// Whether the leaf must not learn of this document, because it was deleted before it was shared.
     pub(super) fn hides(self, id: &DocumentId, deleted_at: Option<Wall>) -> bool {
-        self.access.zip(deleted_at).is_some_and(|(access, deleted_at)| access.hides_delete(id, deleted_at))
+        self.access.zip(deleted_at).is_some_and(|(access, deleted_at)| access.precedes_share(id, deleted_at))
     }
 }
 

@@ -69,7 +69,7 @@ impl StoredDocument {
 }
 
 impl SharedLog {
-    /// Whether the holder must adopt the base, and may then replay changes that this log lacks.
+    /// Whether the holder lacks a part of the base, and may therefore replay changes that this log does not have.
     #[must_use]
     pub fn makes_replay(&self, holding: &Holding) -> bool {
         self.lacking_after_cut(holding).is_none() && !self.log.knows_all(&holding.heads)
@@ -82,7 +82,10 @@ impl SharedLog {
     #[must_use]
     pub fn export<D: Document>(&self, holding: &Holding, resume: Option<u32>, bytes_max: usize) -> Option<Export> {
         let first = resume.unwrap_or(0);
-        let lacking = if resume.is_some() { None } else { self.lacking_after_cut(holding) };
+
+        // A holder that has all changes before the cut adopts the base too, so that its own changes follow the cut.
+        let has_base = holding.base.changes >= self.cut.changes();
+        let lacking = if has_base && resume.is_none() { self.lacking_after_cut(holding) } else { None };
 
         let mut rows = Vec::new();
         if lacking.is_none() && first < CHANGES_OFFSET {

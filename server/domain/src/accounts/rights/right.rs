@@ -55,7 +55,7 @@ enum Rule {
     Allowance,
     /// When a sign-on lapses. A refusal, which is 0, wins. Two logins revoke nothing, so the later time holds.
     Confirmation,
-    /// A text that admits somebody. Two different texts admit nobody.
+    /// An id that gives access. Two different ids give none.
     Admission,
     /// A text that begins with the name of an [`Audience`]. The smaller audience wins.
     Audience,

@@ -89,7 +89,7 @@ struct Push {
 enum Validation {
     /// The user may not edit the document, so nothing was validated.
     Forbidden,
-    /// The changes could revive what was removed before a share.
+    /// The changes could revive a document that was deleted before a share.
     BeforeShare,
     Rejected(Rejection),
     WellFormed(ValidChanges),
@@ -127,10 +127,12 @@ impl Requester {
     }
 
     /// Answers as if the server lacked the document. A leaf that has it from an earlier share must drop it.
-    fn withhold(&self, stored: &StoredDocument, holding: &Holding) -> Pulled {
-        let has_other_authors =
-            holding.actors.iter().any(|actor| !Actor(actor.clone()).is_of_leaf(self.node, &stored.id));
-        if has_other_authors || holding.heads == stored.heads() {
+    fn withhold(&self, scan: Scan<'_>, stored: &StoredDocument, holding: &Holding) -> Pulled {
+        let is_own = |actor: &Bytes| Actor(actor.clone()).is_of_leaf(self.node, &stored.id);
+        let is_own_head_stored =
+            || holding.heads.first().is_some_and(|head| has_change(scan, stored, self.node, *head) == Some(true));
+
+        if !holding.actors.iter().all(is_own) || is_own_head_stored() {
             return Pulled::Purged { with_latest_actor: true };
         }
         Pulled::Changes { heads: Vec::new(), export: Export::default() }
@@ -144,8 +146,9 @@ impl Requester {
         match self.visible_history(scan, &push.stored) {
             Some(SharedHistory::Whole) => {}
             Some(SharedHistory::AfterBase(log)) if log.is_followed_by::<AutomergeDocument>(&push.changes) => {}
-            Some(SharedHistory::AfterBase(_) | SharedHistory::Withheld) => return Validation::BeforeShare,
-            None => return Validation::Rejected(Rejection::Outdated),
+            Some(SharedHistory::Withheld) => return Validation::BeforeShare,
+            // A base has grown since the leaf's pull. The next pull brings it, and the leaf replays its changes.
+            Some(SharedHistory::AfterBase(_)) | None => return Validation::Rejected(Rejection::Outdated),
         }
 
         let editor = self.access.caller().editor();
@@ -192,9 +195,9 @@ impl Documents {
                 Some(SharedHistory::AfterBase(log)) if !is_complete && log.makes_replay(&pull.holding) => Pulled::Retry,
                 Some(SharedHistory::AfterBase(log)) => {
                     let export = log.export::<AutomergeDocument>(&pull.holding, pull.resume, room);
-                    export.map_or_else(|| by.withhold(&stored, &pull.holding), |export| changes(&stored, export))
+                    export.map_or_else(|| by.withhold(scan, &stored, &pull.holding), |export| changes(&stored, export))
                 }
-                Some(SharedHistory::Withheld) => by.withhold(&stored, &pull.holding),
+                Some(SharedHistory::Withheld) => by.withhold(scan, &stored, &pull.holding),
                 None => Pulled::Retry,
             };
 
@@ -378,7 +381,7 @@ impl PushJudge {
             Validation::Forbidden if self.has_grants => "the grants do not allow edits of this document".to_owned(),
             Validation::Forbidden => "the user may not edit this collection".to_owned(),
             Validation::BeforeShare => {
-                "the document had other versions before it was shared; make this edit on a server".to_owned()
+                "a document of this name was deleted before the share; write this one on a server".to_owned()
             }
             Validation::Rejected(Rejection::Outdated) => return Pushed::Retry,
             // A gap in the history goes into the audit log. But a purge since the leaf's pull also causes one, so the

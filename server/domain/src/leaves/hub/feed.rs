@@ -148,8 +148,16 @@ impl Recent {
         let mut changes = Vec::new();
         for CatalogEntry { id, fingerprint, deleted_at } in self.changes.range(first..) {
             *position += 1;
-            if synced.contains(id) && !synced.hides(id, *deleted_at) {
+            if !synced.contains(id) {
+                continue;
+            }
+
+            if !synced.hides(id, *deleted_at) {
                 changes.push((id.clone(), *fingerprint));
+            } else if fingerprint.is_some() {
+                // The leaf may hold the deleted document. A comparison tells it so, without the name.
+                *position = self.end;
+                return Some(FromHub::Lagged);
             }
             if changes.len() == BATCH_MAX {
                 break;

@@ -11,16 +11,18 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} rejects writes; free disk space"}
       - alert: KnotDiskFilling
-        expr: knot_store_free_bytes - knot_store_reserve_bytes < knot_store_live_bytes / 4
+        expr: knot_findings{kind="disk_filling"} > 0
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has little disk space left; run knot status"}
       - alert: KnotCompactionFailing
-        expr: increase(knot_store_compaction_failures_total[10m]) > 1
+        expr: knot_findings{kind="compaction_failing"} > 0
+        for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot compact its data; read its log"}
       - alert: KnotConversionFailing
-        expr: increase(knot_store_conversion_failures_total[10m]) > 1
+        expr: knot_findings{kind="conversion_failing"} > 0
+        for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot convert its data; read its log"}
       - alert: KnotGarbageGrowing
@@ -38,7 +40,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "the zone of {{ $labels.instance }} has had no backup for two days; run knot status"}
       - alert: KnotClockOffset
-        expr: knot_clock_offset_seconds > 60
+        expr: knot_findings{kind="clock_offset"} > 0
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "the clock of {{ $labels.instance }} differs from a member's; run knot status"}
@@ -90,7 +92,7 @@ groups:
         labels: {severity: info}
         annotations: {summary: "{{ $labels.instance }} has unresolved conflicts"}
       - alert: KnotTrimmingBlocked
-        expr: knot_history_held_back_seconds > 86400
+        expr: knot_findings{kind="trimming_blocked"} > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot trim history; run knot status"}
       - alert: KnotExpiryStopped
@@ -99,9 +101,14 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} expires nothing, because most of its peers are down; run knot status"}
       - alert: KnotCertificateExpiring
-        expr: knot_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: knot_findings{kind="certificate_expiring"} > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} needs a new certificate within 14 days"}
+      - alert: KnotOtherProblem
+        expr: knot_findings{kind=~"fenced|evicted|runtime_failing|shared_address|connection_failing|index_dropped"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} reports {{ $labels.kind }}; run knot status"}
       - alert: KnotQueueFull
         expr: knot_queue_depth / knot_queue_limit > 0.9
         for: 15m

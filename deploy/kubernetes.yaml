@@ -58,7 +58,7 @@ spec:
             httpGet: {path: /livez, port: https, scheme: HTTPS}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            httpGet: {path: "/readyz?complete=true", port: https, scheme: HTTPS}
             periodSeconds: 3
             timeoutSeconds: 3
           resources:

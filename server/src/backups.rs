@@ -5,6 +5,7 @@
 //! the operator has configured a *command*, that receives each file to take it off the machine.
 
 mod command;
+mod launcher;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read};
@@ -23,6 +24,7 @@ use knot_node::net::BoxedFuture;
 use knot_node::{storage, text};
 use tokio::task::spawn_blocking;
 
+pub(crate) use self::launcher::check_command;
 use crate::config::BackupConfig;
 
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);

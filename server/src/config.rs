@@ -8,6 +8,7 @@ mod cluster;
 mod cors;
 mod error;
 mod keys;
+pub(crate) mod log;
 pub(crate) mod nomad;
 mod oidc;
 mod origin;

@@ -1,11 +1,17 @@
 //! Text or JSON logs on stderr.
 
+mod rate;
+
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
+use self::rate::RateLimit;
 use crate::config::LogFormat;
+use crate::config::log::LogLimits;
 
 /// Holds a `tracing` filter, such as `knot_server=debug,warn`.
 pub const FILTER_VARIABLE: &str = "KNOT_LOG_FILTER";
@@ -16,12 +22,15 @@ const FILTER_DEFAULT: &str = "info,automerge=warn";
 /// The crates below `knot_server` that log.
 const LAYERS: [&str; 5] = ["knot_node", "knot_spaces", "knot_domain", "knot_routes", "knot_pages"];
 
+/// The parts of the global subscriber that a reload changes. Unset if the program has a subscriber of its own.
+static INSTALLED: OnceLock<(reload::Handle<EnvFilter, Registry>, RateLimit)> = OnceLock::new();
+
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoggingError {
-    /// The log filter in the environment cannot be parsed.
-    #[error("variable {FILTER_VARIABLE}: {0}")]
+    /// The log filter cannot be parsed.
+    #[error("`log_filter` in [server], or the variable {FILTER_VARIABLE}: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
     /// The process already has a global logger.
     #[error(transparent)]
@@ -30,15 +39,30 @@ pub enum LoggingError {
 
 /// Installs the global subscriber.
 pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError> {
-    let filter = parse_filter(filter)?;
-    let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
-    // The subscriber would report a closed stderr on stderr, and panic.
-    let builder = builder.log_internal_errors(false);
+    let (filter, filter_handle) = reload::Layer::new(parse_filter(filter)?);
+    let rate = RateLimit::new(LogLimits::default().lines_per_second);
+    let subscriber = tracing_subscriber::registry().with(filter).with(rate.clone());
 
+    let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(colours);
+    // The subscriber would report a closed stderr on stderr, and panic.
+    let lines = lines.log_internal_errors(false);
     match format {
-        LogFormat::Text => builder.finish().try_init()?,
-        LogFormat::Json => builder.json().flatten_event(true).finish().try_init()?,
+        LogFormat::Text => subscriber.with(lines).try_init()?,
+        LogFormat::Json => subscriber.with(lines.json().flatten_event(true)).try_init()?,
+    }
+
+    INSTALLED.get_or_init(|| (filter_handle, rate));
+    Ok(())
+}
+
+/// Changes the limits of the subscriber that [`start`] has installed.
+pub(crate) fn apply(limits: &LogLimits) -> Result<(), LoggingError> {
+    let filter = parse_filter(limits.filter.as_deref())?;
+    if let Some((filter_handle, rate)) = INSTALLED.get() {
+        // This fails only without a subscriber, and a global one is never dropped.
+        let _ = filter_handle.reload(filter);
+        rate.set(limits.lines_per_second);
     }
     Ok(())
 }
@@ -62,7 +86,6 @@ fn for_all_layers(filter: &str) -> String {
 #[cfg(test)]
 mod tests {
     use tracing::Level;
-    use tracing_subscriber::layer::SubscriberExt;
 
     use super::*;
 

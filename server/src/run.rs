@@ -32,9 +32,10 @@ use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use self::ports::{ClusterPorts, bind_http, url};
+use self::ports::{ClusterPorts, bind_http, bind_metrics, url};
 use self::services::{
-    accounts, api_state, cluster_name, coordinated, engine_config, serving, shared_certificate, start_leaf_role,
+    accounts, api_state, cluster_name, coordinated, engine_config, serving, shared_certificate, split_off_metrics,
+    start_leaf_role,
 };
 use self::shutdown::{drain, first_panic, stop_in_order};
 #[expect(deprecated, reason = "keeps a released name at its path")]
@@ -136,6 +137,14 @@ pub enum RunError {
     /// The certificates for the Nomad agent could not be loaded, for the given reason.
     #[error("{0}; check the files in [server.nomad]")]
     Nomad(String),
+    /// The port for metrics could not be bound.
+    #[error("cannot listen on {address} for metrics: {source}; change `metrics_listen` in [server], or free the port")]
+    Metrics {
+        /// The address that was tried.
+        address: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
 }
 
 impl From<OpenError> for RunError {
@@ -185,6 +194,7 @@ async fn assemble_and_run(
     let storage = platform.storage.clone();
 
     let (http, http_addr) = bind_http(&network, &config.listen).await?;
+    let metrics_port = bind_metrics(&network, settings.metrics_listen.as_ref()).await?;
     let url = url(config, http_addr);
     let ClusterPorts { sockets, advertised } = ClusterPorts::bind(&network, config).await?;
 
@@ -222,7 +232,11 @@ async fn assemble_and_run(
     tasks.spawn(indexing.boxed());
 
     let state = api_state(&settings, &platform, &spaces, &accounts, http_stopping.clone());
-    let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
+    let mut serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
+    if let Some(listener) = metrics_port {
+        let feeds_max = 0;
+        tasks.spawn(serve::serve_boxed(listener, split_off_metrics(&mut serving), feeds_max, http_stopping.clone()));
+    }
     let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, http_stopping));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });

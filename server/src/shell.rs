@@ -6,14 +6,14 @@ use std::io;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
+pub(crate) const SHELL: &str = "/bin/sh";
+
 /// A shell, and the processes that it has started.
 #[derive(Clone, Copy)]
 pub(crate) struct ProcessGroup(Pid);
 
 /// Prepares a shell that runs `line`. Further arguments become `$1`, `$2` and so on.
 pub(crate) fn command(line: &str) -> Command {
-    const SHELL: &str = "/bin/sh";
-
     let mut command = Command::new(SHELL);
     // The word after the line is `$0`.
     command.args(["-c", line, SHELL]);

@@ -2,6 +2,8 @@
 
 mod commands;
 mod failover;
+mod health;
+mod logs;
 mod outbound;
 mod previews;
 mod rolling;

@@ -130,6 +130,36 @@ pub struct ServerStatus {
     /// Documents have a deadline, but too few of their servers are alive to delete them. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub expiry_stopped: bool,
+    /// The collections, as `SCOPE/NAME`, whose indexes the server has dropped for their size. Omitted if empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dropped_indexes: Vec<String>,
+    /// The problems that need attention, the most severe first. A healthy server has none. Releases before 0.1.3
+    /// omit the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Vec<Finding>>,
+}
+
+/// A problem that needs an operator's attention.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct Finding {
+    /// A name for programs, such as `disk_full`. It also labels the metric `knot_findings`.
+    pub kind: String,
+    /// What is wrong.
+    pub message: String,
+    /// A command to run, or another remedy.
+    pub next: String,
+}
+
+/// The query of `GET /readyz`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ReadinessQuery {
+    /// Also require that a new or restored server has met its cluster, and has finished its first sync.
+    #[serde(default)]
+    pub complete: bool,
 }
 
 /// The documents of one scope on one server.
@@ -186,6 +216,9 @@ pub struct CertificateInfo {
     pub fingerprint: String,
     /// The end of its validity, if known.
     pub expires: Option<String>,
+    /// Whether that is less than 14 days away. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub expires_soon: bool,
 }
 
 /// The scheduled tasks as one server sees them.

@@ -25,6 +25,9 @@ pub struct StoreStatus {
     pub compactions: u64,
     /// Compactions that have failed, usually for lack of space.
     pub failed_compactions: u64,
+    /// Whether the last compaction has failed. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compaction_failing: bool,
     /// Whether the data still has an earlier format. The sizes are zero until it is converted.
     pub converting: bool,
     /// Attempts at that conversion that have failed.

@@ -8,6 +8,8 @@ pub mod api;
 mod compat;
 
 pub use knot_formats::{differences, import, json};
+#[doc(hidden)]
+pub use knot_routes::findings;
 pub use knot_routes::{build, metrics, serve};
 
 /// The web interface.

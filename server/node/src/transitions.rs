@@ -126,6 +126,19 @@ pub enum Retirement {
     Stopped,
 }
 
+/// How far a retiring server has turned its clients away.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum DrainPhase {
+    /// The server is not retiring.
+    #[default]
+    Serving,
+    /// Readiness checks fail, so that a load balancer sends no more requests.
+    Unready,
+    /// Writes fail too, because the handover cannot end while they go on.
+    RefusingWrites,
+}
+
 /// The recent status changes of all members. The driver writes them, and the API and the pages read them.
 #[derive(Clone, Debug, Default)]
 pub struct Transitions(Arc<History>);
@@ -137,6 +150,7 @@ struct History {
     /// How many transitions there have been, including those that are no longer kept.
     count: watch::Sender<u64>,
     retirement: watch::Sender<Retirement>,
+    drain_phase: watch::Sender<DrainPhase>,
 }
 
 impl Transitions {
@@ -164,6 +178,16 @@ impl Transitions {
         let mut retirement = self.0.retirement.subscribe();
         retirement.mark_unchanged();
         retirement
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drain_phase(&self) -> DrainPhase {
+        *self.0.drain_phase.borrow()
+    }
+
+    pub(crate) fn set_drain_phase(&self, phase: DrainPhase) {
+        self.0.drain_phase.send_replace(phase);
     }
 
     pub(crate) fn set_retirement(&self, retirement: Retirement) {

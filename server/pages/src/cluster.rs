@@ -12,6 +12,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use knot_api::cluster::CatchUpProgress;
+use knot_api::status::Finding;
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::coordinator::{Coordination, Run};
 use knot_engine::Instant;
@@ -19,11 +20,11 @@ use knot_engine::membership::Missing;
 use knot_node::handle::ServerEngine;
 use knot_node::links::{Links, SharedAddress, settled_addresses, shared_addresses};
 use knot_routes::api::error::ApiError;
-use knot_routes::api::eviction;
 use knot_routes::api::member_status::EVICTED;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
 use knot_routes::api::sync::catch_up;
+use knot_routes::api::{eviction, find_problems};
 
 use self::history::HistorySection;
 use self::row::ServerRow;
@@ -85,6 +86,7 @@ impl SyncSummary {
 #[template(path = "cluster.html")]
 struct Overview {
     shell: Shell,
+    findings: Vec<Finding>,
     /// The number of servers in each state.
     counts: Vec<(&'static str, usize)>,
     zones: usize,
@@ -146,6 +148,7 @@ async fn overview(
     let connection_problems = connection_problems(&api, &unneeded_addresses);
     Ok(show(&Overview {
         shell: shell.watching(&[("watch", "cluster")]),
+        findings: find_problems(&api).await?,
         counts: count_by_state(&rows),
         zones: rows.iter().map(|row| &row.zone).filter(|zone| !zone.is_empty()).collect::<BTreeSet<_>>().len(),
         sync: SyncSummary::new(&rows),

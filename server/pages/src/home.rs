@@ -5,9 +5,11 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use knot_api::status::Finding;
 use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
 use knot_domain::documents::rules::QuotaUse;
 use knot_routes::api::error::ApiError;
+use knot_routes::api::find_problems;
 use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::state::Shared;
 
@@ -37,6 +39,7 @@ pub(crate) struct PermissionGroup {
 #[template(path = "home.html")]
 struct Home {
     shell: Shell,
+    findings: Vec<Finding>,
     spaces: Option<OwnSpaces>,
     allowed: Vec<PermissionGroup>,
     grants: Grants,
@@ -92,6 +95,7 @@ async fn home(
         })
         .await?;
     let may_see_cluster = may_see_servers(&by);
+    let findings = if may_see_cluster { find_problems(&api).await? } else { Vec::new() };
 
     let audit = latest_audit_lines(&api, &by).await?;
     let spaces = OwnSpaces::new(&api, &by).await?;
@@ -112,6 +116,7 @@ async fn home(
 
     Ok(show(&Home {
         shell,
+        findings,
         spaces,
         allowed: grouped(by.permissions.iter()),
         grants,

@@ -8,7 +8,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `cors` | answers the preflights of allowed origins, if there are any |
-//! | `ingress` | checks the request head, records metrics, and diverts the requests for `web_ports` |
+//! | `ingress` | checks the request head, records metrics, logs, and diverts the requests for `web_ports` |
 //! | `guard` | waits for causal tokens, authenticates, applies the user's limits and authorizes |
 //! | `conditions` | handles ETags, on the routes of one record |
 //! | the handler | parses the query and the body, and calls the domain |
@@ -41,6 +41,7 @@ pub mod leaves;
 pub mod limits;
 pub mod list;
 pub mod member_status;
+mod metrics_port;
 mod netcheck;
 mod openapi;
 pub mod operation;
@@ -49,6 +50,7 @@ mod quarantine;
 mod query;
 pub mod recovery;
 mod reload;
+mod request_log;
 mod roles;
 pub mod rules;
 mod sessions;
@@ -85,9 +87,11 @@ pub use self::cors::allow_origins;
 use self::error::{ApiError, RequestError};
 pub(crate) use self::guard::Peer;
 use self::guard::admit;
+pub use self::metrics_port::SplitRouter;
 use self::operation::{Needs, Operation, get};
 pub use self::reload::{Reload, Reloaded};
 use self::state::{Api, ApiState, Shared};
+pub use self::status::find_problems;
 use crate::leaf_role::LeafRole;
 
 fn operations() -> Vec<Operation> {
@@ -133,11 +137,17 @@ pub struct Pages {
     pub error_page: for<'a> fn(&'a Shared, &'a Uri, &'a HeaderMap, ApiError) -> BoxFuture<'a, Response>,
 }
 
-/// Builds the router for the API and the pages.
-pub fn router(leaf_role: LeafRole, indexes: Indexes, state: ApiState, pages: Pages) -> Router {
+/// Builds the router for the API and the pages. It logs the requests whose response takes `slow_request` to begin.
+pub fn router(
+    leaf_role: LeafRole,
+    indexes: Indexes,
+    state: ApiState,
+    pages: Pages,
+    slow_request: Option<Duration>,
+) -> Router {
     let peer_paths: BTreeSet<String> =
         state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
-    let api: Shared = Arc::new(Api::new(state, leaf_role, indexes, pages));
+    let api: Shared = Arc::new(Api::new(state, leaf_role, indexes, pages, slow_request));
 
     let mut router: Router<Shared> = Router::new();
     for path in &peer_paths {

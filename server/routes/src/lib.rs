@@ -4,6 +4,7 @@
 
 pub mod api;
 pub mod build;
+pub mod findings;
 pub mod handler;
 pub mod leaf_role;
 #[deny(missing_docs)]

@@ -70,7 +70,7 @@ async fn start(limits: Limits) -> Fixture {
         router: |_| axum::Router::new(),
         error_page: |_, _, _, error| Box::pin(async { axum::response::IntoResponse::into_response(error) }),
     };
-    let router = api::router(LeafRole::None, Indexes::default(), state, no_pages);
+    let router = api::router(LeafRole::None, Indexes::default(), state, no_pages, None);
     let listener = OsNetwork.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let served =

@@ -12,10 +12,9 @@ use tokio::process::ChildStderr;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::shell::{self, ProcessGroup};
+use super::launcher::{self, LaunchError};
+use crate::shell::ProcessGroup;
 
-/// Holds the backup's file name. The name has no `KNOT_` in front, which `knot` would take for an unknown setting.
-const NAME_VARIABLE: &str = "BACKUP_NAME";
 /// How much of the end of the command's standard error goes into an error message.
 const MESSAGE_BYTES_MAX: usize = 300;
 
@@ -23,6 +22,8 @@ const MESSAGE_BYTES_MAX: usize = 300;
 pub(super) enum PipeError {
     #[error("cannot run the command: {0}")]
     Io(#[from] io::Error),
+    #[error("cannot run the command: {0}")]
+    Launch(#[from] LaunchError),
     #[error("the command failed ({0}): {1}")]
     Failed(ExitStatus, String),
     #[error("the command has not read the whole backup")]
@@ -41,17 +42,16 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Runs `line` in a shell, with the backup on its standard input. It must read all of that and succeed within `limit`.
+/// Runs `line` with the backup on its standard input. It must read all of that and succeed within `limit`.
 pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(), PipeError> {
+    let name = backup.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let line = line.to_owned();
+    let mut command = spawn_blocking(move || launcher::prepare(&line, &name)).await.map_err(io::Error::other)??;
+
     let mut file = File::open(backup)?;
     let (reader, mut writer) = io::pipe()?;
-    let (mut child, group) = ProcessGroup::spawn(
-        shell::command(line)
-            .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
-            .stdin(reader.try_clone()?)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped()),
-    )?;
+    let (mut child, group) =
+        ProcessGroup::spawn(command.stdin(reader.try_clone()?).stdout(Stdio::null()).stderr(Stdio::piped()))?;
     let guard = KillOnDrop(group);
     let stderr = child.stderr.take().expect("it is piped");
 

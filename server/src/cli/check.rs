@@ -20,7 +20,7 @@ use serde_json::json;
 use super::error::CliError;
 use super::output::{print, print_table, printable, table};
 use super::server::ServerArgs;
-use crate::backups::{check_writable, read_passphrase};
+use crate::backups::{check_command, check_writable, read_passphrase};
 use crate::config::nomad::NomadSettings;
 use crate::config::{BackupConfig, Config, HostDefaults, Settings};
 use crate::logging;
@@ -41,9 +41,9 @@ enum Outcome {
 
 pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let Settings { config, source, warnings, host_defaults, sign_on, nomad, .. } =
+    let Settings { config, source, warnings, host_defaults, sign_on, nomad, log_limits, .. } =
         Settings::load(args.config.as_deref())?;
-    logging::parse_filter(std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
+    logging::parse_filter(log_limits.filter.as_deref())?;
 
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
     let mut checks = vec![("configuration", Outcome::Passed(source))];
@@ -96,6 +96,10 @@ fn judge_folder(config: &Config, inspection: Result<FolderState, StartError>) ->
 }
 
 fn check_backups(backup: &BackupConfig) -> Outcome {
+    if let Some(Err(error)) = backup.command.as_deref().map(check_command) {
+        return Outcome::Failed(format!("`command` in [server.backup]: {error}"));
+    }
+
     let passphrase = backup.passphrase_file.as_deref().map(read_passphrase).transpose();
     match passphrase.and_then(|_| check_writable(&backup.dir)) {
         Ok(()) => Outcome::Passed(backup.dir.display().to_string()),

@@ -14,9 +14,10 @@ use hyper::{Method, StatusCode};
 use knot_api::build;
 use knot_api::cluster::{
     EvictionRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo, MemberList, MemberOutcome, MemberStatus,
-    MemberTimeline, MissingMember, SharedAddressInfo,
+    MemberTimeline, MissingMember,
 };
 use knot_api::status::{Pong, ServerStatus};
+use knot_http::findings::shared_address;
 use serde::Serialize;
 use serde_json::json;
 
@@ -320,10 +321,6 @@ pub(super) fn status_label(member: &MemberInfo) -> String {
         Some(false) => format!("{status} (stopped)"),
         None => status,
     }
-}
-
-pub(super) fn shared_address(shared: &SharedAddressInfo) -> String {
-    format!("{} advertise one address, {}: only one of them is reachable", shared.servers.join(" and "), shared.address)
 }
 
 /// Says how the server reaches a member. For a circuit, it names the server that carries it.

@@ -16,12 +16,12 @@ use knot_api::sign_on::LoginLink;
 use knot_domain::leaves::{Leaf, RefusedChange};
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
+use knot_http::findings;
 
 use super::client::{Client, ClientArgs};
 use super::cluster::recovery::{ConfirmedSelection, EntryList, Selection};
 use super::error::CliError;
 use super::output::{or_dash, print, print_table, printable, table};
-use super::status::StatusFinding;
 use super::typed::{NoFields, Received, get, send};
 
 #[derive(Debug, Subcommand)]
@@ -134,25 +134,6 @@ fn this_leaf(args: &ClientArgs) -> Result<Client, CliError> {
     Ok(if args.server.is_none() { Client::with_admin_token(args)? } else { Client::for_one_server(args)? })
 }
 
-/// Lists the problems of a leaf, for `knot leaf status` and `knot status`.
-pub(super) fn findings(leaf: &LeafStatus) -> Vec<StatusFinding> {
-    let mut findings = Vec::new();
-    let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
-    if let Some(problem) = &leaf.problem {
-        find(&format!("this leaf is {}: {}", state(leaf), problem.error), &problem.hint);
-    } else if !leaf.connected {
-        find(&format!("this leaf is {}", state(leaf)), "knot leaf status");
-    }
-
-    for warning in &leaf.warnings {
-        find(&warning.error, &warning.hint);
-    }
-    if leaf.refused > 0 {
-        find(&format!("changes that the cluster refused: {}", leaf.refused), "knot leaf refused");
-    }
-    findings
-}
-
 /// Describes a leaf in rows of a label and a value.
 pub(super) fn details(leaf: &LeafStatus) -> [[String; 2]; 5] {
     let remark = match &leaf.offline_since {
@@ -161,17 +142,13 @@ pub(super) fn details(leaf: &LeafStatus) -> [[String; 2]; 5] {
         None => String::new(),
     };
     [
-        ("leaf", state(leaf) + remark.as_str()),
+        ("leaf", findings::leaf_state(leaf) + remark.as_str()),
         ("origin", leaf.server.clone()),
         ("user", or_dash(leaf.username.as_deref())),
         ("collections", if leaf.collections.is_empty() { "none".to_owned() } else { leaf.collections.join(", ") }),
         ("changes", format!("{} waiting, {} refused", leaf.waiting, leaf.refused)),
     ]
     .map(|(label, value)| [label.to_owned(), printable(&value)])
-}
-
-fn state(leaf: &LeafStatus) -> String {
-    leaf.state.replace('_', " ")
 }
 
 async fn status(args: &ClientArgs) -> Result<(), CliError> {
@@ -182,8 +159,8 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
         let mut shown = table(&[]);
         shown.add_rows(details(&leaf));
         print_table(shown)?;
-        for StatusFinding { message, next } in findings(&leaf) {
-            print(format_args!("\nproblem: {message}\nnext: {next}"))?;
+        for found in findings::of_leaf(&leaf) {
+            print(format_args!("\nproblem: {}\nnext: {}", printable(&found.message), printable(&found.next)))?;
         }
     }
     if leaf.connected { Ok(()) } else { Err(CliError::Unwell) }

@@ -63,9 +63,7 @@ SETTINGS of knot.toml, the variable that overrides each, and its default:
         }
         text.push_str(&format!("  {key:<17} {:<30} {}\n", setting.variable, setting.help));
     }
-
-    text.push_str("\nKNOT_LOG_FILTER sets the log filter: info, or knot_server=debug,warn");
-    text
+    text.trim_end().to_owned()
 }
 
 /// Loads the configuration and runs the server.
@@ -76,7 +74,8 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
         settings.config.log = LogFormat::Json;
     }
 
-    logging::start(settings.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
+    logging::start(settings.config.log, None)?;
+    logging::apply(&settings.log_limits)?;
     match &settings.source {
         Some(path) => tracing::info!(file = %path.display(), "read the configuration"),
         None => tracing::info!("no knot.toml found: running standalone"),

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use knot_domain::accounts::{SignOnSettings, UserLimits};
 use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
 
+use super::log::{self, LogLimits};
 use super::nomad::{self, NomadSettings};
 use super::raw::RawSettings;
-use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_name, oidc, source};
+use super::{
+    Config, ConfigError, HostDefaults, HostPort, build, candidates, cors, host_name, oidc, parse_duration, source,
+};
 
 const PASSWORDS: &str = "server.accounts.passwords";
 const FEEDS: u32 = 10_000;
@@ -17,6 +21,8 @@ const FEEDS_MAX: u32 = 1_000_000;
 const DOCUMENT_CACHE_MIB: u32 = 48;
 /// The smallest cache holds any document below 3 MiB. The engine has a separate limit for larger ones.
 const DOCUMENT_CACHE_SIZES_MIB: std::ops::RangeInclusive<u32> = 3..=65_536;
+const SLOW_REQUEST: Duration = Duration::from_secs(1);
+const METRICS_PORT: u16 = 9_300;
 const SIGNUPS_PER_HOUR: u32 = 100;
 /// The valid values of the limits in `[server.accounts]`.
 const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
@@ -64,6 +70,11 @@ pub struct Settings {
     pub sign_on: Option<SignOnSettings>,
     /// Whether users may log in with a password. Without single sign-on, they always may.
     pub passwords: bool,
+    /// The address that serves `/metrics`, which the API's port then does not.
+    pub metrics_listen: Option<HostPort>,
+    /// The server logs a request if its response takes this long to begin.
+    pub slow_request: Duration,
+    pub(crate) log_limits: LogLimits,
     pub(crate) nomad: Option<NomadSettings>,
     /// The file that was read, if any.
     pub source: Option<PathBuf>,
@@ -108,10 +119,15 @@ impl Settings {
             ));
         }
 
+        let metrics_listen = given.get("server.metrics_listen");
+        let metrics_listen = metrics_listen.map(|raw| raw.check(|text| HostPort::parse_local(text, METRICS_PORT)));
         Ok(Self {
             nomad: nomad::read(&given, &config, home.as_deref())?,
             sign_on,
             passwords,
+            metrics_listen: metrics_listen.transpose()?,
+            slow_request: given.duration("server.slow_request", parse_duration)?.unwrap_or(SLOW_REQUEST),
+            log_limits: log::read(&given)?,
             signup_role: given
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
                 .filter(|name| !name.is_empty()),
@@ -161,6 +177,10 @@ impl Settings {
             sign_on,
             passwords,
             nomad,
+            metrics_listen,
+            slow_request,
+            // A program that keeps only the configuration sets up its own log.
+            log_limits: _,
             config: _,
             source: _,
             warnings: _,
@@ -182,6 +202,8 @@ impl Settings {
             ("oidc", sign_on.is_some()),
             ("passwords", !passwords),
             ("nomad", nomad.is_some()),
+            ("metrics_listen", metrics_listen.is_some()),
+            ("slow_request", *slow_request != SLOW_REQUEST),
         ];
         keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
@@ -234,6 +256,9 @@ impl From<Config> for Settings {
             user_limits: UserLimits::default(),
             sign_on: None,
             passwords: true,
+            metrics_listen: None,
+            slow_request: SLOW_REQUEST,
+            log_limits: LogLimits::default(),
             nomad: None,
             source: None,
             warnings: Vec::new(),
@@ -356,4 +381,8 @@ pub const SETTINGS: &[Setting] = settings![
     "server.nomad.cert_file" "KNOT_NOMAD_CERT_FILE" Text "client certificate for the agent, PEM (none)",
     "server.nomad.key_file" "KNOT_NOMAD_KEY_FILE" Text "its private key, PEM",
     "server.document_cache_mib" "KNOT_DOCUMENT_CACHE_MIB" Number "cache of open documents in MiB (48)",
+    "server.log_filter" "KNOT_LOG_FILTER" Text "log levels, such as knot_server=debug,warn (info)",
+    "server.log_rate" "KNOT_LOG_RATE" Number "log lines of one kind in a second, on average (10)",
+    "server.slow_request" "KNOT_SLOW_REQUEST" Text "log the requests that take this long (1s)",
+    "server.metrics_listen" "KNOT_METRICS_LISTEN" Text "where /metrics listens, instead of on the API's port (none)",
 ];

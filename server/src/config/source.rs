@@ -13,16 +13,8 @@ use super::{ConfigError, nearest};
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The variables that are not settings. The CLI and the containers of spaces use them.
-const OTHER_VARIABLES: &[&str] = &[
-    "KNOT_CONFIG",
-    "KNOT_SERVER",
-    "KNOT_TOKEN",
-    "KNOT_CACERT",
-    "KNOT_LOG_FILTER",
-    "KNOT_HTTP_PORT",
-    "KNOT_HTTPS_PORT",
-    "KNOT_TCP_PORT",
-];
+const OTHER_VARIABLES: &[&str] =
+    &["KNOT_CONFIG", "KNOT_SERVER", "KNOT_TOKEN", "KNOT_CACERT", "KNOT_HTTP_PORT", "KNOT_HTTPS_PORT", "KNOT_TCP_PORT"];
 
 /// The environment variables of all settings, and those that the CLI and space containers use.
 pub fn known_variables() -> impl Iterator<Item = &'static str> {

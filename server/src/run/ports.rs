@@ -37,6 +37,15 @@ pub(super) async fn bind_http(network: &BoxedNetwork, at: &HostPort) -> Result<(
     Ok((listener, bound))
 }
 
+pub(super) async fn bind_metrics(
+    network: &BoxedNetwork,
+    at: Option<&HostPort>,
+) -> Result<Option<BoxedListener>, RunError> {
+    let Some(at) = at else { return Ok(None) };
+    let listener = listen(network, at).await;
+    listener.map(Some).map_err(|source| RunError::Metrics { address: at.to_string(), source })
+}
+
 /// Binds and releases the configured addresses.
 pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) -> Result<(), RunError> {
     let http = listen(network, &config.listen).await;

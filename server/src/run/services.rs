@@ -29,6 +29,9 @@ use crate::wiring::Wiring;
 pub(crate) const SHARED_WITHOUT_EFFECT: &str =
     "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
 
+/// The open connections to the port for metrics.
+const SCRAPES_MAX: usize = 32;
+
 pub(super) fn engine_config<N>(
     settings: &Settings,
     platform: &Platform<N>,
@@ -202,7 +205,8 @@ pub(super) fn serving<N>(
     arrivals: mpsc::Sender<Arrival>,
 ) -> Serving {
     let metrics = state.metrics.clone();
-    let router = api::allow_origins(api::router_with(leaf_role, indexes, state), &settings.cors_origins);
+    let router = api::server_router(leaf_role, indexes, state, settings.slow_request);
+    let router = api::allow_origins(router, &settings.cors_origins);
     Serving {
         router,
         tls: platform.tls.as_ref().map(|tls| tls.config.clone()),
@@ -210,4 +214,14 @@ pub(super) fn serving<N>(
         metrics,
         limits: serve::Limits::default(),
     }
+}
+
+/// Takes `/metrics` from the API's listener, and returns the settings of a listener that serves only that, without TLS.
+pub(super) fn split_off_metrics(serving: &mut Serving) -> Serving {
+    let api::SplitRouter { api, metrics } = api::SplitRouter::new(serving.router.clone());
+    serving.router = api;
+
+    // The count of connections is that of the API.
+    let limits = serve::Limits { connections_max: SCRAPES_MAX, ..serve::Limits::default() };
+    Serving { router: metrics, tls: None, arrivals: None, metrics: Arc::default(), limits }
 }

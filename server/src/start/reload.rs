@@ -1,5 +1,7 @@
 //! Applies a changed configuration to the running server.
 
+use std::fmt::Display;
+
 use knot_node::handle::Handle;
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot};
@@ -7,9 +9,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::record::ServerFile;
 use super::{LOG_TARGET, LoadSettings};
 use crate::config::{Config, Settings};
+use crate::logging;
 use crate::run::Reloaded;
 
-/// Reloads the configuration on SIGHUP and on request of the API. Only cluster keys can change without a restart.
+/// Reloads the configuration on SIGHUP and on request of the API. It applies the cluster keys and the log's limits.
 pub(super) struct Reloader {
     pub(super) load: LoadSettings,
     /// Supplies the zone and the name, unless they are configured.
@@ -36,21 +39,19 @@ impl Reloader {
     }
 
     async fn reload(&mut self, handle: &Handle) -> Result<Reloaded, String> {
-        let mut wanted = match tokio::task::block_in_place(&self.load) {
-            Ok(wanted) => wanted,
-            Err(error) => {
-                tracing::error!(target: LOG_TARGET, "cannot reload the configuration: {error}");
-                return Err(error.to_string());
-            }
-        };
+        let mut wanted = tokio::task::block_in_place(&self.load).map_err(refuse)?;
         self.server_file.apply(&mut wanted.config, wanted.host_defaults);
 
+        if wanted.log_limits != self.current.log_limits {
+            logging::apply(&wanted.log_limits).map_err(refuse)?;
+            self.current.log_limits.clone_from(&wanted.log_limits);
+        }
         self.apply_keys(handle, &wanted.config).await;
         if self.current.has_same_values(&wanted) {
             tracing::info!(target: LOG_TARGET, "reloaded the configuration");
             Ok(Reloaded::Whole)
         } else {
-            tracing::warn!(target: LOG_TARGET, "settings have changed that need a restart: only cluster keys can be reloaded");
+            tracing::warn!(target: LOG_TARGET, "settings have changed that need a restart: only cluster keys, `log_filter` and `log_rate` can be reloaded");
             Ok(Reloaded::Keys)
         }
     }
@@ -69,4 +70,9 @@ impl Reloader {
             tracing::info!(target: LOG_TARGET, keys = ids.join(", "), "reloaded the cluster keys, primary first");
         }
     }
+}
+
+fn refuse(error: impl Display) -> String {
+    tracing::error!(target: LOG_TARGET, "cannot reload the configuration: {error}");
+    error.to_string()
 }

@@ -73,6 +73,7 @@ fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bo
     let version =
         shell.run(&format!("curl -fsS --http2 --cacert ca.pem -o /dev/null -w '%{{http_version}}' {url}/health"));
     assert_eq!(version, "2", "over HTTP/1.1, six mirrors take all connections of a browser");
+    assert_eq!(shell.run(&format!("curl -s --cacert ca.pem -o /dev/null -w '%{{http_code}}' {url}/metrics")), "404");
     let first = serving();
     shell.run("head -c 3000000 /dev/zero > large");
     for _ in 0..10 {

@@ -136,6 +136,14 @@ impl Indexes {
         self.read().iter().filter(|((_, name), _)| **name == *collection).map(status).collect()
     }
 
+    /// The collections, as `SCOPE/NAME`, whose indexes are [too large](IndexState::TooLarge).
+    #[doc(hidden)]
+    pub fn dropped(&self) -> Vec<String> {
+        let all = self.read();
+        let dropped = all.iter().filter(|(_, built)| built.state == IndexState::TooLarge);
+        dropped.map(|((scope, name), _)| format!("{scope}/{name}")).collect()
+    }
+
     /// The estimated memory of all indexes.
     #[doc(hidden)]
     pub fn bytes(&self) -> usize {

@@ -1,8 +1,8 @@
 //! Graceful leave. A retiring server first waits until a peer that stays has all its data, and then marks its data folder,
 //! so that an automatic restart does not undo the retirement.
 //!
-//! That wait is the *drain*, and a plain stop skips it. Both end with the *goodbye*, in which the engine tells its
-//! peers that the server leaves.
+//! That wait is the *drain*, in which the server [turns its clients away](DrainPhase). A plain stop skips it. Both end
+//! with the *goodbye*, in which the engine tells its peers that the server leaves.
 
 use std::time::Duration;
 
@@ -10,10 +10,12 @@ use knot_engine::Instant;
 
 use super::{Resources, Stop};
 use crate::handle::ServerEngine;
-use crate::transitions::Retirement;
+use crate::transitions::{DrainPhase, Retirement};
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Load balancers have this long to notice that the server is not ready.
+const WRITES_END_AFTER: Duration = Duration::from_secs(5);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -33,8 +35,7 @@ struct Goodbye {
 /// A retiring server is waiting until a peer has all its data.
 #[derive(Clone, Copy, Debug)]
 struct Drain {
-    /// The server gives up then, and stays in the cluster.
-    deadline: Instant,
+    began: Instant,
     check_at: Instant,
 }
 
@@ -57,8 +58,11 @@ impl Leaving {
         if retire {
             engine.begin_handover(now);
             if self.holds_last_copy(engine, now) {
-                let deadline = self.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.deadline);
-                self.draining = Some(Drain { deadline, check_at: now + DRAIN_INTERVAL });
+                let began = self.draining.map_or(now, |drain| drain.began);
+                self.draining = Some(Drain { began, check_at: now + DRAIN_INTERVAL });
+                let takes_writes = now.since(began) < WRITES_END_AFTER;
+                let phase = if takes_writes { DrainPhase::Unready } else { DrainPhase::RefusingWrites };
+                resources.transitions.set_drain_phase(phase);
                 return;
             }
         }
@@ -96,8 +100,9 @@ impl Leaving {
         if let Some(drain) = self.draining
             && drain.check_at <= now
         {
-            if drain.deadline <= now {
+            if drain.began + DRAIN_TIMEOUT <= now {
                 self.draining = None;
+                resources.transitions.set_drain_phase(DrainPhase::Serving);
                 engine.cancel_handover(now);
                 resources.transitions.set_retirement(Retirement::Refused);
                 tracing::error!(

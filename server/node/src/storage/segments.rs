@@ -348,6 +348,7 @@ impl Storage for SegmentStore {
             reserve_bytes: space.reserve_bytes(),
             compactions: compactions.finished,
             failed_compactions: compactions.failed,
+            has_last_compaction_failed: compactions.has_last_failed,
             compacting: is_compacting.then_some((total_bytes - remaining_bytes, total_bytes)),
             syncs: *lock(&self.log.syncs),
             ..StoreStats::default()

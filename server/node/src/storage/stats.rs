@@ -16,6 +16,7 @@ pub struct StoreStats {
     pub reserve_bytes: u64,
     pub compactions: u64,
     pub failed_compactions: u64,
+    pub has_last_compaction_failed: bool,
     /// While a compaction runs or is requested: the size of the segments that it has finished, and of all its segments.
     pub compacting: Option<(u64, u64)>,
     /// The data has an earlier format, and the other figures are zero.

@@ -14,6 +14,7 @@ use knot_node::handle::ServerEngine;
 use knot_node::links::{Links, Pipe};
 use knot_routes::api::cluster::via;
 use knot_routes::api::member_status::{EVICTED, status_name};
+use knot_routes::api::sync::sync_state;
 
 use crate::moment::{format_duration, milliseconds};
 use crate::size::format_bytes;
@@ -183,18 +184,6 @@ impl ServerRow {
             None => "yes".to_owned(),
         }
     }
-}
-
-/// Whether a live member has the same data as this server, if that is known.
-fn sync_state(engine: &ServerEngine, node: NodeId, links: &Links) -> Option<InSync> {
-    // The engine's comparison restarts with each stream, so a stall takes precedence.
-    let stall = links.stalls().into_iter().find(|stall| stall.node == node);
-    if let Some(since) = stall.and_then(|stall| stall.differs_since) {
-        return Some(InSync::No { since });
-    }
-
-    let is_me = node == engine.me().record.node;
-    if is_me { None } else { engine.in_sync_with(node) }
 }
 
 /// Counts the documents of the scopes that both this server and the servers of `zone` hold.

@@ -26,9 +26,9 @@ use knot_node::transitions::Retirement;
 use knot_node::websocket;
 use serde_json::Value;
 
-pub(super) use self::listing::missing;
 pub use self::listing::via;
 use self::listing::{info, members};
+pub(super) use self::listing::{list_members, missing};
 use self::selector::find_gone;
 pub use self::selector::{MemberSelector, find};
 use super::error::{ApiError, MemberError, RequestError};

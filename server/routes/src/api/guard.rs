@@ -18,6 +18,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
 use knot_node::handle::CausalContext;
+use knot_node::transitions::DrainPhase;
 use tokio::time::Instant;
 
 use super::cors::AllowedOrigin;
@@ -26,13 +27,15 @@ use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
 use super::usage::RequestPermit;
-use super::{causal, changes, collections, grants, path, query};
+use super::{causal, changes, cluster, collections, grants, path, query};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
 pub(super) const SESSION_COOKIE: &str = "__Host-knot";
 /// Fallback for plain HTTP on loopback, where Safari drops `Secure` cookies. The prefix of the regular cookie name
 /// requires `Secure`.
 pub const LOOPBACK_COOKIE: &str = "knot-loopback";
+
+pub(super) const LEAVING: &str = "the server is leaving the cluster";
 
 /// After a longer wait for its permit, a request is authenticated again.
 const RIGHTS_AGE_MAX: Duration = Duration::from_millis(250);
@@ -100,6 +103,11 @@ async fn authorize(
     let method = request.method();
     let uri = request.uri();
     let headers = request.headers();
+    // An operator may still have to resolve what keeps the server from leaving.
+    let is_leaving = api.handle.transitions().drain_phase() == DrainPhase::RefusingWrites;
+    if is_leaving && !is_safe(method) && operation.tag != cluster::TAG {
+        return Err(ApiError::NotReady(LEAVING));
+    }
     causal::await_header(api, context, headers).await?;
 
     if operation.needs == Needs::Nothing {

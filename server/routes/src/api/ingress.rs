@@ -1,4 +1,4 @@
-//! The outermost layer around the API and pages: header limits, metrics and unknown paths.
+//! The outermost layer around the API and pages: header limits, metrics, the log and unknown paths.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Uri, Version, header};
@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::error::{ApiError, RequestError};
 use super::guard::{RouteLabel, authenticate};
 use super::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
+use super::request_log::RequestLine;
 use super::state::Shared;
 use super::{path, web_ports};
 use crate::metrics::Route;
@@ -16,7 +17,7 @@ use crate::metrics::Route;
 /// The headers with which some clients ask a server to use another method than the request's own.
 const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 
-/// Validates the request head and records metrics.
+/// Validates the request head, records metrics and logs the request.
 pub(super) async fn observe(State(api): State<Shared>, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let method = request.method().clone();
@@ -25,6 +26,7 @@ pub(super) async fn observe(State(api): State<Shared>, request: Request, next: N
         return Box::pin(web_ports::serve(api, address, request)).await;
     }
 
+    let line = RequestLine::new(&api, &request);
     let response = match check_head(&request) {
         Ok(()) => next.run(request).await,
         Err(error) => refuse(&api, request.uri(), request.headers(), error).await,
@@ -32,6 +34,7 @@ pub(super) async fn observe(State(api): State<Shared>, request: Request, next: N
 
     let path = response.extensions().get().map_or("other", |RouteLabel(path)| path);
     api.metrics.on_response(Route::new(&method, path), response.status(), began.elapsed());
+    line.log(&api, &response, began.elapsed());
     response
 }
 

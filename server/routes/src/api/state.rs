@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::http::HeaderValue;
 use ipnet::IpNet;
@@ -85,6 +86,7 @@ pub struct Api {
     pub(super) usage: Usage,
     pub(super) web_proxy: Proxy,
     pub(super) pages: Pages,
+    pub(super) slow_request: Option<Duration>,
     /// Has a permit for each byte that unread answers to bulk writes may take.
     pub(super) bulk_answers: Arc<Semaphore>,
     /// Has a permit for each large document that may be uploaded at once.
@@ -92,7 +94,13 @@ pub struct Api {
 }
 
 impl Api {
-    pub(super) fn new(state: ApiState, leaf_role: LeafRole, indexes: Indexes, pages: Pages) -> Self {
+    pub(super) fn new(
+        state: ApiState,
+        leaf_role: LeafRole,
+        indexes: Indexes,
+        pages: Pages,
+        slow_request: Option<Duration>,
+    ) -> Self {
         let mut documents = state.accounts.documents().clone();
         if let Ok(uplink) = leaf_role.uplink() {
             documents = documents.on_leaf(uplink.clone(), state.stopping.clone());
@@ -111,6 +119,7 @@ impl Api {
             usage: Usage::new(state.accounts.user_limits()),
             web_proxy: Proxy::default(),
             pages,
+            slow_request,
             bulk_answers: Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX)),
             large_uploads: Arc::new(Semaphore::new(LARGE_UPLOADS_MAX)),
             state,

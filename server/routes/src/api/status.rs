@@ -8,25 +8,29 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use knot_api::build;
 use knot_api::status::{
-    AwaitedServer, CertificateInfo, CoordinatorStatus, HealthSummary, JoiningStatus, Pong, ProbeStatus,
-    QuarantinedDocument, QueueDepth, ReloadOutcome, ScopeSummary, ServerStatus, TaskInfo, TaskRun, TrimmingStatus,
+    AwaitedServer, CertificateInfo, CoordinatorStatus, Finding, HealthSummary, JoiningStatus, Pong, ProbeStatus,
+    QuarantinedDocument, QueueDepth, ReadinessQuery, ReloadOutcome, ScopeSummary, ServerStatus, TaskInfo, TaskRun,
+    TrimmingStatus,
 };
 use knot_domain::backup;
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
 use knot_engine::{Instant, ScopeStatus, Wall};
 use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
-use knot_node::tls::{Certificate, Identity};
+use knot_node::tls::{Certificate, Identity, WARNED_BEFORE};
+use knot_node::transitions::DrainPhase;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
+use super::guard::LEAVING;
 use super::member_status::{EVICTED, status_name};
 use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
 use super::reload::Reloaded;
 use super::state::{Api, Shared};
 use super::{cluster, leaves, store, sync};
+use crate::findings;
 use crate::metrics::EngineSample;
 use crate::trimming::{Awaited, Joining, Trimming};
 
@@ -42,7 +46,7 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         get("/health", TAG, "Get a health summary", OPEN, health).gives::<Value>(),
         get("/livez", TAG, "Check liveness", OPEN, livez).gives::<Value>(),
-        get("/readyz", TAG, "Check readiness", OPEN, readyz).gives::<Value>(),
+        get("/readyz", TAG, "Check readiness", OPEN, readyz).query::<ReadinessQuery>().gives::<Value>(),
         get("/metrics", TAG, "Get Prometheus metrics", OPEN, metrics)
             .gives_as::<String>("application/openmetrics-text"),
         get("/api/ping", TAG, "Ping the server", OPEN, ping).gives::<Value>(),
@@ -60,8 +64,14 @@ pub(super) async fn livez() -> Response {
 }
 
 /// A partition or a full disk does not affect readiness, because reads still work.
-pub(super) async fn readyz(State(api): State<Shared>) -> Result<Response, ApiError> {
+pub(super) async fn readyz(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    let ReadinessQuery { complete, .. } = query::parse(&uri)?;
     ensure_ready(&api).await?;
+
+    // The first sync may begin as the server meets its cluster, so this check comes first.
+    if complete && api.handle.query(|engine, _| engine.is_joining()).await? {
+        return Err(ApiError::NotReady("the server is new, and has not met its cluster"));
+    }
     ensure_synced(&api).await?;
     Ok(axum::Json(build!(ProbeStatus { status: "ready".to_owned() })).into_response())
 }
@@ -91,6 +101,9 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     }
     if api.handle.is_draining() {
         return Err(ApiError::NotReady("the server is draining before it stops"));
+    }
+    if api.handle.transitions().drain_phase() != DrainPhase::Serving {
+        return Err(ApiError::NotReady(LEAVING));
     }
 
     let failure = api.handle.query(|engine, _| engine_failure(engine));
@@ -135,23 +148,35 @@ async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
 
 pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
+    // This route sorts its fields by name, at every depth.
+    Ok(axum::Json(json!(describe_server(&api).await?)).into_response())
+}
+
+/// The problems of this server, the most severe first.
+pub async fn find_problems(api: &Shared) -> Result<Vec<Finding>, ApiError> {
+    Ok(describe_server(api).await?.findings.unwrap_or_default())
+}
+
+async fn describe_server(api: &Shared) -> Result<ServerStatus, ApiError> {
     let mut status = api.handle.query(describe_engine).await?;
     if let Ok(uplink) = api.leaf_role.uplink() {
         uplink.refresh().await?;
     }
 
     status.uptime_s = api.started.elapsed().as_secs();
-    status.leaf = leaves::status_of(&api);
+    status.leaf = leaves::status_of(api);
     if status.leaf.is_none() {
         status.coordinator = Some(api.accounts.coordination().await.ok().map(describe_coordination));
     }
     status.history = Some(describe_trimming(api.trimming().await?));
-    status.store = store::status_of(&api);
+    status.store = store::status_of(api);
     status.runtime_problem = api.spaces.runtime_problem();
-    status.tls = api.certificate.as_deref().map(describe_certificate);
+    status.tls = api.certificate.as_deref().map(|certificate| describe_certificate(certificate, (api.wall)()));
+    status.dropped_indexes = api.indexes.dropped();
 
-    // This route sorts its fields by name, at every depth.
-    Ok(axum::Json(json!(status)).into_response())
+    let members = cluster::list_members(api, None).await?;
+    status.findings = Some(findings::list(&status, &members));
+    Ok(status)
 }
 
 /// Reloads the configuration, as SIGHUP does.
@@ -206,11 +231,15 @@ fn key_ids(engine: &ServerEngine) -> Vec<String> {
     engine.key_ids().iter().map(ToString::to_string).collect()
 }
 
-fn describe_certificate(certificate: &Certificate) -> CertificateInfo {
-    let Identity { fingerprint, expires_s } = certificate.identity();
+fn describe_certificate(certificate: &Certificate, now: Wall) -> CertificateInfo {
+    let identity = certificate.identity();
+    let left = identity.left(u64::try_from(now.0 / 1_000).unwrap_or_default());
+    let expires_soon = left.is_some_and(|left| left < WARNED_BEFORE);
+
+    let Identity { fingerprint, expires_s } = identity;
     let expires =
         expires_s.and_then(|s| i64::try_from(s).ok()).map(|s| timestamp::rfc3339(Wall(s.saturating_mul(1_000))));
-    build!(CertificateInfo { file: certificate.file().display().to_string(), fingerprint, expires })
+    build!(CertificateInfo { file: certificate.file().display().to_string(), fingerprint, expires, expires_soon })
 }
 
 /// Fills in the fields of the status that the engine knows.
@@ -257,13 +286,18 @@ fn describe_engine(engine: &ServerEngine, now: Instant) -> ServerStatus {
 }
 
 pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiError> {
-    let sample = |engine: &ServerEngine, now| {
-        EngineSample::of(engine).with_expiry(engine.expiry_status(now)).with_catch_up(engine.catch_up_status(now))
+    let links = api.handle.links().clone();
+    let sample = move |engine: &ServerEngine, now| {
+        EngineSample::of(engine)
+            .with_expiry(engine.expiry_status(now))
+            .with_catch_up(engine.catch_up_status(now))
+            .with_lags(sync::lags(engine, &links, now))
     };
     let sample = api.handle.query(sample).await?;
     let mut sample = sample
         .with_store(api.handle.store_stats())
         .with_trimming(api.trimming().await?)
+        .with_findings(find_problems(&api).await?)
         .with_index_bytes(api.indexes.bytes());
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
 

@@ -57,6 +57,7 @@ pub(super) fn status_of(api: &Api) -> Option<StoreStatus> {
         compaction: stats.compacting.map(progress),
         compactions: stats.compactions,
         failed_compactions: stats.failed_compactions,
+        compaction_failing: stats.has_last_compaction_failed,
         converting: stats.is_converting,
         failed_conversions: stats.failed_conversions,
         sync_mean_ms: stats.syncs.total.checked_div(syncs).unwrap_or_default().as_secs_f64() * 1_000.0,

@@ -1,13 +1,17 @@
 //! Reports when this server last held the same data as each peer.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use knot_api::build;
 use knot_api::cluster::{CatchUpProgress, PeerSync, SyncQuery, SyncStatus};
 use knot_engine::membership::{Member, Record, Status};
-use knot_engine::{CatchUpStatus, Instant};
+use knot_engine::{CatchUpStatus, InSync, Instant, NodeId};
 use knot_node::handle::ServerEngine;
+use knot_node::links::Links;
 
 use super::cluster::{TAG, VIEW};
 use super::error::ApiError;
@@ -52,6 +56,34 @@ pub fn catch_up(engine: &ServerEngine, now: Instant) -> Option<CatchUpProgress> 
     let from = engine.record_and_status(&from).map_or_else(|| from.to_string(), |(record, _)| record.name.clone());
     let left_s = time_left.map(|left| left.as_secs() + 1);
     Some(build!(CatchUpProgress { from, documents_fetched, documents_left, left_s }))
+}
+
+/// Whether a live member has the same data as this server, if that is known.
+pub fn sync_state(engine: &ServerEngine, node: NodeId, links: &Links) -> Option<InSync> {
+    // The engine's comparison restarts with each stream, so a stall takes precedence.
+    let stall = links.stalls().into_iter().find(|stall| stall.node == node);
+    if let Some(since) = stall.and_then(|stall| stall.differs_since) {
+        return Some(InSync::No { since });
+    }
+
+    let is_me = node == engine.me().record.node;
+    if is_me { None } else { engine.in_sync_with(node) }
+}
+
+/// For how long this server's data has differed from each peer's. It omits the live peers that it has not compared.
+pub(super) fn lags(engine: &ServerEngine, links: &Links, now: Instant) -> Vec<(Arc<Record>, Duration)> {
+    let mut lags = Vec::new();
+    for member in engine.members().filter(Member::is_expected) {
+        let since = match sync_state(engine, member.record.node, links) {
+            // Nothing tells what a member that is down lacks, so its whole absence counts.
+            _ if member.status > Status::Suspect => member.last_seen.unwrap_or(member.since),
+            Some(InSync::No { since }) => since,
+            Some(InSync::Yes) => now,
+            None => continue,
+        };
+        lags.push((member.record, now.since(since)));
+    }
+    lags
 }
 
 /// Describes each peer that is live or expected to return, including those that the member table has forgotten.

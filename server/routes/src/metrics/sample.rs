@@ -1,9 +1,11 @@
 //! The metrics that are read anew for each scrape, mostly from the engine.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::membership::Status;
+use knot_api::status::Finding;
+use knot_engine::membership::{Record, Status};
 use knot_engine::{CatchUpStatus, ExpiryStatus, Queue, ScopeStatus, ZoneBytes};
 use knot_node::handle::ServerEngine;
 use knot_node::storage::StoreStats;
@@ -14,6 +16,7 @@ use prometheus_client::registry::Registry;
 
 use super::{OwnedLabels, counter, counters, gauge, gauges, set, store, to_u64};
 use crate::api::member_status::status_name;
+use crate::findings;
 use crate::leaf_role::LeafRole;
 use crate::trimming::Trimming;
 
@@ -42,6 +45,9 @@ pub struct EngineSample {
     last_backup_ms: Option<i64>,
     /// The greatest difference from the clock of a live member.
     clock_offset: Duration,
+    /// For how long the data of each peer has differed.
+    lags: Vec<(Arc<Record>, Duration)>,
+    findings: Vec<Finding>,
     version: String,
 }
 
@@ -110,12 +116,22 @@ impl EngineSample {
             store: None,
             last_backup_ms: None,
             clock_offset: greatest_clock_offset(engine),
+            lags: Vec::new(),
+            findings: Vec::new(),
             version: engine.me().record.version.clone(),
         }
     }
 
     pub(crate) fn with_leaves(self, leaf_role: &LeafRole) -> Self {
         Self { leaf_role: leaf_role.clone(), ..self }
+    }
+
+    pub(crate) fn with_lags(self, lags: Vec<(Arc<Record>, Duration)>) -> Self {
+        Self { lags, ..self }
+    }
+
+    pub(crate) fn with_findings(self, findings: Vec<Finding>) -> Self {
+        Self { findings, ..self }
     }
 
     pub(crate) fn with_stored_reads(mut self, count: u64) -> Self {
@@ -241,6 +257,17 @@ impl EngineSample {
         registry.register("clock_offset_seconds", help, ConstGauge::new(self.clock_offset.as_secs_f64()));
         let commit = crate::build::commit().unwrap_or("unknown").to_owned();
         set(&gauges(registry, "build_info", "Always 1"), [("version", self.version.clone()), ("commit", commit)], 1);
+
+        let findings = gauges(registry, "findings", "Problems that `knot status` reports, by kind");
+        for kind in findings::KINDS {
+            let count = self.findings.iter().filter(|finding| finding.kind == *kind).count();
+            set(&findings, [("kind", (*kind).to_owned())], to_u64(count));
+        }
+
+        let lags = gauges(registry, "replication_lag_seconds", "For how long a peer's data has differed");
+        for (peer, lag) in &self.lags {
+            set(&lags, [("peer", peer.name.clone()), ("id", peer.node.to_string())], lag.as_secs());
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use knot_domain::accounts::{
     GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES, SHARES, USERS, is_portable, portable_value,
 };
 use knot_domain::backup::BackupReader;
+use knot_domain::collections::COLLECTION_SETTINGS;
+use knot_engine::archive::ArchivedDocument;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, EditRefused, Scope};
 use knot_engine::{Boot, NodeId, Wall};
 use knot_formats::json;
@@ -120,8 +122,10 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     let mut state = StateFile { knot_state: FORMAT, zones, ..StateFile::default() };
 
     let mut bytes = 0;
+    let mut omissions = Omissions::default();
     while let Some(document) = next_document(&mut backup)? {
         let id = document.id();
+        omissions.note(&document, &zone);
         if !is_portable(id) || !id.scope().is_held_in(&zone) {
             continue;
         }
@@ -138,7 +142,46 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };
     write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))?;
     warn_of_other_zones("the state", backup.manifest(), "get the state of one server in each");
+    omissions.warn();
     Ok(())
+}
+
+/// What the server holds beyond the values that a state file has room for.
+#[derive(Default)]
+struct Omissions {
+    /// The collections that have settings.
+    collections: Vec<String>,
+    deadlines: u64,
+}
+
+impl Omissions {
+    const NAMES_MAX: usize = 10;
+
+    fn note(&mut self, document: &ArchivedDocument, zone: &str) {
+        let id = document.id();
+        if id.collection() == COLLECTION_SETTINGS {
+            self.collections.push(id.key().to_owned());
+        } else if is_portable(id) && id.scope().is_held_in(zone) && document.ttl().is_some() {
+            self.deadlines += 1;
+        }
+    }
+
+    fn warn(&self) {
+        if !self.collections.is_empty() {
+            let shown = &self.collections[..self.collections.len().min(Self::NAMES_MAX)];
+            let more = if shown.len() < self.collections.len() { " and others" } else { "" };
+            eprintln!(
+                "warning: the state omits the settings (schemas, indexes, times to live) of {}{more}; `knot backup create` keeps them",
+                printable(&shown.join(", "))
+            );
+        }
+        if self.deadlines > 0 {
+            eprintln!(
+                "warning: the state omits the deadlines of documents that expire ({}); `knot backup create` keeps them",
+                self.deadlines
+            );
+        }
+    }
 }
 
 fn set(remote: &Remote, mut wanted: DesiredState, is_dry_run: bool, consent: Consent) -> Result<(), CliError> {
@@ -154,6 +197,12 @@ fn set(remote: &Remote, mut wanted: DesiredState, is_dry_run: bool, consent: Con
     wanted.ensure_writable()?;
     if wanted.sections.iter().any(|section| matches!(section, Section::Zone(_))) {
         warn_of_other_zones("this command", backup.manifest(), "their documents stay as they are");
+    }
+    if plan.lost_deadlines > 0 {
+        eprintln!(
+            "warning: a state has no deadlines, so documents that it changes no longer expire ({})",
+            plan.lost_deadlines
+        );
     }
     plan.before.lockout(&plan.after).confirm(consent, is_dry_run, "nothing was changed")?;
 
@@ -212,6 +261,8 @@ struct DesiredState {
 struct Plan {
     /// The documents to delete, because the input has their section and lacks them.
     surplus: BTreeSet<DocumentId>,
+    /// How many of the documents to write have a deadline, which the write removes.
+    lost_deadlines: u64,
     before: Access,
     after: Access,
 }
@@ -288,6 +339,8 @@ impl DesiredState {
                 plan.surplus.insert(id.clone());
             } else if self.values.get(id) == Some(&current) {
                 self.values.remove(id);
+            } else if document.ttl().is_some() {
+                plan.lost_deadlines += 1;
             }
         }
         Ok(plan)

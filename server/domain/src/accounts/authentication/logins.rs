@@ -104,7 +104,8 @@ impl Logins {
         self.credentials.check_enabled()?;
         self.count_attempt(from)?;
         let verified = self.codes.verify_ticket(ticket).await?;
-        self.codes.check(&verified, Some(code)).await?;
+        let checked = self.codes.check(&verified, Some(code)).await;
+        checked.inspect_err(|error| self.log_failure(&verified.user.username, from, error))?;
         self.sessions.begin(&verified.user, verified.credential.login_mark(), from).await
     }
 
@@ -133,8 +134,10 @@ impl Logins {
         attempt: &LoginAttempt,
         from: &LoginFrom,
     ) -> Result<VerifiedUser, AccountError> {
-        let verified = self.verify_from(hosts::host(from.address), &attempt.name, &attempt.password, from).await?;
-        self.codes.check(&verified, attempt.code.as_ref()).await?;
+        let log = |error: &AccountError| self.log_failure(&attempt.name, from, error);
+        let host = hosts::host(from.address);
+        let verified = self.verify_from(host, &attempt.name, &attempt.password, from).await.inspect_err(log)?;
+        self.codes.check(&verified, attempt.code.as_ref()).await.inspect_err(log)?;
         Ok(verified)
     }
 
@@ -152,7 +155,8 @@ impl Logins {
         };
 
         let user_as_host = blake3::hash(user.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default();
-        let verified = self.verify_from(user_as_host, &name, password, from).await?;
+        let verified = self.verify_from(user_as_host, &name, password, from).await;
+        let verified = verified.inspect_err(|error| self.log_failure(&name, from, error))?;
 
         // The name may have passed to another user meanwhile.
         if verified.user.id == user { Ok(verified) } else { Err(Refusal::WrongPassword.into()) }
@@ -207,6 +211,20 @@ impl Logins {
             Verdict::Right | Verdict::Wrong => checked.credential,
         };
         Ok(VerifiedUser { user, credential })
+    }
+
+    /// Logs a wrong password or code, and an attempt that had to wait.
+    fn log_failure(&self, name: &str, from: &LoginFrom, error: &AccountError) {
+        let AccountError::Refused(
+            reason @ (Refusal::WrongPassword | Refusal::WrongCode | Refusal::TooManyTries { .. }),
+        ) = error
+        else {
+            return;
+        };
+
+        // An unknown name may be a password in the wrong field.
+        let user = self.store.directory().find_user(name).map(|user| user.username.clone());
+        tracing::warn!(client = %from.address, user, %reason, "a login has failed");
     }
 
     /// A user of single sign-on never logs in with a password, even if a hash is stored.

@@ -60,6 +60,7 @@ pub(super) struct Schedule {
 pub(super) struct Compactions {
     pub(super) finished: u64,
     pub(super) failed: u64,
+    pub(super) has_last_failed: bool,
     /// An operator has asked for a compaction, which has not begun yet.
     pub(super) is_requested: bool,
     /// Set while a compaction runs.
@@ -139,6 +140,7 @@ impl Schedule {
             tracing::warn!(%error, "compaction failed, and is retried in a minute");
             self.retry_at = now + RETRY_INTERVAL;
             compactions.failed += 1;
+            compactions.has_last_failed = true;
         } else if error.is_fatal() {
             tracing::error!(%error, "maintenance of the data failed");
         }
@@ -333,6 +335,7 @@ fn step_compaction(pass: &mut Pass, log: &Log, compactions: &Mutex<Compactions>)
     } else {
         compactions.progress = None;
         compactions.finished += 1;
+        compactions.has_last_failed = false;
     }
     Ok(is_running)
 }

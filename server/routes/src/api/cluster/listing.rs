@@ -58,7 +58,22 @@ struct MembershipSnapshot {
 pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let MembersQuery { status, .. } = query::parse(&uri)?;
     let wanted = status.as_deref().map(parse_status).transpose()?;
+    let mut members = list_members(&api, wanted).await?;
 
+    // An evicted server that the member table lacks has its name only in the record of its eviction.
+    for row in &mut members.data {
+        if row.name.is_none()
+            && let Ok(node) = row.id.parse()
+        {
+            row.name = eviction::name_of(&api, &node).await?;
+        }
+    }
+
+    Ok(axum::Json(members).into_response())
+}
+
+/// Lists the members that have the `wanted` status, or else all.
+pub(in crate::api) async fn list_members(api: &Shared, wanted: Option<&str>) -> Result<MemberList, ApiError> {
     let wall = (api.wall)();
     let links = api.handle.links().clone();
     let snapshot = api.handle.query(move |engine, now| MembershipSnapshot {
@@ -72,27 +87,17 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
         rows.retain(|row| row.status.as_str() == wanted);
     }
 
-    // An evicted server that the member table lacks has its name only in the record of its eviction.
-    for row in &mut rows {
-        if row.name.is_none()
-            && let Ok(node) = row.id.parse()
-        {
-            row.name = eviction::name_of(&api, &node).await?;
-        }
-    }
-
     let problems =
         api.handle.links().problems(wall).into_iter().filter(|problem| !unneeded_addresses.contains(&problem.address));
     let shows_missing = api.is_clustered || !missing.is_empty();
-    let members = build!(MemberList {
+    Ok(build!(MemberList {
         total: rows.len(),
         data: rows,
         problems: problems.map(describe_problem).collect(),
         missing: shows_missing.then_some(missing),
         shared_addresses: shared.iter().map(describe_shared_address).collect(),
         stalled: api.handle.links().stalls().into_iter().map(describe_stall).collect(),
-    });
-    Ok(axum::Json(members).into_response())
+    }))
 }
 
 /// Describes all members, followed by the evicted servers that the member table lacks.

@@ -1,0 +1,320 @@
+//! Decides whether a server is healthy. `knot status`, the pages and the metrics all show this one list.
+//!
+//! A *finding* is a problem that needs attention, with its remedy. Findings follow from two responses of the API alone,
+//! so the command line can also derive them for a server of an earlier release.
+//!
+//! Their texts can contain names that other servers have chosen. Escape them for a terminal or a page.
+
+mod members;
+
+use knot_api::build;
+use knot_api::cluster::MemberList;
+use knot_api::leaves::LeafStatus;
+use knot_api::status::{AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimmingStatus};
+use knot_api::store::StoreStatus;
+
+pub use self::members::{name_of, shared_address};
+
+/// A disk is nearly full if writes have less room than this, or than a part of the live data.
+const ROOM_BYTES_MIN: u64 = 32_000_000;
+const LIVE_BYTES_PER_BYTE_OF_ROOM: u64 = 4;
+
+macro_rules! kinds {
+    ($($variant:ident $name:literal),+ $(,)?) => {
+        #[derive(Clone, Copy, Debug)]
+        enum Kind { $($variant),+ }
+
+        /// Every value of [`Finding::kind`].
+        pub const KINDS: &[&str] = &[$($name),+];
+    };
+}
+
+kinds![
+    DiskFull "disk_full",
+    DiskFilling "disk_filling",
+    ConversionFailing "conversion_failing",
+    CompactionFailing "compaction_failing",
+    Fenced "fenced",
+    Evicted "evicted",
+    RuntimeFailing "runtime_failing",
+    LeafOffline "leaf_offline",
+    LeafWarning "leaf_warning",
+    RefusedChanges "refused_changes",
+    MemberMissing "member_missing",
+    ReplicationStalled "replication_stalled",
+    SharedAddress "shared_address",
+    ExpiryStopped "expiry_stopped",
+    ClockOffset "clock_offset",
+    QuarantinedChanges "quarantined_changes",
+    ConnectionFailing "connection_failing",
+    DamagedDocuments "damaged_documents",
+    UnplacedEdits "unplaced_edits",
+    TrimmingBlocked "trimming_blocked",
+    TaskFailing "task_failing",
+    ZoneWithoutBackup "zone_without_backup",
+    IndexDropped "index_dropped",
+    CertificateExpiring "certificate_expiring",
+];
+
+/// The findings so far.
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+/// Lists the findings, the most severe first.
+#[must_use]
+pub fn list(status: &ServerStatus, members: &MemberList) -> Vec<Finding> {
+    let mut found = Findings::default();
+    check_server(status, &mut found);
+    if let Some(leaf) = &status.leaf {
+        check_leaf(leaf, &mut found);
+    }
+
+    members::check(members, &mut found);
+    if status.expiry_stopped {
+        found.add(
+            Kind::ExpiryStopped,
+            "nothing expires: too few of the expected servers are alive",
+            "restart the missing servers; if they are permanently lost: knot cluster force-leave --failed",
+        );
+    }
+    members::check_clocks(status, members, &mut found);
+    if !status.quarantined.is_empty() {
+        found.add(Kind::QuarantinedChanges, "changes are in quarantine", "knot cluster quarantine list");
+    }
+    members::check_connections(status, members, &mut found);
+
+    if let Some(history) = &status.history {
+        check_history(history, &mut found);
+    }
+    if let Some(Some(coordinator)) = &status.coordinator {
+        check_tasks(coordinator, &mut found);
+    }
+    check_upkeep(status, &mut found);
+    found.0
+}
+
+/// The part of [`list`] that concerns a leaf's link to its cluster.
+#[must_use]
+pub fn of_leaf(leaf: &LeafStatus) -> Vec<Finding> {
+    let mut found = Findings::default();
+    check_leaf(leaf, &mut found);
+    found.0
+}
+
+#[must_use]
+pub fn leaf_state(leaf: &LeafStatus) -> String {
+    leaf.state.replace('_', " ")
+}
+
+#[must_use]
+pub fn has_last_run_failed(task: &TaskInfo) -> bool {
+    task.last.as_ref().is_some_and(|last| last.failed)
+}
+
+#[must_use]
+pub fn last_run(task: &TaskInfo) -> String {
+    let Some(last) = &task.last else { return "has not run".to_owned() };
+    format!("{} on {} at {}: {}", if last.failed { "failed" } else { "ran" }, last.server, last.at, last.outcome)
+}
+
+#[must_use]
+pub fn awaited(server: &AwaitedServer) -> String {
+    format!("{} ({}) since {}", server.name, server.state, server.since)
+}
+
+impl Findings {
+    fn add(&mut self, kind: Kind, message: impl Into<String>, next: impl Into<String>) {
+        let kind = KINDS[kind as usize].to_owned();
+        self.0.push(build!(Finding { kind, message: message.into(), next: next.into() }));
+    }
+}
+
+fn check_server(status: &ServerStatus, found: &mut Findings) {
+    if status.disk_full {
+        let next = "df -h; writes resume when space is freed";
+        found.add(Kind::DiskFull, "the disk is full: this server rejects writes", next);
+    } else if let Some(room) = status.store.as_ref().and_then(scarce_room) {
+        let message = format!("the disk is nearly full: writes fail after {} MB more", room / 1_000_000);
+        found.add(Kind::DiskFilling, message, "df -h; free some space, or run knot store compact");
+    }
+    if status.store.as_ref().is_some_and(|store| store.converting && store.failed_conversions > 0) {
+        let next = "read the server's log; it usually lacks disk space";
+        found.add(Kind::ConversionFailing, "the data cannot be converted to the current format", next);
+    }
+
+    if status.fenced {
+        found.add(
+            Kind::Fenced,
+            "another live server runs on a copy of this server's data: this one rejects writes",
+            "stop one of the two, remove node.key from its data folder, and start it again",
+        );
+    }
+    if status.evicted.contains(&status.id) {
+        let next = "knot cluster readmit, on another server";
+        found.add(Kind::Evicted, "this server was evicted from the cluster: the others refuse it", next);
+    }
+
+    if let Some(problem) = &status.runtime_problem {
+        let message = format!("the state of this server's spaces is unknown: {problem}");
+        found.add(Kind::RuntimeFailing, message, "start Podman or Docker on this server");
+    }
+}
+
+/// The bytes that writes may still take, if they are few.
+fn scarce_room(store: &StoreStatus) -> Option<u64> {
+    let room = store.free_bytes?.saturating_sub(store.reserve_bytes);
+    let wanted = ROOM_BYTES_MIN.max(store.live_bytes / LIVE_BYTES_PER_BYTE_OF_ROOM);
+    (room < wanted).then_some(room)
+}
+
+fn check_leaf(leaf: &LeafStatus, found: &mut Findings) {
+    let state = leaf_state(leaf);
+    if let Some(problem) = &leaf.problem {
+        found.add(Kind::LeafOffline, format!("this leaf is {state}: {}", problem.error), &problem.hint);
+    } else if !leaf.connected {
+        found.add(Kind::LeafOffline, format!("this leaf is {state}"), "knot leaf status");
+    }
+
+    for warning in &leaf.warnings {
+        found.add(Kind::LeafWarning, &warning.error, &warning.hint);
+    }
+    if leaf.refused > 0 {
+        let message = format!("changes that the cluster refused: {}", leaf.refused);
+        found.add(Kind::RefusedChanges, message, "knot leaf refused");
+    }
+}
+
+fn check_history(history: &TrimmingStatus, found: &mut Findings) {
+    if history.damaged > 0 {
+        let message = format!("damaged documents: {}", history.damaged);
+        found.add(Kind::DamagedDocuments, message, "knot cluster damaged list");
+    }
+    if history.unplaced > 0 {
+        let message = format!("edits that could not be merged: {}", history.unplaced);
+        found.add(Kind::UnplacedEdits, message, "knot cluster unplaced list");
+    }
+
+    if history.overdue {
+        if let Some(joining) = &history.joining {
+            let message = "history grows: this server trims nothing until it has met its cluster";
+            found.add(Kind::TrimmingBlocked, message, &joining.remedy);
+        }
+        for server in &history.held_back_by {
+            let message = format!("history grows: trimming is held back by {}", awaited(server));
+            found.add(Kind::TrimmingBlocked, message, &server.remedy);
+        }
+    }
+}
+
+fn check_tasks(coordinator: &CoordinatorStatus, found: &mut Findings) {
+    for task in coordinator.tasks.iter().filter(|task| task.configured) {
+        if task.server.is_none() {
+            let next = "remove `coordinator = false` on a server that has the task, and restart it";
+            found.add(Kind::TaskFailing, format!("task {} has no coordinator", task.name), next);
+        } else if has_last_run_failed(task) {
+            let next = "fix the cause; the server retries within a minute";
+            found.add(Kind::TaskFailing, format!("task {} {}", task.name, last_run(task)), next);
+        }
+    }
+
+    for zone in &coordinator.zones_without_backup {
+        found.add(
+            Kind::ZoneWithoutBackup,
+            format!("zone {zone} has no scheduled backup, and the backups of other zones lack its documents"),
+            format!("add [server.backup] to a server in zone {zone}, and restart it"),
+        );
+    }
+}
+
+/// Finds what does no harm yet: work that the server has given up, and a certificate near its end.
+fn check_upkeep(status: &ServerStatus, found: &mut Findings) {
+    if status.store.as_ref().is_some_and(|store| store.compaction_failing) {
+        let next = "read the server's log; it usually lacks disk space";
+        found.add(Kind::CompactionFailing, "the data cannot be compacted, so its garbage stays on disk", next);
+    }
+    for collection in &status.dropped_indexes {
+        let message = format!("the indexes of {collection} are too large, so its queries read every document");
+        found.add(Kind::IndexDropped, message, "index fewer fields: knot doc settings --help");
+    }
+
+    if let Some(certificate) = &status.tls
+        && let Some(at) = &certificate.expires
+        && certificate.expires_soon
+    {
+        let next = format!("replace {}; the server needs no restart", certificate.file);
+        found.add(Kind::CertificateExpiring, format!("the certificate is valid only until {at}"), next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn found(status: Value, members: Value) -> Vec<Finding> {
+        list(&serde_json::from_value(status).unwrap(), &serde_json::from_value(members).unwrap())
+    }
+
+    fn kinds(status: Value) -> Vec<String> {
+        found(status, json!({"data": []})).into_iter().map(|finding| finding.kind).collect()
+    }
+
+    #[test]
+    fn trimming_that_waits_is_a_finding_only_when_it_is_overdue() {
+        let status =
+            |overdue: bool| json!({"history": {"overdue": overdue, "held_back_by": [{"remedy": "upgrade n2"}]}});
+        assert!(found(status(false), json!({"data": []})).is_empty());
+        assert_eq!(found(status(true), json!({"data": []}))[0].next, "upgrade n2");
+    }
+
+    #[test]
+    fn a_disk_is_nearly_full_in_relation_to_its_data() {
+        const MB: u64 = 1_000_000;
+        let status = |free_mb: u64, live_mb: u64| {
+            let store = json!({"free_bytes": free_mb * MB, "live_bytes": live_mb * MB, "reserve_bytes": MB});
+            json!({"store": store})
+        };
+        assert_eq!(kinds(status(2, 0)), ["disk_filling"]);
+        assert_eq!(kinds(status(900, 4_000)), ["disk_filling"]);
+        assert!(kinds(status(900, 3_000)).is_empty());
+        assert!(kinds(json!({"store": {"free_bytes": null}})).is_empty());
+    }
+
+    #[test]
+    fn work_that_the_server_has_given_up_is_a_finding() {
+        let status = json!({"store": {"compaction_failing": true}, "dropped_indexes": ["global/orders"]});
+        assert_eq!(kinds(status), ["compaction_failing", "index_dropped"]);
+    }
+
+    #[test]
+    fn findings_are_ordered_by_severity() {
+        assert_eq!(kinds(json!({"id": "1", "fenced": true, "evicted": ["1"]})), ["fenced", "evicted"]);
+
+        let members = json!({"data": [{"name": "n1", "status": "alive"}, {"name": "n2", "status": "failed"}]});
+        let both = found(json!({"disk_full": true}), members);
+        assert!(both[0].message.contains("disk") && both[1].message == "failed: n2", "{both:?}");
+    }
+
+    #[test]
+    fn only_a_large_clock_offset_is_a_finding() {
+        let members = |ms: i64| json!({"data": [{"name": "n2", "status": "alive", "clock_ahead_ms": ms}]});
+        assert_eq!(found(json!({"name": "n1"}), members(-90_500))[0].message, "clocks differ: n2 is 90 s behind n1");
+        assert!(found(json!({"name": "n1"}), members(900)).is_empty());
+    }
+
+    #[test]
+    fn missing_members_are_named_without_ambiguity() {
+        let members = json!({
+            "data": [{"id": "1", "name": "n1", "status": "alive"}, {"id": "2", "name": "n2", "status": "left"}],
+            "missing": [{"id": "2", "name": "n2", "state": "stopped"}, {"id": "3", "name": "n1", "state": "failed"}],
+            "shared_addresses": [{"address": "a:1", "servers": ["n1", "n4"]}],
+        });
+        let found = found(json!({"name": "n1"}), members);
+
+        let messages: Vec<&str> = found.iter().map(|finding| finding.message.as_str()).collect();
+        let shared = "n1 and n4 advertise one address, a:1: only one of them is reachable";
+        assert_eq!(messages, ["failed: n1 (3)", "stopped: n2", shared]);
+        assert!(found[1].next.ends_with("knot cluster force-leave n2"), "{}", found[1].next);
+    }
+}

@@ -1,0 +1,95 @@
+//! What a server says about its health: to the command line, the pages, Prometheus and a load balancer.
+
+use serde_json::json;
+use steps::operate::Shell;
+use support::accounts::{create_administrator, create_user, log_in};
+use support::{Client, Server, Setup, cluster, free_port, wait_until};
+
+/// The value of the first series that begins with these words.
+fn metric(client: &Client, series: &str) -> Option<u64> {
+    let text = client.get("/metrics").expect(200).text();
+    text.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse().ok()
+}
+
+#[test]
+fn a_failed_stage_of_a_backup_pipeline_shows_everywhere() {
+    let command = "(cat > /dev/null; echo no such key >&2; exit 1) | cat > /dev/null";
+    let extra = format!("\n[server.backup]\ndir = 'backups'\ncommand = '{command}'\n");
+    let server = Server::start(Setup { extra, ..Setup::alone() });
+    let admin = server.client();
+    create_administrator(&admin, "ann");
+    create_user(&admin, "bob", &[]);
+
+    wait_until("the backup has failed", || metric(&admin, r#"knot_findings{kind="task_failing"}"#) == Some(1));
+    assert_eq!(metric(&admin, r#"knot_findings{kind="disk_full"}"#), Some(0));
+    Shell::on(&server).expect("knot status", 1, "no such key");
+    assert!(log_in(&admin, "ann").get("/").text().contains("no such key"));
+    assert!(!log_in(&admin, "bob").get("/").text().contains("no such key"));
+}
+
+#[test]
+fn metrics_can_have_a_port_of_their_own() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let server = Server::start(Setup { extra: format!("\nmetrics_listen = '{address}'\n"), ..Setup::alone() });
+    let scraper = Client::new(address.parse().unwrap(), server.client().token());
+
+    assert!(metric(&scraper, "knot_sequence").is_some());
+    scraper.get("/api/cluster/status").expect(404);
+    server.client().get("/metrics").expect(404);
+}
+
+#[test]
+fn only_a_server_that_has_met_its_cluster_is_complete() {
+    const COMPLETE: &str = "/readyz?complete=true";
+    let mut setups = Setup::cluster(&["au", "au"]).into_iter();
+    let mut first = Server::start(setups.next().unwrap());
+    first.client().get("/readyz").expect(200);
+    first.client().get(COMPLETE).expect_error(503, "has not met its cluster");
+
+    let mut second = Server::start(setups.next().unwrap());
+    for server in [&first, &second] {
+        wait_until("a new cluster starts", || server.client().get(COMPLETE).status == 200);
+    }
+    let lag = |server: &Server| metric(&server.client(), r#"knot_replication_lag_seconds{peer="n1""#);
+    wait_until("the peer has no lag", || lag(&first) == Some(0));
+
+    // A member serves during a partition, also after a restart.
+    cluster::wait_until_remembered(&first, &second);
+    second.kill();
+    wait_until("the peer lags", || lag(&first).is_some_and(|seconds| seconds > 0));
+    first.kill();
+    first.restart();
+    first.client().get(COMPLETE).expect(200);
+}
+
+#[test]
+fn a_leaving_server_turns_its_clients_away_until_it_has_handed_over() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    let client = servers[0].client();
+    servers[1].kill();
+    client.put("/api/documents/orders/last", &json!({})).expect(201);
+
+    client.post("/api/cluster/leave", &json!({})).expect(202);
+    wait_until("it is not ready", || client.get("/readyz").status == 503);
+    wait_until("it refuses writes", || client.put("/api/documents/orders/last", &json!({})).status == 503);
+    client.get("/api/documents/orders/last").expect(200);
+
+    servers[1].restart();
+    assert!(servers[0].wait_for_exit().success());
+    servers[1].client().get("/api/documents/orders/last").expect(200);
+}
+
+#[test]
+fn a_state_says_what_it_leaves_out() {
+    let server = Server::start(Setup::alone());
+    let shell = Shell::on(&server);
+    shell.run("knot doc settings services --ttl 1h --index port && knot doc put services/web '{\"port\": 80}'");
+
+    shell.expect(
+        "knot state get --out state.json",
+        0,
+        "omits the settings (schemas, indexes, times to live) of services;",
+    );
+    shell.expect("knot state get --out state.json", 0, "omits the deadlines of documents that expire (1)");
+    shell.expect("sed 's/\"port\": 80/\"port\": 81/' state.json | knot state set --dry-run", 0, "no longer expire (1)");
+}

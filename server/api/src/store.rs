@@ -25,8 +25,7 @@ pub struct StoreStatus {
     pub compactions: u64,
     /// Compactions that have failed, usually for lack of space.
     pub failed_compactions: u64,
-    /// Whether the last compaction has failed. Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the last compaction has failed.
     pub compaction_failing: bool,
     /// Whether the data still has an earlier format. The sizes are zero until it is converted.
     pub converting: bool,

@@ -1,8 +1,36 @@
 //! Formats and parses the remedy of an unproven finding: `likeliest first: (1) …; (2) …`.
 //!
-//! Each numbered item is a *candidate*: a fault that fits the evidence, with a command that confirms it and a fix.
+//! Each numbered item is a *candidate*: a fault that fits the evidence, with a command that confirms it and a fix. It
+//! has the form ``cause (`command` on a server): fix``.
 
-pub(crate) const INTRODUCTION: &str = "likeliest first:";
+const INTRODUCTION: &str = "likeliest first:";
+
+/// The parts of a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Candidate<'a> {
+    pub cause: &'a str,
+    /// The command that confirms the cause, and where to run it.
+    pub check: &'a str,
+    pub fix: &'a str,
+}
+
+impl<'a> Candidate<'a> {
+    /// Splits a candidate's text. A text of another form, as from a later release, becomes the cause.
+    #[must_use]
+    pub fn from_text(text: &'a str) -> Self {
+        let parts = text.find(" (`").and_then(|at| Some((&text[..at], text[at + 2..].rsplit_once("): ")?)));
+        match parts {
+            Some((cause, (check, fix))) => Self { cause, check, fix },
+            None => Self { cause: text, check: "", fix: "" },
+        }
+    }
+
+    /// The cause without the explanation that follows a colon.
+    pub(crate) fn short_cause(&self) -> &'a str {
+        self.cause.split_once(": ").map_or(self.cause, |(short, _)| short)
+    }
+}
 
 /// Numbers the candidates and joins them into one remedy.
 pub(crate) fn join(candidates: impl Iterator<Item = String>) -> String {

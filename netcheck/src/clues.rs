@@ -66,6 +66,8 @@ pub(crate) struct Clues {
     pub(crate) has_proxy_header: bool,
     pub(crate) stop: Option<Stop>,
     pub(crate) lossy_port: Option<LossyPort>,
+    /// An earlier check has just opened several connections to the address.
+    pub(crate) follows_own_connections: bool,
     pub(crate) around: Surroundings,
 }
 
@@ -117,6 +119,8 @@ pub struct Surroundings {
     pub(crate) is_route_blocking: bool,
     /// Whether an interface with an address is down or has no carrier.
     pub(crate) has_dead_interface: bool,
+    /// Such an interface, if the target is in its subnet. The kernel may then take another route.
+    pub(crate) dead_interface_in_subnet: Option<String>,
     pub(crate) has_several_interfaces: bool,
     /// Whether `rp_filter` dropped packets during the inspection.
     pub(crate) has_filtered_paths: bool,
@@ -199,6 +203,11 @@ impl Probed {
         self.clues.has_proxy_header
     }
 
+    /// Records that an earlier check has just opened several connections to the address.
+    pub const fn note_own_connections(&mut self) {
+        self.clues.follows_own_connections = true;
+    }
+
     /// Records the end of a sustained transfer that the caller has made in its own protocol.
     pub fn note_stop(&mut self, after_bytes: u64, has_stalled: bool) {
         self.clues.stop = Some(Stop { after_bytes, how: if has_stalled { Break::Stalled } else { Break::Closed } });
@@ -212,6 +221,9 @@ impl Surroundings {
         let mut remarks = Vec::new();
         if let Some(route) = &self.route {
             remarks.push(route.to_string());
+        }
+        if let Some(interface) = &self.dead_interface_in_subnet {
+            remarks.push(format!("{interface} has the address in its subnet, but is down"));
         }
         if let Some(router) = self.last_router {
             remarks.push(format!("the last router to answer is {router}"));

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Inspects the way to the address that `seen` has dialed. It sends packets only if the probe `is_faulty`.
 pub(crate) async fn surroundings(seen: &Observation, is_faulty: bool) -> Surroundings {
     let attempt = seen.decisive_attempt().filter(|attempt| !attempt.address.ip().is_loopback());
-    let mut around = attempt.map(|attempt| os::surroundings(attempt.address.ip())).unwrap_or_default();
+    let mut around = attempt.map(|attempt| os::surroundings(attempt.address)).unwrap_or_default();
     let is_name = seen.proxy.is_none() && seen.host.parse::<IpAddr>().is_err() && seen.host != "localhost";
     around.is_in_hosts_file = is_name && dns::is_in_hosts_file(&seen.host);
     if !is_faulty {

@@ -38,7 +38,7 @@ mod wire;
 /// What only knot's own crates need.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::candidates::with_first_candidate;
+    pub use crate::candidates::{Candidate, with_first_candidate};
     pub use crate::clues::{Background, Context, Probed, Surroundings};
     pub use crate::diagnosis::diagnose_in;
     pub use crate::network::ConnectFailure;

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::certificate::Certificate;
 use crate::identity::Identity;
 
+/// Begins a [`WebFailure::Tunnel`] if the proxy offers no way to log in that knot has. Those that it offers follow.
+pub(crate) const WANTS_OTHER_SCHEME: &str = "HTTP 407, which asks for ";
 /// The packet size that every path must carry.
 pub(crate) const MTU_MIN: u16 = 1_280;
 const EXCERPT_BYTES: usize = 80;

@@ -129,7 +129,7 @@ mod fallback {
     use crate::identity::Usage;
     use crate::network::ConnectFailure;
 
-    pub(crate) fn surroundings(_: std::net::IpAddr) -> Surroundings {
+    pub(crate) fn surroundings(_: std::net::SocketAddr) -> Surroundings {
         Surroundings::default()
     }
 

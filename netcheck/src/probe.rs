@@ -417,9 +417,21 @@ impl<'a> Probe<'a> {
         let greetings = again.map(|mut probe| async move {
             let is_welcome = Box::pin(probe.greet(random(), Segments::Full)).await.is_some();
             // A busy responder has answered too, so its path works.
-            is_welcome || probe.seen.greeting == Some(Greeting::Busy)
+            if is_welcome || probe.seen.greeting == Some(Greeting::Busy) {
+                return Ok(());
+            }
+            Err(probe.seen.attempts.pop().and_then(|attempt| attempt.error))
         });
-        if join_all(Vec::from_iter(greetings)).await.contains(&false) {
+        let failures: Vec<_> = join_all(Vec::from_iter(greetings)).await.into_iter().filter_map(Result::err).collect();
+        if failures.is_empty() {
+            return;
+        }
+
+        // A firewall that admits the first connection and rejects the next ones limits their rate, as `ufw limit` does.
+        // Servers need only one, so this probe is the only victim, and its pings from new ports are victims too.
+        if failures.iter().all(|error| matches!(error, Some(ConnectError::Rejected(_)))) {
+            self.clues.lossy_port = None;
+        } else {
             self.seen.cut = Some(CUT_BEFORE_HOLD);
         }
     }

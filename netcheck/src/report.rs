@@ -1,4 +1,4 @@
-//! Groups the findings of many pairs into problems, and prints the report.
+//! Groups the findings of many pairs into problems.
 //!
 //! One fault, such as a firewall in front of a zone, causes a finding in every pair that it affects. A *problem* states
 //! those findings once, and names all of their servers.
@@ -6,24 +6,25 @@
 //! A *finding* is one fault of one pair. If its cause is not proven, its remedy lists *candidates*: the faults that
 //! fit, likeliest first.
 
+mod text;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::candidates;
+use crate::candidates::{self, Candidate};
 use crate::cause::{Cause, Finding};
 use crate::diagnosis::{Diagnosis, Verdict};
 
 const FORMAT: u32 = 1;
-/// How many names or lines of evidence are printed before "and N more".
+/// How many names are printed before "and N more".
 const LISTED_MAX: usize = 4;
 /// How many words of a candidate identify its kind.
 const KIND_WORDS: usize = 6;
 const LIKEWISE: &str = "likewise for the other addresses and ports that were seen";
 
-/// The result of a check. `Display` gives the text of the commands.
+/// The result of a check. `Display` gives the text of the commands, and `{:#}` that of `--verbose`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NetcheckReport")]
 pub struct Report {
@@ -180,7 +181,10 @@ impl<'a> Group<'a> {
     /// Whether the peers are exactly the servers outside the group's zone.
     fn affects_all_other_zones(&self, everyone: &BTreeSet<Server<'a>>) -> bool {
         let Some(first) = self.servers.first() else { return false };
-        everyone.iter().filter(|server| server.zone != first.zone).eq(&self.peers)
+
+        // The zone of a configured peer is unknown until it has joined.
+        let are_zones_known = self.peers.iter().all(|peer| !peer.zone.is_empty());
+        are_zones_known && everyone.iter().filter(|server| server.zone != first.zone).eq(&self.peers)
     }
 }
 
@@ -193,11 +197,16 @@ impl Problem {
             None => candidates::split(&self.remedy),
         }
     }
-}
 
-/// Returns the code of `cause`, with a question mark if the cause is not proven.
-fn code_label(cause: Cause, candidates: &[&str]) -> String {
-    [cause.code(), if candidates.is_empty() { "" } else { "?" }].concat()
+    /// The proven cause, or else the likeliest candidate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn headline(&self) -> String {
+        match self.candidates().first() {
+            Some(likeliest) => format!("probably {}", Candidate::from_text(likeliest).short_cause()),
+            None => self.summary.clone(),
+        }
+    }
 }
 
 /// Names a set of servers in the singular: "a", "each of a and b", or "every server of zone z".
@@ -223,79 +232,4 @@ fn join_names(items: &[&str]) -> String {
         [first @ .., last] if items.len() <= LISTED_MAX => format!("{} and {last}", first.join(", ")),
         _ => format!("{} and {} more", items[..LISTED_MAX].join(", "), items.len() - LISTED_MAX),
     }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let healthy = self.pairs.iter().filter(|pair| pair.verdict == Verdict::HEALTHY).count();
-        match &self.pairs[..] {
-            [] => write!(f, "{}: no peers to check", self.verdict)?,
-            [only] => write!(f, "{only}")?,
-            pairs => {
-                let verb = if healthy == 1 { "is" } else { "are" };
-                writeln!(f, "{}: {healthy} of {} checks {verb} healthy", self.verdict, pairs.len())?;
-                for pair in pairs {
-                    write!(f, "\n{pair}")?;
-                }
-            }
-        }
-
-        for problem in &self.problems {
-            write!(f, "\n\n{problem}")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Diagnosis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let arrow = if self.both_directions { "<->" } else { "->" };
-        write!(f, "{:11}  {}", self.verdict, printable(&self.from))?;
-        if self.from != self.to || self.both_directions {
-            write!(f, " {arrow} {}", printable(&self.to))?;
-        }
-
-        let details = [
-            self.path.map(|path| path.to_string()),
-            self.round_trip_ms.map(|millis| format!("{millis:.1} ms")),
-            self.loss(),
-            self.bytes_per_s.map(|rate| format!("{} kB/s", rate.div_ceil(1_000))),
-            self.findings.first().map(|finding| code_label(finding.cause, &finding.candidates())),
-        ];
-        for detail in details.iter().flatten() {
-            write!(f, "  {detail}")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let candidates = self.candidates();
-        writeln!(f, "{}: {}", code_label(self.cause, &candidates), printable(&self.summary))?;
-
-        for evidence in self.evidence.iter().take(LISTED_MAX) {
-            writeln!(f, "  seen: {}", printable(evidence))?;
-        }
-        if self.evidence.len() > LISTED_MAX {
-            writeln!(f, "        and {} more", self.evidence.len() - LISTED_MAX)?;
-        }
-
-        if candidates.is_empty() {
-            return write!(f, "  fix:  {}", printable(&self.remedy));
-        }
-        write!(f, "  fix:  the cause is not proven; {}", candidates::INTRODUCTION)?;
-        for (number, text) in (1..).zip(candidates) {
-            write!(f, "\n    ({number}) {}", printable(text))?;
-        }
-        if self.remedy.ends_with(LIKEWISE) {
-            write!(f, "\n    {LIKEWISE}")?;
-        }
-        Ok(())
-    }
-}
-
-/// Replaces control characters, so that a peer's text cannot send commands to the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "\u{fffd}")
 }

@@ -54,6 +54,9 @@ struct Cli {
     /// Print the report as JSON
     #[arg(long, global = true)]
     json: bool,
+    /// Show all evidence and all possible causes
+    #[arg(long, global = true)]
+    verbose: bool,
 }
 
 #[derive(Subcommand)]
@@ -123,8 +126,13 @@ fn run(cli: &Cli) -> Result<Verdict, CliError> {
     runtime.shutdown_background();
 
     let report = Report::new(vec![diagnosis?]);
-    let text =
-        if cli.json { serde_json::to_string_pretty(&report).map_err(io::Error::from)? } else { report.to_string() };
+    let text = if cli.json {
+        serde_json::to_string_pretty(&report).map_err(io::Error::from)?
+    } else if cli.verbose {
+        format!("{report:#}")
+    } else {
+        report.to_string()
+    };
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(report.verdict),

@@ -127,6 +127,9 @@ impl<'a> Direction<'a> {
         if symptom.stage() <= Stage::Greeting {
             clauses.extend(self.clues.around.remarks());
         }
+        if symptom.stage() == Stage::Connect && self.may_have_tripped_limit() {
+            clauses.push("the previous check may have tripped a limit, so repeat this one in a minute".to_owned());
+        }
         Finding { remedy: suspects::remedy(self, symptom), ..self.finding(code, side, clauses.join("; ")) }
     }
 

@@ -226,7 +226,14 @@ fn web_failure(direction: &Direction<'_>, failure: &WebFailure) -> Finding {
     match failure {
         WebFailure::Tunnel(why) => {
             let evidence = format!("CONNECT through {}: {why}", direction.seen.proxy.as_deref().unwrap_or_default());
-            direction.suspected(Symptom::NoTunnel, Cause::ProxyRefused, Side::Prober, evidence)
+            let Some((proof, schemes)) = Proof::from_proxy_challenge(why) else {
+                return direction.suspected(Symptom::NoTunnel, Cause::ProxyRefused, Side::Prober, evidence);
+            };
+            Finding {
+                summary: format!("the outbound proxy wants a login by {schemes}, and knot supports only Basic"),
+                remedy: "have the proxy allow Basic or exempt this address, add the host to NO_PROXY, or point HTTPS_PROXY at a local proxy that logs in".to_owned(),
+                ..direction.proven(proof, Cause::ProxyRefused, Side::Prober, evidence)
+            }
         }
         // In TLS 1.3, the demand for a client certificate arrives after the handshake.
         WebFailure::NotHttp(why) if !direction.sends_alert() => {

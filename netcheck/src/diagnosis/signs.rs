@@ -72,6 +72,11 @@ impl Direction<'_> {
         self.prober.reaches_others == Some(false)
     }
 
+    /// The servers still replicate, and an earlier check has just opened several connections to the address.
+    pub(super) fn may_have_tripped_limit(&self) -> bool {
+        self.clues.follows_own_connections && self.talks_directly()
+    }
+
     /// The target has greeted the prober successfully.
     pub(super) fn connects_back(&self) -> bool {
         self.opposite.iter().any(|seen| seen.welcome().is_some())
@@ -193,9 +198,11 @@ impl Direction<'_> {
         self.is_on_link() && usual_subnet.is_ok_and(|subnet| !subnet.contains(&dialed))
     }
 
-    /// The route's interface is down. If there is no route, any interface that is down counts.
+    /// The interface of the route or of the target's subnet is down. Without a route, any interface that is down counts.
     pub(super) fn has_dead_link(&self) -> bool {
-        self.clues.around.route.as_ref().map_or(self.clues.around.has_dead_interface, |route| route.is_down)
+        let around = &self.clues.around;
+        around.dead_interface_in_subnet.is_some()
+            || around.route.as_ref().map_or(around.has_dead_interface, |route| route.is_down)
     }
 
     pub(super) fn has_blocking_route(&self) -> bool {
@@ -283,6 +290,11 @@ impl Direction<'_> {
 
     pub(super) fn ignores_ping(&self) -> bool {
         self.clues.around.answers_ping == Some(false) && !self.host_answers()
+    }
+
+    /// The attempt has left by the intended interface.
+    pub(super) fn leaves_by_own_link(&self) -> bool {
+        self.leaves_machine() && self.clues.around.dead_interface_in_subnet.is_none()
     }
 
     /// A router has seen the connection attempt.

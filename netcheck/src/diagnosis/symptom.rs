@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::clues::Clues;
 use crate::identity::Usage;
-use crate::observation::{ConnectError, MTU_MIN, Route, Welcome};
+use crate::observation::{ConnectError, MTU_MIN, Route, WANTS_OTHER_SCHEME, Welcome};
 
 /// The steps of a probe, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +132,12 @@ impl Proof {
     /// Proves that the prober is out of file descriptors. Every other error of a connect has several causes.
     pub(super) fn from_no_descriptors(error: &ConnectError) -> Option<Self> {
         (*error == ConnectError::NoDescriptors).then_some(Self { stage: Stage::Connect, source: "the kernel's error" })
+    }
+
+    /// Proves that no credentials can help. Also returns the schemes that the proxy has asked for.
+    pub(super) fn from_proxy_challenge(refusal: &str) -> Option<(Self, &str)> {
+        let schemes = refusal.strip_prefix(WANTS_OTHER_SCHEME)?;
+        Some((Self { stage: Stage::Proxy, source: "the proxy's response" }, schemes))
     }
 
     pub(super) fn from_low_mtu(route: Route) -> Option<Self> {

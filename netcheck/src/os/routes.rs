@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::libc;
 use nix::net::if_::{InterfaceFlags, if_indextoname};
+use nix::sys::socket::SockaddrStorage;
 use socket2::{Domain, Socket, Type};
 
 use crate::clues::{LocalRoute, Neighbour, Surroundings};
@@ -24,6 +25,9 @@ const NLM_F_REQUEST: u16 = 1;
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
 /// Asks the kernel for the matching table entry, with its own prefix length.
 const RTM_F_FIB_MATCH: u32 = 0x2000;
+const RTA_IP_PROTO: u16 = 27;
+const RTA_DPORT: u16 = 29;
+const TCP: u8 = 6;
 
 /// The kernel's answer to `ip route get`.
 struct Entry {
@@ -34,8 +38,8 @@ struct Entry {
     attributes: BTreeMap<u16, Vec<u8>>,
 }
 
-/// Gathers what the kernel knows about the way to `to`.
-pub(crate) fn surroundings(to: IpAddr) -> Surroundings {
+/// Gathers what the kernel knows about the way of a TCP connection to `to`.
+pub(crate) fn surroundings(to: SocketAddr) -> Surroundings {
     let interfaces = getifaddrs().into_iter().flatten().filter(has_external_ip);
     let (running, dead): (Vec<_>, Vec<_>) =
         interfaces.partition(|interface| interface.flags.contains(InterfaceFlags::IFF_RUNNING));
@@ -50,6 +54,10 @@ pub(crate) fn surroundings(to: IpAddr) -> Surroundings {
         is_route_blocking,
         route,
         has_dead_interface: !dead.is_empty(),
+        dead_interface_in_subnet: dead
+            .iter()
+            .find(|down| is_in_subnet(down, to.ip()))
+            .map(|down| down.interface_name.clone()),
         has_several_interfaces: running_names.len() > 1,
         has_checksum_errors: ["Tcp:", "Udp:"].iter().any(|group| counter("snmp", group, "InCsumErrors") > Some(0)),
         ..Surroundings::default()
@@ -76,32 +84,44 @@ fn has_external_ip(interface: &InterfaceAddress) -> bool {
     address.as_sockaddr_in().is_some() || address.as_sockaddr_in6().is_some_and(|v6| !v6.ip().is_unicast_link_local())
 }
 
+/// Whether `ip` is in the subnet of the interface's address.
+fn is_in_subnet(interface: &InterfaceAddress, ip: IpAddr) -> bool {
+    let ip_of = |address: SockaddrStorage| match address.as_sockaddr_in() {
+        Some(v4) => Some(IpAddr::from(v4.ip())),
+        None => address.as_sockaddr_in6().map(|v6| v6.ip().into()),
+    };
+    let Some((own, mask)) = interface.address.and_then(ip_of).zip(interface.netmask.and_then(ip_of)) else {
+        return false;
+    };
+    IpNet::with_netmask(own, mask).is_ok_and(|subnet| subnet.contains(&ip))
+}
+
 /// Describes the route to `to`. `dead` lists the interfaces that are down.
-fn describe(to: IpAddr, entry: &Entry, dead: &[InterfaceAddress]) -> Option<LocalRoute> {
+fn describe(to: SocketAddr, entry: &Entry, dead: &[InterfaceAddress]) -> Option<LocalRoute> {
     let interface = entry.interface()?;
     let gateway = entry.gateway();
     let matched = look_up(to, RTM_F_FIB_MATCH).ok()?.ok()?;
 
     let anywhere: IpAddr = if to.is_ipv4() { ANYWHERE_V4.into() } else { ANYWHERE_V6.into() };
-    let is_detour = look_up(anywhere, 0).ok()?.is_ok_and(|default| {
+    let is_detour = look_up(SocketAddr::new(anywhere, 0), 0).ok()?.is_ok_and(|default| {
         let has_other_gateway = gateway.is_some() && gateway != default.gateway();
         default.interface().as_ref() != Some(&interface) || has_other_gateway
     });
 
     Some(LocalRoute {
-        network: IpNet::new(to, matched.prefix_bits).ok()?.trunc().to_string(),
+        network: IpNet::new(to.ip(), matched.prefix_bits).ok()?.trunc().to_string(),
         gateway,
         is_local: entry.kind == libc::RTN_LOCAL,
         is_by_policy: ![libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL].contains(&entry.table),
         is_detour,
         is_down: dead.iter().any(|down| down.interface_name == interface),
-        neighbour: neighbour(gateway.unwrap_or(to), &interface),
+        neighbour: neighbour(gateway.unwrap_or(to.ip()), &interface),
         interface,
     })
 }
 
 /// Asks the kernel for its route to `to`. The inner error is the `errno` with which it refuses to route there.
-fn look_up(to: IpAddr, flags: u32) -> io::Result<Result<Entry, i32>> {
+fn look_up(to: SocketAddr, flags: u32) -> io::Result<Result<Entry, i32>> {
     let request = route_request(to, flags)?;
     let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM.nonblocking(), None)?;
     socket.send(&request)?;
@@ -113,22 +133,27 @@ fn look_up(to: IpAddr, flags: u32) -> io::Result<Result<Entry, i32>> {
 }
 
 /// Encodes an `RTM_GETROUTE` request.
-fn route_request(to: IpAddr, flags: u32) -> io::Result<Vec<u8>> {
-    let (family, bits, address) = match to {
+fn route_request(to: SocketAddr, flags: u32) -> io::Result<Vec<u8>> {
+    let (family, bits, address) = match to.ip() {
         IpAddr::V4(ip) => (libc::AF_INET, 32_u8, ip.octets().to_vec()),
         IpAddr::V6(ip) => (libc::AF_INET6, 128, ip.octets().to_vec()),
     };
-    let attribute_bytes = 4 + u16::from(bits / 8);
-    let length =
-        u32::try_from(HEADER_BYTES + MESSAGE_BYTES + usize::from(attribute_bytes)).map_err(io::Error::other)?;
+
+    // An `ip rule` can select by protocol and port. Each `rtattr` is padded to a multiple of four bytes.
+    let mut attributes = Vec::new();
+    for (kind, value) in [(libc::RTA_DST, &address[..]), (RTA_IP_PROTO, &[TCP]), (RTA_DPORT, &to.port().to_be_bytes())]
+    {
+        let length = u16::try_from(4 + value.len()).map_err(io::Error::other)?;
+        attributes.extend([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat());
+        attributes.resize(attributes.len().next_multiple_of(4), 0);
+    }
+    let length = u32::try_from(HEADER_BYTES + MESSAGE_BYTES + attributes.len()).map_err(io::Error::other)?;
 
     // `nlmsghdr` has the length, the type and the flags. Its sequence number and port id stay 0.
     let header = [&length.to_ne_bytes()[..], &libc::RTM_GETROUTE.to_ne_bytes(), &NLM_F_REQUEST.to_ne_bytes(), &[0; 8]];
     // `rtmsg` has the family, the destination's prefix length, six fields that stay 0, and the flags.
     let message = [&[u8::try_from(family).map_err(io::Error::other)?, bits][..], &[0; 6], &flags.to_ne_bytes()];
-    // One `rtattr` carries the destination.
-    let attribute = [&attribute_bytes.to_ne_bytes()[..], &libc::RTA_DST.to_ne_bytes(), &address];
-    Ok([header.concat(), message.concat(), attribute.concat()].concat())
+    Ok([header.concat(), message.concat(), attributes].concat())
 }
 
 impl Entry {

@@ -10,7 +10,7 @@ use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 use crate::certificate::Certificate;
 use crate::dial::{StageError, WebRoute, rustls_error, secure, send};
 use crate::network::{Network, Pipe, Segments};
-use crate::observation::{WebFailure, excerpt};
+use crate::observation::{WANTS_OTHER_SCHEME, WebFailure, excerpt};
 use crate::target::{Target, Web};
 use crate::trust;
 use crate::websocket::BinaryStream;
@@ -65,7 +65,10 @@ impl WebProbe<'_> {
             StageError::ProxyRefused { response, .. } => match response.status().as_u16() {
                 // A captive portal may have answered in place of the proxy.
                 300..400 | 511 => self.refusal(&response),
-                code => WebFailure::Tunnel(format!("HTTP {code}")),
+                code => match unsupported_schemes(&response) {
+                    Some(schemes) if code == 407 => WebFailure::Tunnel(format!("{WANTS_OTHER_SCHEME}{schemes}")),
+                    _ => WebFailure::Tunnel(format!("HTTP {code}")),
+                },
             },
             StageError::ProxyBroken { source, .. } => WebFailure::Tunnel(source.to_string()),
             StageError::Tls(error) => {
@@ -167,6 +170,43 @@ impl WebProbe<'_> {
     }
 }
 
+/// The ways to log in that a proxy offers, such as `Negotiate or NTLM`. `None` if it names none, or offers Basic.
+fn unsupported_schemes(response: &Response<()>) -> Option<String> {
+    let challenges = response.headers().get_all(header::PROXY_AUTHENTICATE).iter();
+
+    // Commas separate both the challenges and their parameters. Every second part between quotes is a value.
+    let mut schemes = Vec::new();
+    for challenge in challenges.filter_map(|value| value.to_str().ok()) {
+        let unquoted: String = challenge.split('"').step_by(2).collect();
+        let first_words = unquoted.split(',').filter_map(|item| item.split_whitespace().next());
+        schemes.extend(first_words.filter(|word| !word.contains('=')).map(str::to_owned));
+    }
+
+    if schemes.is_empty() || schemes.iter().any(|scheme| scheme.eq_ignore_ascii_case("basic")) {
+        return None;
+    }
+    Some(excerpt(schemes.join(" or ").as_bytes()))
+}
+
 fn host_of(uri: &Uri) -> Option<String> {
     Some(uri.host()?.trim_matches(['[', ']']).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_proxy_without_basic_wants_another_scheme() {
+        let schemes = |challenges: &[&str]| {
+            let response = challenges.iter().fold(Response::builder(), |response, challenge| {
+                response.header(header::PROXY_AUTHENTICATE, *challenge)
+            });
+            unsupported_schemes(&response.body(()).unwrap())
+        };
+        assert_eq!(schemes(&["Negotiate", "NTLM"]).as_deref(), Some("Negotiate or NTLM"));
+        assert_eq!(schemes(&[r#"Digest realm="a, Basic b", qop="auth""#]).as_deref(), Some("Digest"));
+        assert_eq!(schemes(&[r#"NTLM, BASIC realm="office""#]), None);
+        assert_eq!(schemes(&[]), None);
+    }
 }

@@ -12,6 +12,7 @@ mod knowledge;
 mod local;
 mod network;
 mod preflight;
+mod recent;
 mod requests;
 mod survey;
 mod view;
@@ -34,6 +35,7 @@ pub(crate) use self::network::ClusterNetwork;
 pub use self::preflight::Preflight;
 #[doc(hidden)]
 pub use self::preflight::address_mismatch;
+pub(crate) use self::recent::RecentProbes;
 pub(crate) use self::requests::Call;
 pub use self::survey::{CheckError, Selection};
 pub(crate) use self::view::MembershipView;

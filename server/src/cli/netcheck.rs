@@ -54,6 +54,9 @@ pub(super) struct NetcheckArgs {
     /// Keep idle connections open, to find timeouts on the path
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=HOLD_MAX.as_secs()))]
     hold: Option<u64>,
+    /// Show all evidence and all possible causes
+    #[arg(long)]
+    verbose: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -79,14 +82,19 @@ struct ProblemOutline {
 }
 
 impl RenderedReport {
-    fn local(report: &Report) -> Self {
-        Self { verdict: report.verdict, json: json!(report), text: report.to_string() }
+    fn local(args: &NetcheckArgs, report: &Report) -> Self {
+        Self { verdict: report.verdict, json: json!(report), text: describe(args, report) }
     }
 
-    fn received(outline: &Received<ReportOutline>) -> Self {
-        let text = Report::deserialize(outline.json()).map_or_else(|_| outline.text(), |report| report.to_string());
+    fn received(args: &NetcheckArgs, outline: &Received<ReportOutline>) -> Self {
+        let text =
+            Report::deserialize(outline.json()).map_or_else(|_| outline.text(), |report| describe(args, &report));
         Self { verdict: outline.verdict, json: outline.json().clone(), text }
     }
+}
+
+fn describe(args: &NetcheckArgs, report: &Report) -> String {
+    if args.verbose { format!("{report:#}") } else { report.to_string() }
 }
 
 impl ReportOutline {
@@ -189,7 +197,7 @@ async fn check_stopped_server(
     let selection = args.target.clone().map_or(Selection::Peers, Selection::Any);
     // A watch must not hold the ports while the operator starts the server.
     let checked = Box::pin(preflight::check(loaded, &selection, depth, !args.watch)).await;
-    checked.map(|report| RenderedReport::local(&report)).map_err(|error| CliError::Usage(error.to_string()))
+    checked.map(|report| RenderedReport::local(args, &report)).map_err(|error| CliError::Usage(error.to_string()))
 }
 
 async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<RenderedReport, ClientError> {
@@ -200,7 +208,7 @@ async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<RenderedReport,
     let ask = request(Method::POST, "/api/cluster/netcheck", &body)?;
 
     match receive(&client, ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
-        Ok(outline) => Ok(RenderedReport::received(&outline)),
+        Ok(outline) => Ok(RenderedReport::received(args, &outline)),
         Err(ClientError::Refused { status: status @ StatusCode::NOT_FOUND, .. }) => Err(ClientError::Refused {
             status,
             error: format!("{} does not support netcheck", client.url()),

@@ -179,3 +179,25 @@ fn a_configured_peer_with_another_key_is_unreachable() {
     let servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
     expect(&servers[0], &[], Verdict::Unreachable, &[(Cause::WrongKey, "")]);
 }
+
+#[test]
+fn a_limit_that_the_checks_trip_themselves_is_no_fault_and_then_the_first_candidate() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    lab.rule(1, "input", "tcp dport 3100 ct state new limit rate over 1/hour burst 2 packets reject");
+
+    expect(&servers[0], &["n1"], Verdict::Well, &[]);
+    let report = expect(&servers[0], &["n1"], Verdict::Degraded, &[(Cause::PortRejected, "n1")]);
+    assert!(report.problems[0].headline().contains("limits the rate"), "{report}");
+}
+
+#[test]
+fn the_evidence_has_the_route_that_a_rule_chooses_for_the_port() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    lab.run(0, &["ip", "route", "add", "blackhole", "default", "table", "7"]).unwrap();
+    lab.run(0, &["ip", "rule", "add", "ipproto", "tcp", "dport", "3100", "table", "7"]).unwrap();
+
+    let report = netcheck(&servers[0], &["n1"]);
+    assert!(report.problems[0].headline().contains("blackhole"), "{report}");
+}

@@ -67,7 +67,7 @@ suspects! {
         fix "exempt cluster traffic from the limit"
         causes [LateLoss 60, TooManyRequests 60, Loss 8, Silence 2, Rejected 3, Refused 1, Closed 3, Cut 3, Frozen 4,
             LowRate 5]
-        when [works_sometimes 15, answers_at_address 2, has_session 2, lacks_neighbour 0];
+        when [works_sometimes 15, answers_at_address 2, has_session 2, may_have_tripped_limit 500, lacks_neighbour 0];
 
     "a transparent proxy, a service mesh or a leftover NAT rule diverts connections to port {port}"
         check "`nft list ruleset` and `iptables-save -t nat` on both and on {router}"

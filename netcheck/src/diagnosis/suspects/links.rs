@@ -8,8 +8,8 @@ suspects! {
     "an interface of {from} is down, or has no carrier"
         check "`ip -brief link` on {from}"
         fix "bring it up"
-        causes [NotSent 3, HostUnreachable 2, Silence 1]
-        when [has_dead_link 100, reaches_nobody 5, reaches_others 0.3, host_answers 0, leaves_machine 0];
+        causes [NotSent 3, HostUnreachable 2, NetworkUnreachable 2, Silence 1]
+        when [has_dead_link 100, reaches_nobody 5, reaches_others 0.3, host_answers 0, leaves_by_own_link 0];
 
     "both run, but do not find each other on the link: another VLAN, port isolation, a duplicate MAC address, or a firewall or switch drops ARP or ICMPv6"
         check "`tcpdump -eni any arp or icmp6` and `ip link` on both"

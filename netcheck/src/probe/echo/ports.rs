@@ -51,17 +51,12 @@ impl Echo {
 
         let round_trip = Duration::from_micros((own.round_trip_us + own.jitter_us).into());
         let mut run = SharedRun { address: self.address, key: self.key, id: self.run, next_number: self.sent.len() };
-        for round in 0..ROUNDS {
+        for _ in 0..ROUNDS {
             if !run.has_numbers_for_round() {
                 break;
             }
 
-            let Some(mut ports) = run.open_ports(network)? else { break };
-            join_all(Vec::from_iter(ports.iter_mut().map(|port| port.run_plan(round_trip)))).await;
-            // A firewall may pass UDP only between cluster ports, which is all that servers need.
-            if round == 0 && ports.iter().all(|port| port.answered == 0) {
-                break;
-            }
+            let Some(ports) = run.try_new_ports(network, round_trip).await? else { break };
 
             let worst = ports.into_iter().min_by_key(|port| port.answered);
             let Some(suspect) = worst.filter(|port| port.answered < PINGS_PER_PORT) else { continue };
@@ -74,6 +69,13 @@ impl Echo {
             // A rate limit or an outage would hit the first port too.
             let mut control = run.plan_pings(self.socket, CONTROL_PINGS);
             let is_alone = control.run_plan(round_trip).await.loss_percent() * 2 < udp.loss_percent();
+
+            // A limit on new flows, which this step itself has tripped, would silence all further ports.
+            let can_try_more = run.next_number + PORTS_AT_ONCE * PINGS_PER_PORT <= PINGS_PER_RUN;
+            if is_alone && udp.answered == 0 && can_try_more && run.try_new_ports(network, round_trip).await?.is_none()
+            {
+                break;
+            }
             return Ok(Some(LossyPort { sent: udp.sent, answered: udp.answered, is_alone }));
         }
         Ok(None)
@@ -83,6 +85,14 @@ impl Echo {
 impl SharedRun {
     fn has_numbers_for_round(&self) -> bool {
         self.next_number + PORTS_AT_ONCE * PINGS_PER_PORT + CONFIRMING_PINGS + CONTROL_PINGS <= PINGS_PER_RUN
+    }
+
+    /// Pings from the ports of one round. Returns `None` if none of them gets an answer: a firewall may pass UDP only
+    /// between cluster ports, which is all that servers need.
+    async fn try_new_ports(&mut self, network: &dyn Network, round_trip: Duration) -> io::Result<Option<Vec<Echo>>> {
+        let Some(mut ports) = self.open_ports(network)? else { return Ok(None) };
+        join_all(Vec::from_iter(ports.iter_mut().map(|port| port.run_plan(round_trip)))).await;
+        if ports.iter().all(|port| port.answered == 0) { Ok(None) } else { Ok(Some(ports)) }
     }
 
     /// Opens the sockets of one round, with staggered starts. Returns `None` if the network has no source ports.

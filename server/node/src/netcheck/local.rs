@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::handshake;
 use super::network::{ClusterNetwork, Pinned};
+use super::recent::RecentProbes;
 use crate::discovery;
 use crate::websocket::Dialer;
 
@@ -52,6 +53,7 @@ pub(crate) struct LocalProber {
     pub(crate) snapshot: watch::Sender<EngineSnapshot>,
     pub(crate) dialer: Dialer,
     pub(crate) network: Arc<ClusterNetwork>,
+    pub(crate) recent: RecentProbes,
 }
 
 /// The part of the engine's state that a greeting reports. It is a copy, so that a greeting never waits for the engine.
@@ -103,7 +105,10 @@ impl LocalProber {
     /// Probes all addresses at once. Each result has a channel for requests if its stream still works.
     pub(super) async fn probe(&self, addresses: &[Address], depth: Depth) -> Vec<(Probed, Option<Channel>)> {
         let probes = self.targets(addresses).into_iter().map(|(prober, target)| async move {
-            self.probe_target(&Prober { thorough: depth.thorough, hold: depth.hold, ..prober }, target).await
+            let prober = Prober { thorough: depth.thorough, hold: depth.hold, ..prober };
+            let (mut probed, channel) = self.probe_target(&prober, target).await;
+            self.recent.record(&mut probed);
+            (probed, channel)
         });
         join_all(probes).await
     }

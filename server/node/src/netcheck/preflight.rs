@@ -20,6 +20,7 @@ use super::checker::Checker;
 use super::knowledge::Symptoms;
 use super::local::{Depth, LocalProber};
 use super::network::ClusterNetwork;
+use super::recent::RecentProbes;
 use super::requests::Call;
 use super::survey::{self, CheckError, Selection};
 use super::view::{MembershipView, Server};
@@ -86,6 +87,7 @@ impl Preflight {
             snapshot,
             dialer,
             network: ClusterNetwork::new(),
+            recent: RecentProbes::default(),
         };
         let me = Server::new(Party { id: Some(node.to_string()), ..party }, advertised);
         let view = MembershipView { me, seeds: peers, symptoms, ..MembershipView::default() };

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::json;
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{START_TIMEOUT, Server, Setup, wait_for};
+use support::{START_TIMEOUT, Server, Setup, cli, wait_for};
 
 /// A sparse file of this size takes seconds to search for commits.
 const LONG_TO_OPEN_BYTES: u64 = 1 << 40;
@@ -31,6 +31,36 @@ fn node_id(server: &Server) -> String {
     server.client().get("/api/cluster").json()["data"][0]["id"].to_string()
 }
 
+/// Runs `knot store` on the server's folder, and returns its output and errors.
+#[track_caller]
+fn store(server: &Server, command: &str, arguments: &[&str], exit: i32) -> (String, String) {
+    cli::expect_exit(cli::knot(&["store", command]).arg(server.data_dir()).args(arguments), exit)
+}
+
+#[test]
+fn a_data_folder_is_copied_and_gets_a_new_identity_without_a_shell() {
+    let mut server = stopped();
+    let mut spare = Server::prepare(Setup::new("n1", "au"));
+    let copy = spare.data_dir().display().to_string();
+    assert!(store(&server, "copy", &[&copy], 1).1.contains("cannot create"), "it overwrites nothing");
+    let within = server.data_dir().join("segments/copy").display().to_string();
+    assert!(store(&server, "copy", &[&within], 2).1.contains("within the data folder"));
+
+    fs::remove_dir(spare.data_dir()).unwrap();
+    store(&server, "copy", &[&copy], 0);
+    let token = store(&spare, "show", &["admin-token"], 0).0;
+    store(&spare, "remove", &["node-key"], 0);
+    store(&spare, "remove", &["admin-token"], 0);
+    store(&spare, "remove", &["retired"], 1);
+
+    spare.restart();
+    server.restart();
+    spare.client().get("/api/documents/users/ann").expect(200);
+    assert_ne!(node_id(&spare), node_id(&server));
+    assert_ne!(store(&spare, "show", &["admin-token"], 0).0, token);
+    assert!(store(&server, "accept-data-loss", &[], 2).1.contains("stop it first"));
+}
+
 #[test]
 fn lost_data_requires_consent() {
     let mut server = stopped();
@@ -54,7 +84,7 @@ fn lost_data_requires_consent() {
     File::create(server.data_dir().join("knot.journal")).unwrap();
     assert!(refusal(&mut server).contains("knot.redb is missing"));
 
-    File::create(&consent).unwrap();
+    store(&server, "accept-data-loss", &[], 0);
     server.restart();
     server.client().get("/api/documents/users/ann").expect_error(404, "");
     assert!(!consent.exists(), "the consent is for one start");

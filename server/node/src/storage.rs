@@ -63,6 +63,8 @@ pub use self::downgrade::{DowngradeError, downgrade_to};
 pub use self::error::{LossCount, LostFile, StorageError};
 pub use self::folder::Folder;
 #[doc(hidden)]
+pub use self::folder::LOCK_NAME;
+#[doc(hidden)]
 pub use self::folder::retirement_file;
 pub use self::journaled::JournaledStorage;
 pub(crate) use self::names::SALVAGED_KEY;

@@ -1,8 +1,10 @@
 //! `knot store`: checks and salvages the segment files of a stopped server, and compacts those of a running one.
+//! Its other commands handle single [`files`] of the data folder.
 //!
 //! A *survey* reads every document in a folder, and counts it as intact, doubtful or lost. `check` only prints those
 //! counts. `salvage` also writes the readable documents to a backup or an export.
 
+mod files;
 mod survey;
 
 use std::io::{self, IsTerminal, Write};
@@ -33,6 +35,9 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot store salvage knot-data --backup rescued.backup
   knot store salvage knot-data/segments.damaged-1 --export rescued.jsonl
   knot store compact
+  knot store copy knot-data /mnt/spare/knot-data
+  knot store show knot-data certificate
+  knot store remove knot-data retired
 `check` and `salvage` never change the folder. They exit with 1 if anything is doubtful or lost.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,6 +59,32 @@ pub(super) enum StoreCommand {
     /// Have a running server return the space of its garbage, and wait for that
     #[command(after_help = EXAMPLES)]
     Compact(ClientArgs),
+    /// Copy a stopped server's data folder
+    Copy {
+        /// The data folder
+        folder: PathBuf,
+        /// The new folder, which must not exist
+        to: PathBuf,
+    },
+    /// Let the next start go on although data is lost, as its error describes
+    AcceptDataLoss {
+        /// A stopped server's data folder
+        folder: PathBuf,
+    },
+    /// Print a file of a data folder
+    Show {
+        /// The data folder
+        folder: PathBuf,
+        /// The file
+        what: files::Shown,
+    },
+    /// Remove a file from a data folder; that takes effect at the next start
+    Remove {
+        /// The data folder
+        folder: PathBuf,
+        /// The file
+        what: files::Removed,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -86,6 +117,10 @@ pub(super) fn run(command: StoreCommand) -> Result<(), CliError> {
         }
         StoreCommand::Salvage(args) => salvage(&args),
         StoreCommand::Compact(client) => super::block_on(compact(&client)),
+        StoreCommand::Copy { folder, to } => files::copy(&folder, &to),
+        StoreCommand::AcceptDataLoss { folder } => files::accept_data_loss(&folder),
+        StoreCommand::Show { folder, what } => files::show(&folder, what),
+        StoreCommand::Remove { folder, what } => files::remove(&folder, what),
     }
 }
 

@@ -155,7 +155,7 @@ fn incomplete(data_dir: &Path, lost: LostFile) -> String {
 
     format!(
         "{} {state}, although a server has run in this folder; {cost}restore the data folder from one backup, or \
-         {alternative}: run `touch {}` and start again",
+         {alternative}: run `touch {}`, or `knot store accept-data-loss` on that folder, and start again",
         data_dir.join(name).display(),
         data_dir.join(ACCEPT_LOSS_NAME).display(),
     )

@@ -18,7 +18,8 @@ use super::names::{
 };
 use super::secrets::NODE_KEY_FILE;
 
-pub(super) const LOCK_NAME: &str = "knot.lock";
+/// A server holds a lock on this file while it uses the folder.
+pub const LOCK_NAME: &str = "knot.lock";
 /// Exists while a restore fills the folder.
 pub(super) const RESTORING_NAME: &str = "restore-unfinished";
 const PROBE_NAME: &str = "space.probe";

@@ -27,13 +27,13 @@ use knot_node::handle::follow_admin_token;
 use knot_node::net::OsNetwork;
 use knot_node::storage::{self, DeferredStart, Folder, JournaledStorage, SecretError, Storage, StorageError};
 pub(crate) use knot_node::system_wall as wall;
-use knot_node::tls::{Certificate, TlsError};
+use knot_node::tls::{Certificate, ClusterPin, TlsError};
 use knot_node::websocket::Dialer;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-pub(crate) use self::certificate::covers;
+pub(crate) use self::certificate::{covers, uncovered_name};
 use self::certificate::{set_up_tls, warn_on_name_mismatch, watch_certificate};
 use self::record::ServerFile;
 use self::reload::Reloader;
@@ -210,7 +210,7 @@ async fn open_and_run(
     }
     let token = storage::admin_token(folder.path())?.into();
     storage::report_readers(folder.path());
-    let tls = set_up_tls(config)?;
+    let tls = set_up_tls(&settings)?;
     let dialer = dialer(config)?;
     tokio::select! {
         biased;
@@ -247,6 +247,8 @@ async fn open_and_run(
             load,
             server_file: server_file.clone(),
             current: settings.clone(),
+            certificate: platform.tls.as_ref().map(|tls| tls.certificate.clone()),
+            dialer: platform.dialer.clone(),
             hang_up,
             requests: reload_requests,
         };
@@ -371,7 +373,18 @@ pub(crate) fn dialer(config: &Config) -> Result<Dialer, TlsError> {
             "`skip_verify` in [server.cluster.tls] is on: wss:// certificates are not checked, so an attacker on the path can disconnect this server; sessions stay encrypted"
         );
     }
-    Ok(Dialer::new(&trust)?.with_proxies_of_environment())
+
+    let dialer = Dialer::new(&trust)?.with_proxies_of_environment();
+    dialer.accept_vouchers(cluster_pins(config))?;
+    Ok(dialer)
+}
+
+/// The pins under which this member or leaf trusts the certificates of its cluster.
+fn cluster_pins(config: &Config) -> Vec<ClusterPin> {
+    match &config.cluster {
+        Some(cluster) => ClusterPin::from_keys(&cluster.keys),
+        None => config.origin.iter().filter_map(|origin| origin.cluster_pin).collect(),
+    }
 }
 
 fn url_host(url: &str) -> Option<String> {

@@ -1,13 +1,18 @@
 //! The CLI against clusters with self-signed and CA-signed certificates.
 
+use std::fs;
 use std::ops::Add;
 use std::time::{Duration, SystemTime};
 
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde_json::json;
+use steps::laptop::{leaf_of, synced, user};
 use steps::tls::{exercise, json_output, knot, start, text};
+use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::output::expect_refusal;
-use support::{Server, Setup, wait_for};
+use support::{Server, Setup, cli, wait_for};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Within the expiry warning period.
@@ -72,4 +77,74 @@ fn servers_with_certificates_of_an_authority_are_trusted_by_it() {
         servers[0].log().contains("cannot reload the certificate").then_some(())
     });
     json_output(&knot(&["ping", "--json", "--config", text(&config)], Some(&ca)));
+}
+
+/// The smallest set-ups for `wss://` peers and for a leaf, without any file of certificates.
+#[test]
+fn peers_and_a_leaf_trust_default_certificates_and_their_successors() {
+    let mut setups = Setup::cluster(&["au", "gb", "us"]);
+    let addresses: Vec<String> = setups.iter().map(|setup| format!("wss://127.0.0.1:{}/", setup.port)).collect();
+    for (setup, address) in setups.iter_mut().zip(&addresses) {
+        setup.tls = Some("use_tls = true".to_owned());
+        let cluster = setup.cluster.as_mut().unwrap();
+        cluster.address.clone_from(address);
+        cluster.peers.clone_from(&addresses);
+    }
+
+    // The test's own client speaks only plain HTTP.
+    let mut plain = Server::start(Setup { tls: None, ..setups[0].clone() });
+    user(&plain, "ann");
+    plain.stop();
+    plain.configure(|setup| setup.tls = setups[0].tls.clone());
+    plain.spawn();
+    let mut servers = vec![plain];
+    for setup in setups.split_off(1) {
+        let mut server = Server::prepare(setup);
+        server.spawn();
+        servers.push(server);
+    }
+    wait_until_in_sync(&servers[0]);
+
+    let leaf = connect_leaf(&servers[0]);
+    for server in &mut servers {
+        server.stop();
+        fs::remove_file(server.data_dir().join("cert.pem")).unwrap();
+        server.configure(|setup| setup.tls = Some("use_tls = true\nshared = true\nnames = ['*.lb.test']".to_owned()));
+        server.spawn();
+    }
+    wait_for("the shared certificate", RENEWAL_TIMEOUT, || servers[1].log().find("installed the shared certificate"));
+    let certificate = CertificateDer::from_pem_file(servers[1].data_dir().join("cert.pem")).unwrap();
+    assert!(certificate.windows(9).any(|bytes| bytes == b"*.lb.test"));
+
+    // A new session meets the shared certificate, and so does the leaf.
+    servers[2].stop();
+    servers[2].spawn();
+    wait_until_in_sync(&servers[2]);
+    synced(Server::start(leaf));
+}
+
+fn wait_until_in_sync(server: &Server) {
+    let config = server.config();
+    json_output(&knot(
+        &["wait", "--in-sync", "--servers=3", "--timeout=60s", "--json", "--config", text(&config)],
+        None,
+    ));
+}
+
+/// Runs `knot leaf connect`, and returns a leaf that has only the token and the pin which that has saved.
+fn connect_leaf(origin: &Server) -> Setup {
+    let folder = tempfile::tempdir().unwrap();
+    let password = folder.path().join("password");
+    fs::write(&password, PASSWORD).unwrap();
+
+    let url = origin.setup.url();
+    let certificate = origin.data_dir().join("cert.pem");
+    let arguments = ["leaf", "connect", &url, "--user=ann", "--password-stdin", "--cacert", text(&certificate)];
+    let mut connect = cli::knot_in(folder.path(), &arguments);
+    connect.args(["--config", "knot.toml"]).env("NO_PROXY", "127.0.0.1").stdin(fs::File::open(password).unwrap());
+    cli::expect_exit(&mut connect, 0);
+
+    let saved = fs::read_to_string(folder.path().join("knot.toml")).unwrap();
+    let value = |key: &str| saved.split_once(&format!("{key} = \"")).unwrap().1.split_once('"').unwrap().0;
+    leaf_of(&url, value("token"), &format!("tls.cluster_pin = {:?}", value("cluster_pin")))
 }

@@ -13,6 +13,7 @@ const KEY_ID_CONTEXT: &str = "knot 2026-11-21 cluster key id v1";
 const CLUSTER_ID_CONTEXT: &str = "knot 2026-11-21 cluster id v1";
 const REPLICATION_CONTEXT: &str = "knot 2026-11-21 replication secret v1";
 const NETCHECK_CONTEXT: &str = "knot 2026-12-25 netcheck secret v1";
+const VOUCHER_CONTEXT: &str = "knot 2027-01-03 voucher secret v1";
 
 /// A cluster's shared secret. `Debug` prints only its id.
 #[derive(Clone, PartialEq, Eq)]
@@ -82,6 +83,13 @@ impl ClusterKey {
     #[must_use]
     pub fn netcheck_secret(&self) -> [u8; 32] {
         self.derive(NETCHECK_CONTEXT, &[])
+    }
+
+    /// The seed of the key with which servers vouch for their TLS certificates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voucher_secret(&self) -> [u8; 32] {
+        self.derive(VOUCHER_CONTEXT, &[])
     }
 
     /// Derives a key for `context`. The `parts` are hashed without separators, so only the last may vary in length.

@@ -67,6 +67,9 @@ pub struct TokenCreated {
     pub token_id: String,
     /// Returned only once.
     pub token: SecretText,
+    /// What a leaf needs as `tls.cluster_pin` to trust the cluster's own certificates. Omitted without TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_pin: Option<String>,
 }
 
 /// The body of `PUT /api/tokens/{token_id}`. Omitted fields are unchanged.

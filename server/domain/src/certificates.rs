@@ -45,6 +45,8 @@ pub struct SharedCertificate {
     config: TlsConfig,
     data_dir: PathBuf,
     served: Arc<Certificate>,
+    /// The names to cover beside those of the members.
+    further_names: Vec<String>,
     known: Mutex<KnownCertificates>,
 }
 
@@ -86,7 +88,13 @@ impl SharedCertificate {
         data_dir: PathBuf,
         served: Arc<Certificate>,
     ) -> Self {
-        Self { handle, clock, config, data_dir, served, known: Mutex::default() }
+        Self { handle, clock, config, data_dir, served, further_names: Vec::new(), known: Mutex::default() }
+    }
+
+    /// Makes the certificates that this server issues cover these names too.
+    #[must_use]
+    pub fn with_names(self, further_names: Vec<String>) -> Self {
+        Self { further_names, ..self }
     }
 
     /// Publishes, reseals and installs the certificate. Runs on every server.
@@ -161,7 +169,9 @@ impl SharedCertificate {
     async fn renew(&self) -> Result<String, CertificateError> {
         let known = &mut *self.known.lock().await;
         self.refresh(known).await?;
-        let names = self.handle.query(|engine, _| names(engine)).await?;
+        let mut names = self.handle.query(|engine, _| names(engine)).await?;
+        names.extend(self.further_names.iter().cloned());
+        let names: Vec<String> = names.into_iter().collect();
         let now_s = self.now_s();
 
         let valid = known.current.as_ref().filter(|current| current.is_valid(now_s));
@@ -290,7 +300,7 @@ impl Candidate {
 }
 
 /// The names that a certificate must cover: loopback, and each member's name, URL host and advertised hosts.
-fn names(engine: &ServerEngine) -> Vec<String> {
+fn names(engine: &ServerEngine) -> BTreeSet<String> {
     let mut names = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     for member in engine.members().filter(|member| member.is_expected() || member.status == Status::Alive) {
         let url = member.record.url.parse::<hyper::Uri>().unwrap_or_default();
@@ -300,7 +310,7 @@ fn names(engine: &ServerEngine) -> Vec<String> {
         let own = url.host().into_iter().chain([member.record.name.as_str()]).chain(advertised);
         names.extend(own.map(|name| name.trim_matches(['[', ']', '.']).to_ascii_lowercase()));
     }
-    names.into_iter().collect()
+    names
 }
 
 impl fmt::Debug for SharedCertificate {

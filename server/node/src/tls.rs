@@ -5,6 +5,7 @@ mod certificate;
 mod exact;
 mod peers;
 mod settings;
+mod voucher;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -20,12 +21,16 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+#[doc(hidden)]
+pub use self::bundle::sample_name;
 pub use self::bundle::{Authority, Bundle};
 pub use self::certificate::{Certificate, Identity, WARNED_BEFORE};
 use self::exact::ExactVerifier;
 #[doc(hidden)]
 pub use self::peers::peer_tls;
+pub(crate) use self::peers::{PeerTrust, VOUCHING_KEY};
 pub use self::settings::{TlsConfig, Trust};
+pub use self::voucher::ClusterPin;
 use crate::address::first_address;
 use crate::storage::write_private;
 

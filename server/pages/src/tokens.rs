@@ -91,7 +91,7 @@ struct RevealedToken {
     secret: String,
     /// Whether the server stores the secret encrypted, so that the user can reveal it again.
     is_kept: bool,
-    /// This server's URL, if the token can connect a leaf.
+    /// The section of a leaf's `knot.toml`, if the token can connect a leaf.
     origin: Option<String>,
 }
 
@@ -100,8 +100,19 @@ impl RevealedToken {
         let is_unlimited = token.scopes.is_empty() && api.accounts.directory().token_grants(&token.id).is_none();
         let connects_leaf = api.leaf_role.hub().is_ok() && (is_unlimited || token.scopes.contains("leaf"));
         let url = api.handle.query(|engine, _| engine.me().record.url.clone()).await.ok();
-        let origin = url.filter(|url| connects_leaf && !url.is_empty());
+        let url = url.filter(|url| connects_leaf && !url.is_empty());
+        let origin = url.map(|url| origin_section(&url, secret, api.cluster_pin()));
         Self { name: token.name, secret: secret.reveal().to_owned(), is_kept, origin }
+    }
+}
+
+fn origin_section(url: &str, token: &Secret, cluster_pin: Option<String>) -> String {
+    // A JSON string is also a valid TOML string.
+    let quote = |text: &str| serde_json::Value::from(text).to_string();
+    let section = format!("[server.origin]\nserver = {}\ntoken = {}", quote(url), quote(token.reveal()));
+    match cluster_pin {
+        Some(pin) => format!("{section}\ntls.cluster_pin = {}", quote(&pin)),
+        None => section,
     }
 }
 

@@ -27,7 +27,7 @@ use crate::logging;
 use crate::run::RunError;
 use crate::run::ports::{bind_cluster, check_addresses, listen};
 use crate::run::services::{SHARED_WITHOUT_EFFECT, identity_provider};
-use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
+use crate::start::{StartError, covers, dialer, record, refuse_retired, uncovered_name, wall};
 
 /// The issuer of every self-signed certificate of releases 4524b05 and 4847fd2.
 const EARLIER_ISSUER: &str = "CN=knot self-signed";
@@ -41,7 +41,7 @@ enum Outcome {
 
 pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let Settings { config, source, warnings, host_defaults, sign_on, nomad, log_limits, .. } =
+    let Settings { config, source, warnings, host_defaults, sign_on, nomad, log_limits, certificate_names, .. } =
         Settings::load(args.config.as_deref())?;
     logging::parse_filter(log_limits.filter.as_deref())?;
 
@@ -51,8 +51,12 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     if config.shared_certificate && (config.tls.is_none() || config.cluster.is_none()) {
         checks.push(("configuration", Outcome::Warning(SHARED_WITHOUT_EFFECT.to_owned())));
     }
+    if config.shared_certificate && config.cluster.as_ref().is_some_and(|cluster| !cluster.trust.pins.is_empty()) {
+        let warning = "the shared certificate changes at each renewal, and `pins` in [server.cluster.tls] would then refuse it: remove them";
+        checks.push(("configuration", Outcome::Warning(warning.to_owned())));
+    }
     checks.extend(advertised_mismatch(&config).await.map(|warning| ("configuration", Outcome::Warning(warning))));
-    checks.push(("certificates", check_certificates(&config).unwrap_or_else(failed)));
+    checks.push(("certificates", check_certificates(&config, &certificate_names).unwrap_or_else(failed)));
 
     let (folder, changes) = match inspect_folder(&config, host_defaults) {
         Ok((state, changes)) => (Ok(state), changes),
@@ -141,7 +145,7 @@ async fn check_sign_on(settings: &SignOnSettings) -> Outcome {
     }
 }
 
-fn check_certificates(config: &Config) -> Result<Outcome, StartError> {
+fn check_certificates(config: &Config, names: &[String]) -> Result<Outcome, StartError> {
     dialer(config)?;
     let Some(tls) = &config.tls else { return Ok(Outcome::Passed("TLS is off".to_owned())) };
     if *tls == TlsConfig::SelfSigned && ![CERT_FILE, KEY_FILE].iter().all(|name| config.data_dir.join(name).exists()) {
@@ -175,6 +179,11 @@ fn check_certificates(config: &Config) -> Result<Outcome, StartError> {
         && covers(&certificate, url) == Some(false)
     {
         return Ok(Outcome::Warning(format!("{file} does not cover {url}")));
+    }
+    if !config.shared_certificate
+        && let Some(name) = uncovered_name(&certificate, names)
+    {
+        return Ok(Outcome::Warning(format!("{file} does not cover {name}")));
     }
     if config.cluster.is_some() && !config.shared_certificate && has_earlier_issuer(certificate.file()) {
         return Ok(Outcome::Warning(format!(

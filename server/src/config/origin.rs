@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_domain::accounts::Secret;
 use knot_domain::leaves::{Selection, ZONE};
-use knot_node::tls::Trust;
+use knot_node::tls::{ClusterPin, Trust};
 use knot_node::websocket::OriginUrl;
 
 use super::error::ConfigError;
@@ -29,6 +29,8 @@ pub struct OriginConfig {
     pub collections: Selection,
     /// How to verify the certificates of the cluster's servers.
     pub trust: Trust,
+    /// Also trusts every certificate that a server of the cluster with this pin vouches for.
+    pub cluster_pin: Option<ClusterPin>,
     /// How long logins work after the last contact with the cluster.
     pub offline_login: Duration,
 }
@@ -68,6 +70,7 @@ pub(super) fn read(
         token: token.check(api_token)?,
         collections: Selection::new(patterns).map_err(|error| settings.refuse(COLLECTIONS, &error.to_string()))?,
         trust: Trust { ca_file, pins, skip_verify: false },
+        cluster_pin: settings.get("server.origin.tls.cluster_pin").map(|pin| pin.check(str::parse)).transpose()?,
         offline_login: settings.duration("server.origin.offline_login", parse_duration)?.unwrap_or(OFFLINE_LOGIN),
     }))
 }

@@ -74,6 +74,8 @@ pub struct Settings {
     pub metrics_listen: Option<HostPort>,
     /// The server logs a request if its response takes this long to begin.
     pub slow_request: Duration,
+    /// Further host names and addresses for a certificate that knot creates.
+    pub certificate_names: Vec<String>,
     pub(crate) log_limits: LogLimits,
     pub(crate) nomad: Option<NomadSettings>,
     /// The file that was read, if any.
@@ -127,6 +129,7 @@ impl Settings {
             passwords,
             metrics_listen: metrics_listen.transpose()?,
             slow_request: given.duration("server.slow_request", parse_duration)?.unwrap_or(SLOW_REQUEST),
+            certificate_names: given.texts("server.tls.names", certificate_name)?.unwrap_or_default(),
             log_limits: log::read(&given)?,
             signup_role: given
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
@@ -180,6 +183,7 @@ impl Settings {
             metrics_listen,
             slow_request,
             // A program that keeps only the configuration sets up its own log.
+            certificate_names: _,
             log_limits: _,
             config: _,
             source: _,
@@ -227,6 +231,14 @@ fn find_file(variables: &BTreeMap<String, String>) -> Option<PathBuf> {
     candidates(home).into_iter().find(|path| path.is_file())
 }
 
+fn certificate_name(text: &str) -> Result<String, String> {
+    let name = text.trim().trim_matches(['[', ']']).to_ascii_lowercase();
+    match knot_node::tls::sample_name(&name) {
+        Some(_) => Ok(name),
+        None => Err(format!("`{text}` is not a host name, an IP address or a wildcard such as *.example.com")),
+    }
+}
+
 fn read_user_limits(given: &RawSettings<'_>) -> Result<UserLimits, ConfigError> {
     let mut limits = UserLimits::default();
     if let Some(requests) = given.number("server.accounts.user_requests", COUNTS)? {
@@ -258,6 +270,7 @@ impl From<Config> for Settings {
             passwords: true,
             metrics_listen: None,
             slow_request: SLOW_REQUEST,
+            certificate_names: Vec::new(),
             log_limits: LogLimits::default(),
             nomad: None,
             source: None,
@@ -340,12 +353,14 @@ pub const SETTINGS: &[Setting] = settings![
     "server.origin.offline_login" "KNOT_ORIGIN_OFFLINE_LOGIN" Text "how long logins work after the last contact (14d)",
     "server.origin.tls.ca_file" "KNOT_ORIGIN_TLS_CA_FILE" Text "extra authorities to trust, PEM",
     "server.origin.tls.pins" "KNOT_ORIGIN_TLS_PINS" List "SHA-256 of the only certificates to trust",
+    "server.origin.tls.cluster_pin" "KNOT_ORIGIN_TLS_CLUSTER_PIN" Text "trusts the cluster's own certificates; shown with a token",
     "server.coordinator" "KNOT_COORDINATOR" Flag "may run tasks for the cluster, such as backups (true)",
     "server.backup.dir" "KNOT_BACKUP_DIR" Text "folder of scheduled backups (none)",
     "server.backup.interval" "KNOT_BACKUP_INTERVAL" Text "time between backups (24h)",
     "server.backup.keep" "KNOT_BACKUP_KEEP" Number "backups to keep (7)",
     "server.backup.passphrase_file" "KNOT_BACKUP_PASSPHRASE_FILE" Text "encrypts backups (none)",
     "server.tls.shared" "KNOT_TLS_SHARED" Flag "use one certificate for the cluster (false)",
+    "server.tls.names" "KNOT_TLS_NAMES" List "further names for a certificate that knot creates (none)",
     "server.cors_origins" "KNOT_CORS_ORIGINS" List "origins whose scripts may call the API with a bearer token (none)",
     "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
     "server.backup.command" "KNOT_BACKUP_COMMAND" Text "shell command that receives each scheduled backup on its standard input (none)",

@@ -77,7 +77,8 @@ pub(super) fn shared_certificate(
         tracing::warn!("{SHARED_WITHOUT_EFFECT}");
         return None;
     };
-    Some(Arc::new(SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone())))
+    let shared = SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone());
+    Some(Arc::new(shared.with_names(settings.certificate_names.clone())))
 }
 
 pub(super) fn cluster_name(config: &Config) -> String {

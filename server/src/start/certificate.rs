@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use knot_node::tls::{self, Certificate, Identity, ServerTls, TlsError, WARNED_BEFORE};
 use rustls::client::verify_server_name;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use super::{LOG_TARGET, url_host, wall};
-use crate::config::{self, Config};
+use crate::config::{self, Config, Settings};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
@@ -30,10 +30,31 @@ pub(super) fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
 
 /// Whether the certificate is valid for the host of `url`. Returns `None` if either cannot be parsed.
 pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
+    covers_name(certificate, &url_host(url)?)
+}
+
+/// The first of the configured `names` for which the certificate is not valid.
+pub(crate) fn uncovered_name<'a>(certificate: &Certificate, names: &'a [String]) -> Option<&'a String> {
+    names.iter().find(|name| covers_name(certificate, name) == Some(false))
+}
+
+fn covers_name(certificate: &Certificate, name: &str) -> Option<bool> {
     let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
     let parsed = ParsedCertificate::try_from(&own).ok()?;
-    let name = ServerName::try_from(url_host(url)?).ok()?;
-    Some(verify_server_name(&parsed, &name).is_ok())
+    Some(verify_server_name(&parsed, &tls::sample_name(name)?).is_ok())
+}
+
+/// Lets the server vouch for its certificate to peers and leaves. A leaf has neither.
+pub(super) fn vouch(certificate: &Certificate, config: &Config) {
+    if config.origin.is_some() {
+        return;
+    }
+
+    // A full disk must not keep the server from starting.
+    let keys = config.cluster.as_ref().map(|cluster| &cluster.keys);
+    if let Err(error) = certificate.vouch_under(keys, &config.data_dir) {
+        tracing::warn!(target: LOG_TARGET, "leaves with an earlier `cluster_pin` may not trust this server: {error}");
+    }
 }
 
 /// Reloads changed files and warns daily before expiry.
@@ -71,14 +92,23 @@ fn warn_of_expiry(certificate: &Certificate, left: Duration) {
 }
 
 /// Sets up TLS for the API. A new self-signed certificate covers every name of this server that the settings reveal.
-pub(super) fn set_up_tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
+pub(super) fn set_up_tls(settings: &Settings) -> Result<Option<ServerTls>, TlsError> {
+    let config = &settings.config;
     let Some(tls) = &config.tls else { return Ok(None) };
     let mut names = vec![config::host_name(), config.listen.host().to_owned()];
     names.extend(config.url.as_deref().and_then(url_host));
     let advertised = config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr);
     names.extend(advertised.map(|endpoint| endpoint.host().host().to_owned()));
+    names.extend_from_slice(&settings.certificate_names);
 
     let tls = tls::server_tls(tls, &config.data_dir, &names)?;
+    vouch(&tls.certificate, config);
+    if !config.shared_certificate
+        && let Some(name) = uncovered_name(&tls.certificate, &settings.certificate_names)
+    {
+        tracing::warn!(target: LOG_TARGET, name, "the certificate lacks one of `names`: delete a self-signed certificate and its key to regenerate them");
+    }
+
     let Identity { fingerprint, .. } = tls.certificate.identity();
     tracing::info!(target: LOG_TARGET, certificate = %tls.certificate.file().display(), fingerprint, "TLS");
     Ok(Some(tls))

@@ -1,13 +1,17 @@
 //! Applies a changed configuration to the running server.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use knot_node::handle::Handle;
+use knot_node::tls::Certificate;
+use knot_node::websocket::Dialer;
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot};
 
+use super::certificate::vouch;
 use super::record::ServerFile;
-use super::{LOG_TARGET, LoadSettings};
+use super::{LOG_TARGET, LoadSettings, cluster_pins};
 use crate::config::{Config, Settings};
 use crate::logging;
 use crate::run::Reloaded;
@@ -19,6 +23,8 @@ pub(super) struct Reloader {
     pub(super) server_file: ServerFile,
     /// The settings that are in effect.
     pub(super) current: Settings,
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) dialer: Dialer,
     pub(super) hang_up: Signal,
     pub(super) requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
 }
@@ -65,9 +71,21 @@ impl Reloader {
         }
 
         current.keys = wanted.keys.clone();
+        self.renew_vouchers();
         if handle.set_keys(wanted.keys.clone()).await.is_ok() {
             let ids: Vec<_> = wanted.keys.iter().map(|key| key.id().to_string()).collect();
             tracing::info!(target: LOG_TARGET, keys = ids.join(", "), "reloaded the cluster keys, primary first");
+        }
+    }
+
+    /// Makes the current cluster keys the ones under which this server vouches, and accepts vouchers.
+    fn renew_vouchers(&self) {
+        let config = &self.current.config;
+        if let Some(certificate) = &self.certificate {
+            tokio::task::block_in_place(|| vouch(certificate, config));
+        }
+        if let Err(error) = self.dialer.accept_vouchers(cluster_pins(config)) {
+            tracing::error!(target: LOG_TARGET, "cannot trust certificates under the new keys: {error}");
         }
     }
 }

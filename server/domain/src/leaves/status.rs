@@ -219,7 +219,7 @@ impl Warning {
                 "run `knot leaf connect URL` and restart the leaf; it then sends or lists what the cluster lacks"
             }
             Self::Failover { problem: Problem::Certificate(_), .. } => {
-                "trust each server's certificate in [server.origin.tls], or ask an administrator to set `shared = true` in [server.tls]"
+                "set the current `cluster_pin` in [server.origin.tls], or for a proxy its authority as `ca_file`"
             }
             Self::Failover { .. } => "ask an administrator to check that server and its `url` in [server]",
             Self::Behind => "check the free disk space, and ask an administrator for the problems in `knot status`",

@@ -73,7 +73,7 @@ impl Bundle {
 
         let mut uncovered = Vec::new();
         for name in names {
-            let Ok(server_name) = ServerName::try_from(name.as_str()) else { continue };
+            let Some(server_name) = sample_name(name) else { continue };
             let is_covered = parsed.as_ref().is_some_and(|parsed| verify_server_name(parsed, &server_name).is_ok());
             if !is_covered {
                 uncovered.push(name.as_str());
@@ -117,7 +117,7 @@ impl Authority {
 
     /// Issues a certificate for `names` that is valid from the Unix time `from_s`. It skips invalid names.
     pub fn issue(self, names: &[String], from_s: u64, lifetime: Duration) -> Result<Bundle, TlsError> {
-        let names = names.iter().filter(|name| ServerName::try_from(name.as_str()).is_ok());
+        let names = names.iter().filter(|name| sample_name(name).is_some());
         let mut params = CertificateParams::new(names.cloned().collect::<Vec<_>>())?;
         params.distinguished_name.push(DnType::CommonName, "knot cluster");
         params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(from_s);
@@ -130,6 +130,15 @@ impl Authority {
         let chain = params.signed_by(&key, &issuer)?.pem() + &self.certificate;
         Ok(Bundle { chain, key: key.serialize_pem(), authority: Some(self) })
     }
+}
+
+/// A name that a certificate for `name` covers: that name itself, or an instance of a wildcard such as `*.example.com`.
+/// `None` if no certificate can have it.
+#[doc(hidden)]
+#[must_use]
+pub fn sample_name(name: &str) -> Option<ServerName<'static>> {
+    let instance = name.strip_prefix("*.").map_or_else(|| name.to_owned(), |domain| format!("any.{domain}"));
+    ServerName::try_from(instance).ok()
 }
 
 fn encode_pem(der: &CertificateDer<'_>) -> String {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
+use knot_engine::seal::KeyRing;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -12,6 +13,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use x509_cert::der::Decode;
 
+use super::voucher::{ClusterPin, VoucherKeys};
 use super::{TlsError, certificates, fingerprint, pem_error, provider};
 
 /// How long before a certificate expires the warnings begin.
@@ -22,6 +24,7 @@ pub struct Certificate {
     cert: PathBuf,
     key: PathBuf,
     current: RwLock<Loaded>,
+    voucher_keys: RwLock<VoucherKeys>,
 }
 
 /// The certificate in use, with the state of the files at the last attempt to read them.
@@ -56,7 +59,7 @@ impl fmt::Debug for Certificate {
 impl Certificate {
     pub(super) fn read(cert: PathBuf, key: PathBuf) -> Result<Arc<Self>, TlsError> {
         let current = RwLock::new(read(&cert, &key)?);
-        Ok(Arc::new(Self { cert, key, current }))
+        Ok(Arc::new(Self { cert, key, current, voucher_keys: RwLock::default() }))
     }
 
     /// The path of the certificate chain.
@@ -94,6 +97,24 @@ impl Certificate {
         }
     }
 
+    /// Lets this server vouch for the certificate under these cluster keys, and under the earlier ones that `data_dir`
+    /// remembers. If that fails, it still vouches under the given keys.
+    #[doc(hidden)]
+    pub fn vouch_under(&self, cluster_keys: Option<&KeyRing>, data_dir: &Path) -> Result<(), TlsError> {
+        let (keys, outcome) = match VoucherKeys::load(data_dir, cluster_keys) {
+            Ok(keys) => (keys, Ok(())),
+            Err(error) => (VoucherKeys::from_cluster_keys(cluster_keys), Err(error)),
+        };
+        *self.voucher_keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        outcome
+    }
+
+    /// The pin with which a leaf trusts this server and its cluster. `None` if this server vouches for nothing.
+    #[must_use]
+    pub fn cluster_pin(&self) -> Option<ClusterPin> {
+        self.voucher_keys.read().unwrap_or_else(PoisonError::into_inner).latest_pin()
+    }
+
     pub(super) fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, TlsError> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
@@ -120,13 +141,20 @@ impl Identity {
     }
 }
 
-/// Gives each TLS handshake the certificate that is in use at that moment.
+/// Gives each TLS handshake the certificate that is in use at that moment, with a voucher if the client asks for one.
 #[derive(Debug)]
 struct Resolver(Arc<Certificate>);
 
 impl ResolvesServerCert for Resolver {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.current().certified)
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let mut certified = self.0.current().certified;
+        let protocols: Vec<&[u8]> = hello.alpn().into_iter().flatten().collect();
+
+        let keys = self.0.voucher_keys.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(voucher) = keys.vouch(&protocols, certified.cert.first()?) {
+            Arc::make_mut(&mut certified).cert.push(voucher);
+        }
+        Some(certified)
     }
 }
 

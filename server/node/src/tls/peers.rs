@@ -11,7 +11,11 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Other
 
 use super::exact::verify_name_and_dates;
 use super::settings::Trust;
+use super::voucher::ClusterPin;
 use super::{TlsError, certificates_in_all, chain_verifier, client_config, fingerprint, provider, trusted_roots};
+
+/// The setting that decides whose vouchers a member accepts. The messages of a leaf replace it.
+pub(crate) const VOUCHING_KEY: &str = "that both have the same `key`";
 
 /// Why a peer's certificate was refused, and what the operator can do about it.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -23,7 +27,7 @@ enum Refused {
     #[error("its certificate is not for `{asked}` but for {named}: use a covered name or reissue the certificate")]
     Misnamed { asked: String, named: String },
     #[error(
-        "its certificate has an unknown issuer: set `ca_file` in [server.cluster.tls], or add it to `pins`: {fingerprint}"
+        "its certificate has an unknown issuer, and no server of this cluster vouches for it: check {VOUCHING_KEY}, or for a proxy set `ca_file` in [server.cluster.tls]; its SHA-256 is {fingerprint}"
     )]
     Unknown { fingerprint: String },
     #[error("its certificate is not among `pins` in [server.cluster.tls]; if it is the right one, add {fingerprint}")]
@@ -34,40 +38,59 @@ enum Refused {
 
 /// A client that accepts the certificates which `trust` describes.
 pub fn peer_tls(trust: &Trust) -> Result<Arc<ClientConfig>, TlsError> {
-    let mut verifier = Verifier {
-        authorities: None,
-        trusted_exactly: Vec::new(),
-        pins: trust.pins.clone(),
-        skip: trust.skip_verify,
-        provider: provider(),
-    };
-
-    // Both `skip_verify` and pins replace the authorities, so `ca_file` is then not even read.
-    if !trust.skip_verify && trust.pins.is_empty() {
-        let files = trust.ca_file.as_slice();
-        verifier.authorities = chain_verifier(trusted_roots(files)?, verifier.provider.clone())?;
-        verifier.trusted_exactly = certificates_in_all(files)?;
-    }
-    client_config(Arc::new(verifier))
+    PeerTrust::new(trust)?.client(Vec::new())
 }
 
-/// Judges a certificate by the first of these that applies: `skip`, `pins`, `trusted_exactly` and `authorities`.
-struct Verifier {
+/// Judges a certificate by the first of these that applies: `skip`, `pins`, `cluster_pins`, `trusted_exactly` and
+/// `authorities`.
+#[derive(Clone)]
+pub(crate) struct PeerTrust {
     authorities: Option<Arc<WebPkiServerVerifier>>,
     /// The certificates of `ca_file`, which are also trusted by exact match.
     trusted_exactly: Vec<CertificateDer<'static>>,
     pins: Vec<String>,
+    /// The keys whose [vouchers](super::voucher) count.
+    cluster_pins: Vec<ClusterPin>,
     skip: bool,
     provider: Arc<CryptoProvider>,
 }
 
-impl fmt::Debug for Verifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Verifier").field("pins", &self.pins).field("skip", &self.skip).finish_non_exhaustive()
+impl PeerTrust {
+    pub(crate) fn new(trust: &Trust) -> Result<Self, TlsError> {
+        let mut verifier = Self {
+            authorities: None,
+            trusted_exactly: Vec::new(),
+            pins: trust.pins.clone(),
+            cluster_pins: Vec::new(),
+            skip: trust.skip_verify,
+            provider: provider(),
+        };
+
+        // Both `skip_verify` and pins replace the authorities, so `ca_file` is then not even read.
+        if !trust.skip_verify && trust.pins.is_empty() {
+            let files = trust.ca_file.as_slice();
+            verifier.authorities = chain_verifier(trusted_roots(files)?, verifier.provider.clone())?;
+            verifier.trusted_exactly = certificates_in_all(files)?;
+        }
+        Ok(verifier)
+    }
+
+    /// A client that also asks for vouchers under these pins, and accepts them.
+    pub(crate) fn client(&self, cluster_pins: Vec<ClusterPin>) -> Result<Arc<ClientConfig>, TlsError> {
+        let requests: Vec<Vec<u8>> = cluster_pins.iter().map(ClusterPin::protocol).collect();
+        let mut config = client_config(Arc::new(Self { cluster_pins, ..self.clone() }))?;
+        Arc::make_mut(&mut config).alpn_protocols.extend(requests);
+        Ok(config)
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl fmt::Debug for PeerTrust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerTrust").field("pins", &self.pins).field("skip", &self.skip).finish_non_exhaustive()
+    }
+}
+
+impl ServerCertVerifier for PeerTrust {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -88,6 +111,13 @@ impl ServerCertVerifier for Verifier {
             } else {
                 Err(refuse(Refused::NotPinned { fingerprint }))
             };
+        }
+
+        // Any server of the cluster is a valid peer or origin, so a voucher also makes names and dates irrelevant.
+        if let Some(voucher) = intermediates.last()
+            && self.cluster_pins.iter().any(|pin| pin.accepts(voucher, end_entity))
+        {
+            return Ok(ServerCertVerified::assertion());
         }
 
         let verified = if self.trusted_exactly.contains(end_entity) {
@@ -183,16 +213,23 @@ mod tests {
         params.signed_by(&KeyPair::generate().unwrap(), &by.issuer).unwrap().der().clone()
     }
 
-    fn verifier(trusted: Option<&Authority>, pins: Vec<String>) -> Verifier {
+    fn verifier(trusted: Option<&Authority>, pins: Vec<String>) -> PeerTrust {
         let authorities = trusted.map(|authority| {
             let mut roots = RootCertStore::empty();
             roots.add(authority.cert.clone()).unwrap();
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap()
         });
-        Verifier { authorities, trusted_exactly: Vec::new(), pins, skip: false, provider: provider() }
+        PeerTrust {
+            authorities,
+            trusted_exactly: Vec::new(),
+            pins,
+            cluster_pins: Vec::new(),
+            skip: false,
+            provider: provider(),
+        }
     }
 
-    fn verify(verifier: &Verifier, cert: &CertificateDer<'_>, name: &str) -> Result<(), String> {
+    fn verify(verifier: &PeerTrust, cert: &CertificateDer<'_>, name: &str) -> Result<(), String> {
         let name = ServerName::try_from(name.to_owned()).unwrap();
         let verified = verifier.verify_server_cert(cert, &[], &name, &[], UnixTime::now());
         verified.map(drop).map_err(|error| {

@@ -5,7 +5,7 @@ pub(super) mod origin;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use hyper::StatusCode;
 use knot_netcheck::dial::{StageError, WebRoute, rustls_error};
@@ -20,8 +20,7 @@ use super::{PATH, WebSocket};
 use crate::address::HostPort;
 use crate::endpoint::WebSocketUrl;
 use crate::net::Network;
-use crate::tls::Trust;
-use crate::tls::{self, TlsError};
+use crate::tls::{ClusterPin, PeerTrust, TlsError, Trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for everything after the TCP connect, including the session handshake.
@@ -30,7 +29,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens WebSockets to other servers.
 #[derive(Clone)]
 pub struct Dialer {
-    tls: Arc<ClientConfig>,
+    trust: Arc<PeerTrust>,
+    /// Clones share it, so that new cluster keys reach them all.
+    tls: Arc<RwLock<Arc<ClientConfig>>>,
     proxies: Option<Arc<Proxies>>,
 }
 
@@ -98,13 +99,22 @@ impl From<StageError> for DialError {
 impl Dialer {
     /// Creates a dialer that checks certificates as `trust` says, and that uses no proxy.
     pub fn new(trust: &Trust) -> Result<Self, TlsError> {
-        Ok(Self { tls: tls::peer_tls(trust)?, proxies: None })
+        let trust = Arc::new(PeerTrust::new(trust)?);
+        let tls = Arc::new(RwLock::new(trust.client(Vec::new())?));
+        Ok(Self { trust, tls, proxies: None })
+    }
+
+    /// Makes this dialer and its clones also accept the certificates that a server vouches for under one of `pins`. They
+    /// replace the pins of an earlier call.
+    pub fn accept_vouchers(&self, pins: Vec<ClusterPin>) -> Result<(), TlsError> {
+        *self.tls.write().unwrap_or_else(PoisonError::into_inner) = self.trust.client(pins)?;
+        Ok(())
     }
 
     /// A prober with this dialer's trust and proxies.
     #[must_use]
     pub fn prober(&self, key: Option<Key>, identity: Identity) -> Prober {
-        Prober { tls: Some(self.tls.clone()), use_proxies: self.proxies.is_some(), ..Prober::new(key, identity) }
+        Prober { tls: Some(self.tls()), use_proxies: self.proxies.is_some(), ..Prober::new(key, identity) }
     }
 
     /// Honours `https_proxy`, `http_proxy`, `all_proxy` and `no_proxy` as curl does.
@@ -138,6 +148,10 @@ impl Dialer {
         Ok((WebSocket::new(socket), deadline))
     }
 
+    fn tls(&self) -> Arc<ClientConfig> {
+        self.tls.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// The proxy for `to`, or `None` for a direct connection.
     fn proxy(&self, to: &HostPort, scheme: Scheme) -> Result<Option<Proxy>, ProxyError> {
         let Some(proxies) = &self.proxies else { return Ok(None) };
@@ -145,7 +159,7 @@ impl Dialer {
     }
 
     fn route<'a>(&self, to: &'a HostPort, proxy: Option<&'a Proxy>, scheme: Scheme) -> WebRoute<'a> {
-        let tls = (scheme == Scheme::Https).then(|| self.tls.clone());
+        let tls = (scheme == Scheme::Https).then(|| self.tls());
         WebRoute::new(to.host(), to.port(), proxy, tls)
     }
 }

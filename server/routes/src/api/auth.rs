@@ -209,7 +209,8 @@ async fn create_token(
     let confirmation = password.as_ref().map(|password| (password, &from));
     let (token, secret) = api.accounts.issue_token(&by, new, confirmation).await?;
 
-    let answer = build!(TokenCreated { status: true, token_id: token.id, token: text_of(&secret) });
+    let cluster_pin = api.cluster_pin();
+    let answer = build!(TokenCreated { status: true, token_id: token.id, token: text_of(&secret), cluster_pin });
     Ok((StatusCode::CREATED, confidential(&answer)).into_response())
 }
 

@@ -144,6 +144,12 @@ impl Api {
         let wall = (self.wall)();
         self.handle.query(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
     }
+
+    /// What a leaf needs to trust the certificates of this server's cluster. `None` without TLS.
+    #[must_use]
+    pub fn cluster_pin(&self) -> Option<String> {
+        Some(self.certificate.as_ref()?.cluster_pin()?.to_string())
+    }
 }
 
 impl fmt::Debug for Api {

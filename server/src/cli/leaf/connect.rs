@@ -21,6 +21,7 @@ use knot_domain::accounts::{Secret, TOKEN_NAME_BYTES_MAX};
 use knot_domain::leaves::{self, Problem};
 use knot_node::net::{BoxedNetwork, OsNetwork};
 use knot_node::storage::{write_private, write_whole};
+use knot_node::tls::ClusterPin;
 use knot_node::websocket::{Dialer, OriginUrl};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -65,6 +66,9 @@ pub(in crate::cli) struct ConnectArgs {
     /// Extra PEM certificate to trust
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
+    /// Trust the cluster's own certificates; its page API Tokens shows the pin
+    #[arg(long, value_name = "PIN")]
+    cluster_pin: Option<ClusterPin>,
     /// The configuration to update or create
     #[arg(long, env = "KNOT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -78,13 +82,15 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
     let (draft, former_patterns) = draft(&path, args).map_err(|source| cannot_update(&path, source))?;
     let loaded = validate(&path, &draft.to_string())?;
     let local_url = loaded.config.url_at("localhost");
+    let cluster_pin = loaded.config.origin.as_ref().and_then(|origin| origin.cluster_pin);
     let (trust, selection) = loaded.config.origin.map(|origin| (origin.trust, origin.collections)).unwrap_or_default();
     let dropped = dropped_patterns(former_patterns, selection.patterns());
 
     let dialer = Dialer::new(&trust).map_err(ClientError::from)?.with_proxies_of_environment();
+    dialer.accept_vouchers(cluster_pin.into_iter().collect()).map_err(ClientError::from)?;
     let setup = LeafSetup { url: &args.url, dialer, path: &path, draft };
     let username = match &args.token {
-        Some(token) => setup.check_and_save(token.trim()).await?,
+        Some(token) => setup.check_and_save(token.trim(), None).await?,
         None => setup.with_new_token(args, &loaded.config.name).await?,
     };
 
@@ -163,7 +169,7 @@ impl LeafSetup<'_> {
         let wanted = build!(TokenRequest { name, scopes: ["leaf".to_owned()].into() });
         let created: TokenCreated = self.request(Method::POST, "/api/tokens", session, &wanted).await?;
 
-        let saved = self.check_and_save(created.token.reveal()).await;
+        let saved = self.check_and_save(created.token.reveal(), created.cluster_pin).await;
         if saved.is_err() {
             let path = format!("/api/tokens/{}", created.token_id);
             let _ = self.request::<Success>(Method::DELETE, &path, session, &NoFields {}).await;
@@ -172,12 +178,18 @@ impl LeafSetup<'_> {
     }
 
     /// Saves the draft with `token`, if the origin accepts that. Returns the name of the token's user.
-    async fn check_and_save(&self, token: &str) -> Result<String, CliError> {
+    ///
+    /// `cluster_pin` has come over a trusted connection. With it, the leaf's trust outlasts the present certificate.
+    async fn check_and_save(&self, token: &str, cluster_pin: Option<String>) -> Result<String, CliError> {
         let dial = leaves::dial(self.dialer.clone(), BoxedNetwork::new(OsNetwork));
         let username = leaves::check(&dial, &self.url.to_string(), &Secret::new(token)).await?;
 
         let mut document = self.draft.clone();
         document["server"]["origin"]["token"] = value(token);
+        if let Some(pin) = cluster_pin.filter(|pin| pin.parse::<ClusterPin>().is_ok()) {
+            let tls = section(&mut document["server"]["origin"], "tls");
+            tls.map_err(|source| cannot_update(self.path, source))?["cluster_pin"] = value(pin);
+        }
         save(self.path, &document.to_string()).map_err(|source| cannot_update(self.path, source))?;
         Ok(username)
     }
@@ -278,6 +290,9 @@ fn draft(path: &Path, args: &ConnectArgs) -> io::Result<(DocumentMut, Vec<String
 
     if let Some(file) = &args.cacert {
         section(origin, "tls")?["ca_file"] = value(std::path::absolute(file)?.display().to_string());
+    }
+    if let Some(pin) = &args.cluster_pin {
+        section(origin, "tls")?["cluster_pin"] = value(pin.to_string());
     }
     Ok((document, former))
 }

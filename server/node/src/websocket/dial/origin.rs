@@ -15,6 +15,7 @@ use super::{DialError, Dialer, Scheme, connect_first_hop};
 use crate::address::{HTTP_PORT, HostPort};
 use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{BoxedStream, Network};
+use crate::tls::VOUCHING_KEY;
 use crate::websocket::LEAF_PATH;
 use crate::websocket::frames::{WebSocket, leaf_limits};
 
@@ -157,6 +158,7 @@ fn explain_tls(error: io::Error, url: &OriginUrl) -> OriginError {
         Some(rustls::Error::InvalidCertificate(_)) => {
             // The verifier words its refusals for peers, while a leaf has its own section in the configuration.
             let why = DialError::from(StageError::Tls(error)).to_string().replacen("its certificate", "it", 1);
+            let why = why.replace(VOUCHING_KEY, "`tls.cluster_pin`, which the page API Tokens shows with a token");
             OriginError::Certificate(why.replace("[server.cluster.tls]", "[server.origin.tls]"))
         }
         Some(rustls::Error::InvalidMessage(_)) => url.explain_scheme(),

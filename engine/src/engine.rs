@@ -17,7 +17,10 @@
 //! | `expiry` | deletes documents whose time to live has ended |
 //! | `joining` | keeps a server that has not met its peers from acting as the cluster |
 //! | `returning` | tells whether a restarted server has caught up |
-//! | `handover` | keeps servers that retire together from relying on each other |
+//! | `last_writes` | knows the members that are down, and whose last writes this server holds |
+//! | `completeness` | sums these three up: whether this server holds all that its cluster has written |
+//! | `handover` | finds a peer that stays and holds the data of a retiring server |
+//! | `claims` | carries what `last_writes` and `handover` tell the peers |
 //! | `absences` | retires members that have been down for a set time |
 //!
 //! An engine goes through these stages:
@@ -35,6 +38,8 @@ mod broadcast;
 mod builder;
 mod causal;
 mod circuits;
+mod claims;
+mod completeness;
 mod context;
 mod eviction;
 mod expiry;
@@ -42,6 +47,7 @@ mod expiry;
 mod fixture;
 mod handover;
 mod joining;
+mod last_writes;
 mod leaves;
 mod push;
 mod repair;
@@ -56,6 +62,7 @@ mod witnesses;
 mod zone_traffic;
 
 pub use self::builder::EngineBuilder;
+pub use self::completeness::Completeness;
 pub use self::eviction::{EVICTED, eviction_of};
 pub use self::timeouts::{TimeoutReason, TimerKind};
 
@@ -376,7 +383,7 @@ impl<D: Document> Engine<D> {
         let is_joining = self.is_joining();
         planted!(self.faults, JoinerTrims, let is_joining = false);
         self.run_retention(retention::InEvent::Timeout { is_joining }, now);
-        let has_caught_up = !self.is_joining() && !self.is_catching_up(now);
+        let has_caught_up = self.has_met_cluster(now);
         self.run_expiry(expiry::InEvent::Timeout { has_caught_up }, now);
         self.retire_absent_members(is_joining, now);
 
@@ -472,6 +479,8 @@ impl<D: Document> Engine<D> {
 
     /// Asks the peers whether they stay while this node retires. From now on, [`Engine::is_held_elsewhere`] counts only
     /// peers that have confirmed. Another call repeats the question to the remaining peers.
+    ///
+    /// Call it about every 100 ms. After a pause in this node's writes, a call also asks the peers to fetch its data.
     #[inline(never)]
     pub fn begin_handover(&mut self, now: Instant) {
         self.run_retention(retention::InEvent::BeginHandover, now);

@@ -513,6 +513,8 @@ pub enum PromiseFault {
     ModifiedByArrival,
     /// Lets an online leaf edit an overdue document at once, and so undo each expiry.
     LeafOutrunsExpiry,
+    /// Counts itself as a copy of every member that goes down, even if it was away.
+    AbsentServerVouches,
 }
 
 impl PromiseFault {
@@ -534,6 +536,7 @@ impl PromiseFault {
         ("deletes_unfed", Self::DeletesUnfed),
         ("modified_by_arrival", Self::ModifiedByArrival),
         ("leaf_outruns_expiry", Self::LeafOutrunsExpiry),
+        ("absent_server_vouches", Self::AbsentServerVouches),
     ];
 }
 

@@ -30,6 +30,7 @@ fn name_methods<D: Document>() {
         Engine::<D>::cancel_handover as *const (),
         Engine::<D>::cap_catch_up as *const (),
         Engine::<D>::changes_since as *const (),
+        Engine::<D>::completeness as *const (),
         Engine::<D>::confirm as *const (),
         Engine::<D>::confirm_roots as *const (),
         Engine::<D>::cover as *const (),

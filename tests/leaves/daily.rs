@@ -177,5 +177,5 @@ fn the_token_page_offers_a_leaf_first() {
     let headers = [("content-type", "application/x-www-form-urlencoded"), ("sec-fetch-site", "same-origin")];
     let created =
         ann.request("POST", "/api-tokens", &headers, Some(b"name=Laptop&leaf=on&expiry=0")).expect(201).text();
-    assert!(created.contains(&format!(r#"server = "http://{}""#, cluster.addresses[0])), "{created}");
+    assert!(created.contains(&format!("server = &#34;http://{}&#34;", cluster.addresses[0])), "{created}");
 }

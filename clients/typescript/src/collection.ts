@@ -68,8 +68,10 @@ export interface Page<T> {
   count?: number;
   /** Keys that the server has omitted because they are damaged there. */
   damaged?: string[];
-  /** The server has damaged documents that it cannot name. */
+  /** The server is behind its cluster, or has damaged documents that it cannot name. */
   incomplete?: boolean;
+  /** The server cannot tell whether it is behind its cluster, as during a partition. */
+  unconfirmed?: boolean;
   /** The parts of `where` and `order` that are valid, but look mistyped. */
   warnings?: string[];
 }
@@ -244,7 +246,7 @@ export class Collection<T extends object> {
 
   /**
    * Yields the documents of all pages, which it fetches on demand. It is no snapshot: each page shows the documents as
-   * they are then. If a server has omitted damaged documents, it fails with `damaged` after the last page.
+   * they are then. If a server may have omitted documents, it fails with `damaged` after the last page.
    */
   async *list<Query extends Omit<ListQuery, "count"> = Selection>(
     query?: Query,
@@ -257,13 +259,13 @@ export class Collection<T extends object> {
       isComplete &&= isWhole(page);
       after = page.next;
     }
-    if (!isComplete) throw new KnotError("damaged", "the list lacks documents that are damaged on the server");
+    if (!isComplete) throw new KnotError("damaged", "the list lacks documents that are damaged or missing on the server");
   }
 
   /** The number of matching documents. Fails with `damaged` if the server may have left some out. */
   async count({ prefix, where, keys, conflicts }: Selection = {}, options: CallOptions = {}): Promise<number> {
     const page = await this.page({ prefix, where, keys, conflicts, count: true, limit: 1 }, options);
-    if (!isWhole(page)) throw new KnotError("damaged", "the count lacks documents that are damaged on the server");
+    if (!isWhole(page)) throw new KnotError("damaged", "the count lacks documents that are damaged or missing on the server");
     return page.count ?? 0;
   }
 

@@ -88,6 +88,7 @@ interface EventData<T> {
   rank?: string;
   reason: string;
   incomplete?: boolean;
+  zone_only?: boolean;
 }
 
 /** The latest state of each document, and then live changes. Read it with `for await`; leaving the loop closes it. */
@@ -266,7 +267,8 @@ export class Follower<T> {
   /** Skips heartbeats, the documents of other scopes, and events that a later release has added. */
   #decode({ name, id, data }: ServerEvent): FeedEvent<T> | undefined {
     if (name === "snapshot-end") {
-      if (!this.#parse(data, {}).incomplete) return { type: name };
+      const end = this.#parse(data, {});
+      if (!end.incomplete || (end.zone_only && this.#scope === "global")) return { type: name };
       if (!this.#needsAll) return { type: name, incomplete: true };
       // Such a server still reports that it is ready.
       const { server } = this;

@@ -5,15 +5,14 @@
 //! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
 //! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it, and only one
-//!    that has fetched those documents.
+//!    that holds its [last writes](super::last_writes).
 //! 3. The count starts again whenever the member has been back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::{Context, ZONE_SCOPE};
+use super::context::Context;
 use super::retention::expected_members;
-use super::witnesses::unfetched;
 use crate::documents::{Document, Scope};
 use crate::faults::Faults;
 use crate::identity::{Incarnation, NodeId};
@@ -64,10 +63,10 @@ impl Absences {
             return Vec::new();
         }
 
-        let unfetched: BTreeSet<NodeId> = unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]).collect();
         for missing in departures.missing() {
             let record = &missing.record;
-            let holds_its_documents = record.zone == cx.config.zone && !unfetched.contains(&record.node);
+            let holds_its_documents = record.zone == cx.config.zone
+                && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, record));
             if holds_its_documents {
                 let key = (record.node, record.incarnation);
                 let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);
@@ -81,7 +80,7 @@ impl Absences {
 }
 
 /// Whether more than half of the expected members are alive. Both counts include this node.
-fn is_majority_alive(membership: &Membership) -> bool {
+pub(super) fn is_majority_alive(membership: &Membership) -> bool {
     let alive = membership.members().filter(|member| member.status == Status::Alive).count();
     let expected = 1 + expected_members(membership, Faults::NONE, &Scope::Global).len();
     2 * alive > expected

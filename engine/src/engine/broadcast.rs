@@ -16,10 +16,12 @@
 //! and 3, and node 4 to 5 and 6. The head of a span is a server, and has nothing to do with the heads of a document.
 //!
 //! If a head has no session, the send waits in a queue while this node dials. After [`CONNECT_TIMEOUT`], it chooses a
-//! head again. A member has *failed as a head* if it has lately missed a dial or an acknowledgement.
+//! head again. A member has *failed as a head* if it has lately missed a dial or an acknowledgement. In a full
+//! mesh, another head then gets its [latest relays](unconfirmed).
 
 mod heads;
 mod spans;
+mod unconfirmed;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use self::heads::Heads;
 use self::spans::Subspan;
+use self::unconfirmed::Unconfirmed;
 use super::context::Context;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::drain;
@@ -56,6 +59,10 @@ pub(super) enum InEvent<'a> {
         from: NodeId,
         span: Span,
         changes: &'a [DocumentChanges],
+        /// The number of the forwarded push.
+        seq: u64,
+        /// Whether its recipients must acknowledge it.
+        ack: bool,
     },
     /// A peer has acknowledged the frame `seq`.
     Held {
@@ -98,6 +105,7 @@ pub(super) struct BroadcastTree {
     /// The sends that wait for a session, by head.
     queued: BTreeMap<NodeId, Vec<SpanSend>>,
     queued_count: usize,
+    unconfirmed: Unconfirmed,
     events: VecDeque<OutEvent>,
 }
 
@@ -133,11 +141,18 @@ impl BroadcastTree {
     pub(super) fn handle(&mut self, cx: &mut Context<'_, impl Document>, event: InEvent<'_>, now: Instant) {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),
-            InEvent::Forward { from, span, changes } => self.forward(cx, from, span, changes, now),
-            InEvent::Held { peer, seq } => self.heads.on_held(peer, seq, now),
+            InEvent::Forward { from, span, changes, seq, ack } => {
+                let changes = forwardable(cx, from, changes);
+                self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes }, now);
+            }
+            InEvent::Held { peer, seq } => {
+                if self.heads.on_held(peer, seq, now) {
+                    self.unconfirmed.confirm(peer, seq);
+                }
+            }
             InEvent::SessionOpened { peer, session } => {
                 for send in self.take_queued(peer) {
-                    self.send_to_head(cx, peer, session, &send, now);
+                    self.send_to_head(cx, peer, session, send, now);
                 }
             }
             InEvent::Timeout => self.on_timeout(cx, now),
@@ -149,7 +164,9 @@ impl BroadcastTree {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.queued.values().flatten().map(|send| send.deadline).min()
+        let dials = self.queued.values().flatten().map(|send| send.deadline);
+        let probes = self.unconfirmed.heads().filter_map(|head| self.heads.overdue_at(head));
+        dials.chain(probes).min()
     }
 
     pub(super) fn queues(&self) -> [Queue; 2] {
@@ -197,25 +214,14 @@ impl BroadcastTree {
     }
 
     /// Passes a peer's changes on to the rest of `span`, whose head this node is.
-    fn forward(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        from: NodeId,
-        span: Span,
-        changes: &[DocumentChanges],
-        now: Instant,
-    ) {
+    fn forward(&mut self, cx: &mut Context<'_, impl Document>, span: Span, push: SharedContent, now: Instant) {
         planted!(cx.faults, RelayNotTaken, return);
-
-        let changes: Vec<DocumentChanges> =
-            changes.iter().filter(|changes| may_forward(cx, from, &changes.document)).cloned().collect();
-        if changes.is_empty() || cx.has_left {
+        if push.changes.is_empty() || cx.has_left {
             return;
         }
 
         let zone = &cx.config.zone;
         let spans = spans::along_tree(cx, span);
-        let push = SharedContent { seq: cx.ids.next_seq(), ack: false, bytes: bytes_of(&changes), changes };
         self.send_to_spans(cx, &Arc::new(push), zone, spans, now);
     }
 
@@ -238,7 +244,7 @@ impl BroadcastTree {
         // Without another candidate, retry the last head.
         let Some(head) = self.choose_head(cx, &send, now).or(send.tried.last().copied()) else { return };
         if let Some(session) = cx.sessions.of(head) {
-            self.send_to_head(cx, head, session, &send, now);
+            self.send_to_head(cx, head, session, send, now);
             return;
         }
 
@@ -305,7 +311,7 @@ impl BroadcastTree {
         cx: &mut Context<'_, impl Document>,
         head: NodeId,
         session: SessionId,
-        send: &SpanSend,
+        send: SpanSend,
         now: Instant,
     ) {
         if cx.is_congested(session) {
@@ -329,12 +335,21 @@ impl BroadcastTree {
         if ack {
             self.events.push_back(OutEvent::Sent { seq, session });
         }
+        if head_must_forward && cx.membership.is_full_mesh() {
+            self.unconfirmed.push(head, send);
+        }
     }
 
     /// Retries or gives up the sends whose heads have not connected in time.
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return;
+        }
+
+        let is_overdue = |head: &NodeId| self.heads.overdue_at(*head).is_some_and(|at| at <= now);
+        let failed: Vec<NodeId> = self.unconfirmed.heads().filter(is_overdue).collect();
+        for head in failed {
+            self.take_over_from(cx, head, now);
         }
 
         for send in self.take_expired_sends(now) {
@@ -347,6 +362,19 @@ impl BroadcastTree {
                 cx.stats.dropped("push that reached nobody");
             } else {
                 self.send_to_span(cx, send, now);
+            }
+        }
+    }
+
+    /// Sends the latest relays of a failed head to another one.
+    fn take_over_from(&mut self, cx: &mut Context<'_, impl Document>, failed: NodeId, now: Instant) {
+        for send in self.unconfirmed.take(failed) {
+            // If every head fails, the link is probably congested, and more traffic would make that worse.
+            if let Some(head) = self.best_connected_head(cx, &send, now)
+                && self.is_healthy(cx, head, now)
+                && let Some(session) = cx.sessions.of(head)
+            {
+                self.send_to_head(cx, head, session, send, now);
             }
         }
     }
@@ -372,6 +400,10 @@ impl BroadcastTree {
         assert!(self.queued.is_empty() == (self.queued_count == 0), "only queued sends are counted");
         late
     }
+}
+
+fn forwardable(cx: &Context<'_, impl Document>, from: NodeId, changes: &[DocumentChanges]) -> Vec<DocumentChanges> {
+    changes.iter().filter(|changes| may_forward(cx, from, &changes.document)).cloned().collect()
 }
 
 /// Whether this node passes on to its zone what `from` has sent of a document.

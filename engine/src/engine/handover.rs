@@ -1,10 +1,20 @@
-//! Keeps servers that retire at the same time from relying on each other.
+//! Finds a peer that stays and holds this node's data, so that this node can retire.
 //!
-//! A retiring server needs a peer that holds its data and stays. So it asks its peers, and a peer agrees only while it is
-//! not retiring itself. A peer that retires after agreeing must hand over all that it holds in turn.
+//! # Who stays
+//!
+//! Servers that retire at the same time must not rely on each other. So this node asks its peers, and a peer agrees only
+//! while it is not retiring itself. A peer that retires after agreeing must hand over all that it holds in turn.
 //!
 //! Each agreement comes after its requester began to retire, and before its giver does. Agreements therefore form no
 //! cycle, and the last server of each chain stays.
+//!
+//! # Who holds the data
+//!
+//! A peer with an equal root does. But roots are rarely equal while other servers take writes. So this node also puts a
+//! *request* into its reports, which a peer confirms once it has collected such a report.
+//!
+//! Each change that this node takes from a client or a leaf needs another request. A change from a peer does not, because
+//! that peer holds it too.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +28,12 @@ pub(super) struct Handover {
     agreed: Option<BTreeSet<NodeId>>,
     /// The last server of a zone may retire without handing over the zone's documents.
     gives_up_zone: bool,
+    /// The count of taken changes at the last [`Handover::update_request`].
+    last_taken: Option<u64>,
+    /// The number of the latest request. It is never used again in this run.
+    request: u64,
+    /// The count of taken changes at that request, if it belongs to this attempt.
+    requested_at: Option<u64>,
 }
 
 impl Handover {
@@ -31,8 +47,24 @@ impl Handover {
     }
 
     pub(super) fn cancel(&mut self) {
-        self.agreed = None;
-        self.gives_up_zone = false;
+        *self = Self { attempt: self.attempt, request: self.request, ..Self::default() };
+    }
+
+    /// Returns whether there is a new request. It waits for a pause in the writes, because each request costs a sync.
+    pub(super) fn update_request(&mut self, taken_changes: u64) -> bool {
+        let is_quiet = self.last_taken.replace(taken_changes) == Some(taken_changes);
+        if !is_quiet || self.requested_at == Some(taken_changes) {
+            return false;
+        }
+
+        self.request += 1;
+        self.requested_at = Some(taken_changes);
+        true
+    }
+
+    /// The number of the latest request, unless this node has taken a change since.
+    pub(super) fn request(&self, taken_changes: u64) -> Option<u64> {
+        if self.requested_at == Some(taken_changes) { Some(self.request) } else { None }
     }
 
     pub(super) const fn give_up_zone(&mut self, gives_up: bool) {

@@ -36,6 +36,8 @@ use crate::{drain, sometimes};
 const PUSH_BYTES: usize = 256 << 10;
 /// With this many acknowledgements owed, further pushes go unacknowledged.
 const OWED_ACKS_MAX: usize = 65_536;
+/// Beyond this many forwarded pushes that no peer has acknowledged, the oldest is forgotten.
+const FORWARDS_MAX: usize = 256;
 
 pub(super) enum InEvent<'a> {
     /// This node's own changes, and the edits that made them, have become durable.
@@ -58,11 +60,10 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         roots: &'a [Root],
     },
-    /// A peer wants an acknowledgement of its push `seq`, which the replica stores under `ticket`.
+    /// A peer wants an acknowledgement of its push, which the replica stores under `ticket`.
     AckRequested {
         ticket: Ticket,
-        session: SessionId,
-        seq: u64,
+        ack: OwedAck,
     },
     /// The replica has finished with a peer's push. It is `complete` if all of it is durable.
     Delivered {
@@ -81,17 +82,33 @@ pub(super) enum OutEvent {
     Broadcast(Broadcast),
 }
 
+/// An acknowledgement that a peer has asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwedAck {
+    pub(super) session: SessionId,
+    pub(super) seq: u64,
+    /// This node has passed the changes on in the push with this number. Some recipient must acknowledge that first.
+    pub(super) forwarded_as: Option<u64>,
+}
+
 #[derive(Debug)]
 pub(super) struct Push {
     pending: PendingAcks,
-    /// The session and frame to acknowledge when a delivery is durable.
-    owed_acks: BTreeMap<Ticket, (SessionId, u64)>,
+    /// What to acknowledge when a delivery is durable.
+    owed_acks: BTreeMap<Ticket, OwedAck>,
+    /// The forwarded pushes that no recipient has acknowledged. Each has its acknowledgement once it is durable here.
+    forwards: BTreeMap<u64, Option<OwedAck>>,
     events: VecDeque<OutEvent>,
 }
 
 impl Push {
     pub(super) fn new(faults: Faults) -> Self {
-        Self { pending: PendingAcks::new(faults), owed_acks: BTreeMap::new(), events: VecDeque::new() }
+        Self {
+            pending: PendingAcks::new(faults),
+            owed_acks: BTreeMap::new(),
+            forwards: BTreeMap::new(),
+            events: VecDeque::new(),
+        }
     }
 
     pub(super) fn handle(
@@ -104,13 +121,14 @@ impl Push {
         match event {
             InEvent::Durable { authored, edits } => self.on_durable(cx, repair, authored, edits, now),
             InEvent::Sent { seq, session } => self.pending.sent(seq, session),
-            InEvent::Ack { seq, session, peer } => answer_all(cx, self.pending.handle_ack(seq, session, peer)),
-            InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots),
-            InEvent::AckRequested { ticket, session, seq } => {
-                if self.owed_acks.len() < OWED_ACKS_MAX {
-                    self.owed_acks.insert(ticket, (session, seq));
+            InEvent::Ack { seq, session, peer } => {
+                if let Some(Some(ack)) = self.forwards.remove(&seq) {
+                    cx.send(ack.session, &Frame::Held { seq: ack.seq });
                 }
+                answer_all(cx, self.pending.handle_ack(seq, session, peer));
             }
+            InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots),
+            InEvent::AckRequested { ticket, ack } => self.owe(ticket, ack),
             InEvent::Delivered { ticket, complete } => self.acknowledge(cx, ticket, complete),
             InEvent::EditsUnplaced(document) => self.pending.handle_unplaced(document),
             InEvent::Timeout => {
@@ -144,11 +162,30 @@ impl Push {
         self.owed_acks.contains_key(&ticket)
     }
 
+    fn owe(&mut self, ticket: Ticket, ack: OwedAck) {
+        if self.owed_acks.len() >= OWED_ACKS_MAX {
+            return;
+        }
+
+        self.owed_acks.insert(ticket, ack);
+        if let Some(seq) = ack.forwarded_as {
+            if self.forwards.len() >= FORWARDS_MAX {
+                self.forwards.pop_first();
+            }
+            self.forwards.insert(seq, None);
+        }
+    }
+
     fn acknowledge(&mut self, cx: &mut Context<'_, impl Document>, ticket: Ticket, complete: bool) {
         planted!(cx.faults, HeldUnsaid, let complete = false);
-        let Some((session, seq)) = self.owed_acks.remove(&ticket) else { return };
-        if complete {
-            cx.send(session, &Frame::Held { seq });
+        let Some(ack) = self.owed_acks.remove(&ticket) else { return };
+        if !complete {
+            return;
+        }
+
+        match ack.forwarded_as.and_then(|seq| self.forwards.get_mut(&seq)) {
+            Some(waiting) => *waiting = Some(ack),
+            None => cx.send(ack.session, &Frame::Held { seq: ack.seq }),
         }
     }
 

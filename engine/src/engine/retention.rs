@@ -41,6 +41,7 @@
 //! | [`Purges`] | spreads the knowledge of what was purged |
 //! | [`diverged`] | decides between two different bases of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
+//! | [`LastWrites`] | knows the members that are down, and whose last writes this node holds |
 //! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
 mod diverged;
@@ -56,17 +57,20 @@ use self::purges::{Purges, compare_purged};
 use self::send::{PeerSession, send_history};
 use self::tree::LISTS_AFTER;
 use self::trees::{Trees, has_losses};
+use super::claims::Claim;
 use super::context::{Context, ZONE_SCOPE};
 use super::handover::Handover;
-use super::repair::{self, CatchUp, FullSync, Repair};
-use super::witnesses::{SenderFlags, Witnesses, has_unfetched};
+use super::last_writes::{self, LastWrites};
+use super::repair::{self, FullSync, Repair};
+use super::witnesses::{SenderFlags, Witnesses};
+use crate::api::MemberChange;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
-use crate::membership::{Membership, Status};
+use crate::membership::{Membership, Record, Status};
 use crate::replication::{ActorRange, DocKey, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
-use crate::time::{Instant, take_due};
+use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::history::{Branch, HistoryMessage};
 use crate::wire::{Frame, Root};
 
@@ -87,13 +91,15 @@ const REPORTS_PER_ROUND: u32 = 8;
 const ROOTS_AWAITED_FOR: Duration = Duration::from_secs(3);
 /// While a tree carries the rounds, the other neighbours get a report no more often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// In a large cluster, one report covers the members that go down within this time.
+const DEPARTURES_BATCH: Duration = Duration::from_secs(1);
 /// A report entry that says that the sender's bases keep the *notes* of changes, which record what an author meant.
 /// Release 4847fd2 ignores it.
 ///
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
 
-pub(super) enum InEvent {
+pub(super) enum InEvent<'a> {
     Enable(Retention),
     /// Gives the replica the expected members now, without waiting for the next round.
     RefreshMembers,
@@ -106,7 +112,13 @@ pub(super) enum InEvent {
         peer: NodeId,
         session: SessionId,
     },
-    SessionClosed,
+    /// Repair must still know the session.
+    SessionClosed {
+        peer: NodeId,
+    },
+    MemberChanged(&'a MemberChange),
+    /// This node has refuted an accusation.
+    Refuted,
     /// Roots from the peer's stream, which are therefore no older than its last report.
     Roots {
         peer: NodeId,
@@ -167,6 +179,9 @@ pub(super) struct Retainer {
     purges: Purges,
     handover: Handover,
     witnesses: Witnesses,
+    last_writes: LastWrites,
+    /// This node is behind a member of its zone that is down.
+    lacks_zone: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -216,6 +231,10 @@ struct PeerState {
     awaits_roots_until: Instant,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
+    /// It reports no rounds because it may have lost data.
+    has_losses: bool,
+    /// The number of its latest [request](super::handover) that this node has fulfilled, if it retires.
+    handed_over: Option<u64>,
     /// The number of the replica's latest request that a complete sync has satisfied.
     satisfied_request: u64,
     /// The incomplete syncs in a row, which set the backoff.
@@ -228,7 +247,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
-        event: InEvent,
+        event: InEvent<'_>,
         now: Instant,
     ) {
         match event {
@@ -242,12 +261,17 @@ impl Retainer {
                 self.update_members(cx);
             }
 
-            InEvent::BeginHandover => self.ask_who_stays(cx),
+            InEvent::BeginHandover => self.hand_over(cx, now),
             InEvent::GiveUpZone(gives_up) => self.handover.give_up_zone(gives_up),
             InEvent::CancelHandover => self.handover.cancel(),
 
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session, now),
-            InEvent::SessionClosed => self.trees.schedule_update(now),
+            InEvent::SessionClosed { peer } => {
+                self.last_writes.handle_session_closed(cx, repair, peer);
+                self.trees.schedule_update(now);
+            }
+            InEvent::MemberChanged(change) => self.last_writes.handle_member_change(cx, repair, change),
+            InEvent::Refuted => self.last_writes.handle_refutation(cx, now),
             InEvent::Roots { peer, roots } => self.on_roots(peer, roots, now),
             InEvent::Message { peer, session, scope, message } => {
                 self.on_message(cx, repair, (peer, session), scope, message, now)
@@ -284,9 +308,8 @@ impl Retainer {
         self.send_first_zone_reports(cx, now);
 
         // Reports also say whether this node can serve as a witness. All peers must hear at once if that changes.
-        if self.witnesses.take_changed_flags(cx) {
-            self.report_at = Some(now);
-            self.refresh_after = now;
+        if self.witnesses.take_changed_flags(cx, self.lacks_zone) {
+            self.report_to_all_at(now);
         }
 
         if self.sweep_at.is_none() && cx.replica.is_sweeping() {
@@ -308,6 +331,13 @@ impl Retainer {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
     }
 
+    /// Whether a peer has reported that it has fetched the scope from `me`, which had taken that many changes.
+    pub(super) fn peer_has_fetched(&self, peer: NodeId, scope: &Scope, me: NodeId, taken_changes: u64) -> bool {
+        let Some(peer) = self.peers.get(&(scope.clone(), peer)) else { return false };
+        let Some(request) = self.handover.request(taken_changes) else { return false };
+        peer.report.list.contains(&Claim::HasFetched.entry(me, request))
+    }
+
     pub(super) const fn gives_up_zone(&self) -> bool {
         self.handover.gives_up_zone()
     }
@@ -327,28 +357,48 @@ impl Retainer {
         &self.witnesses
     }
 
-    /// Whether the zone has members, and this node has never fetched what they hold.
-    pub(super) fn lacks_zone(
-        &self,
-        membership: &Membership,
-        replica: &Replica<impl Document>,
-        repair: &Repair,
-    ) -> bool {
-        let zone = Scope::Zone(membership.me().record.zone.as_str().into());
-        let Some(state) = replica.scope_state(&zone) else { return false };
-        if self.round.is_none() || state.rounds().has_begun() {
+    pub(super) const fn last_writes(&self) -> &LastWrites {
+        &self.last_writes
+    }
+
+    pub(super) const fn is_enabled(&self) -> bool {
+        self.round.is_some()
+    }
+
+    /// Brings the report entries about the members that are down up to date. Returns false if nothing can have changed.
+    pub(super) fn refresh_last_writes(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) -> bool {
+        if !self.last_writes.is_stale(cx) {
             return false;
         }
 
-        let members = expected_members(membership, Faults::NONE, &zone);
-        // An earlier release reports no rounds, so it never becomes a source.
-        let is_fetched_without_rounds =
-            |node: &NodeId| !self.is_current_release(*node) && repair.catch_up(*node, &zone) == CatchUp::Done;
-        !members.is_subset(state.sources()) && !members.iter().any(is_fetched_without_rounds)
+        let has_new_entry = self.last_writes.refresh(cx);
+        if has_new_entry && self.is_enabled() && !cx.has_left {
+            let delay = if cx.membership.is_full_mesh() { Duration::ZERO } else { DEPARTURES_BATCH };
+            self.report_to_all_at(now + delay);
+            // A peer may have offered the last writes before this node knew that it lacks them.
+            self.sync_at = Some(now);
+        }
+        true
+    }
+
+    /// Sets what this node's reports say about its zone.
+    pub(super) const fn set_lacks_zone(&mut self, lacks_zone: bool) {
+        self.lacks_zone = lacks_zone;
+    }
+
+    /// Whether a peer has reported that it may have lost data of the scope.
+    pub(super) fn peer_has_losses(&self, peer: NodeId, scope: &Scope) -> bool {
+        self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.has_losses)
+    }
+
+    /// Whether a peer has reported that it lacks the last writes of a member.
+    pub(super) fn peer_lacks(&self, peer: NodeId, scope: &Scope, member: &Record) -> bool {
+        let lacks = last_writes::entry(Claim::LacksLastWrites, member);
+        self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.report.list.contains(&lacks))
     }
 
     /// Whether the peer's reports carry [`KEEPS_NOTES`]. Other peers take no part in rounds or in a handover.
-    fn is_current_release(&self, peer: NodeId) -> bool {
+    pub(super) fn is_current_release(&self, peer: NodeId) -> bool {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
     }
 
@@ -366,11 +416,22 @@ impl Retainer {
         }
     }
 
-    fn ask_who_stays(&mut self, cx: &mut Context<'_, impl Document>) {
+    /// Asks the peers whether they stay, and to fetch this node's data.
+    fn hand_over(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let attempt = self.handover.begin();
         let mut peers = cx.holders(&Scope::Global);
         peers.retain(|(peer, _)| !self.relies_on(*peer));
         send_history(cx, &peers, &Scope::Global, &HistoryMessage::Retiring { attempt });
+
+        if self.handover.update_request(cx.stats.changes_authored) {
+            self.report_to_all_at(now);
+        }
+    }
+
+    /// Schedules a report that all neighbours get, even if a tree carries the rounds.
+    fn report_to_all_at(&mut self, at: Instant) {
+        schedule_by(&mut self.report_at, at);
+        self.refresh_after = self.refresh_after.min(at);
     }
 
     /// Tells the replica which members its rounds wait for, and decides whether the cluster needs trees.
@@ -437,8 +498,32 @@ impl Retainer {
         report: &Report,
         now: Instant,
     ) -> bool {
+        if self.last_writes.is_news(scope, from, &report.list) || self.open_request(scope, from, report).is_some() {
+            return true;
+        }
+
         let needs_lists = self.needs_lists(cx.membership, cx.replica, scope, now);
         cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(from, report, cx.node, needs_lists))
+    }
+
+    /// The number of the request that a retiring peer makes in its report, unless this node has fulfilled it.
+    fn open_request(&self, scope: &Scope, from: NodeId, report: &Report) -> Option<u64> {
+        let request = Claim::AsksToFetch.find(from, &report.list)?;
+        let peer = self.peers.get(&(scope.clone(), from))?;
+        if peer.handed_over < Some(request) { Some(request) } else { None }
+    }
+
+    /// The claims with which this node asks for a handover, and confirms those of its peers.
+    fn handover_claims(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> RoundList {
+        let mut claims = RoundList::new();
+        if let Some(request) = self.handover.request(cx.stats.changes_authored) {
+            claims.push(Claim::AsksToFetch.entry(cx.node, request));
+        }
+
+        for ((_, node), peer) in self.peers.iter().filter(|((of, _), _)| of == scope) {
+            claims.extend(peer.handed_over.map(|request| Claim::HasFetched.entry(*node, request)));
+        }
+        claims
     }
 
     /// Finds this node's place in the tree, and reports to the neighbours for which something has changed.
@@ -494,6 +579,7 @@ impl Retainer {
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
         self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
+        self.last_writes.mark_stale();
 
         cx.replica.advance_rounds(is_joining, now);
         cx.replica.review_unplaced(now, cx.stats);
@@ -514,6 +600,7 @@ impl Retainer {
         session: SessionId,
         now: Instant,
     ) {
+        self.last_writes.handle_session_opened(peer, now);
         if self.round.is_none() {
             return;
         }
@@ -598,6 +685,8 @@ impl Retainer {
         // The list ends with entries that describe its sender.
         let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
         self.witnesses.handle_report(peer, &scope, &mut list);
+        // The first report of a session has no rounds in any case.
+        let has_losses = list.is_empty() && self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.keeps_notes);
         self.record_peer_release(cx, from, &scope, keeps_notes, now);
         if self.witnesses.is_witness(peer, &scope) {
             cx.replica.on_witness(&scope);
@@ -620,8 +709,10 @@ impl Retainer {
 
         let known = self.peers.entry((scope, peer)).or_default();
         known.report = report;
+        known.has_losses = has_losses;
         known.root = sum;
         known.later_root = None;
+        self.last_writes.mark_stale();
     }
 
     /// Records whether the peer's release keeps notes. When that first shows, the peer gets the rounds, which the
@@ -678,7 +769,15 @@ impl Retainer {
             self.report_at.get_or_insert(now + interval / REPORTS_PER_ROUND);
         }
 
+        if let Some(request) = self.open_request(scope, from, report)
+            && let Some(peer) = self.peers.get_mut(&(scope.clone(), from))
+        {
+            peer.handed_over = Some(request);
+            self.report_to_all_at(now);
+        }
+
         cx.replica.collect(scope, from, report, now);
+        self.last_writes.collect(cx, scope, from, &report.list);
         self.trees.schedule_update(now);
     }
 
@@ -801,16 +900,19 @@ impl Retainer {
 
         // A node that may have lost data reports no rounds, so that no peer relies on its copy. With a tree, it lists
         // only its own round, and the tallies cover the other members.
-        let rounds = if has_losses(cx, scope) {
-            RoundList::new()
-        } else if self.needs_lists(cx.membership, cx.replica, scope, now) {
-            state.rounds().list(cx.node)
-        } else {
-            vec![(cx.node, state.rounds().round())]
-        };
+        let mut rounds = RoundList::new();
+        if !has_losses(cx, scope) {
+            if self.needs_lists(cx.membership, cx.replica, scope, now) {
+                rounds = state.rounds().list(cx.node);
+            } else {
+                rounds.push((cx.node, state.rounds().round()));
+            }
+            rounds.extend(self.last_writes.entries(scope));
+            rounds.extend(self.handover_claims(cx, scope));
+        }
         let root = cx.replica.index().root(scope);
         let purged = state.purged().digest();
-        let lacks_zone = *scope == Scope::Global && has_unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]);
+        let lacks_zone = *scope == Scope::Global && self.lacks_zone;
 
         // Flags about the sender travel as extra entries at the end of the list, and depend on the receiver.
         let mut groups: BTreeMap<Audience, Vec<_>> = BTreeMap::new();

@@ -12,7 +12,8 @@ use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::time::Instant;
 
-/// After this time, unreachable members count as a partition, in which a node serves what it has.
+/// After this time, unreachable members count as a partition, in which a node serves what it has. That ends the wait,
+/// but not the node's [gaps](super::completeness).
 const AWAITS_MEMBERS_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -65,6 +66,13 @@ fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
         return connected > 0 || *scope != Scope::Global;
     }
 
-    let replicas = expected_members(cx.membership, cx.faults, scope).len() + 1;
-    2 * (connected + 1) > replicas
+    let mut members = expected_members(cx.membership, cx.faults, scope);
+    if *scope != Scope::Global {
+        // The majority of the global scope would know if such a member had run again.
+        let down = cx.membership.departures().missing().map(|missing| &missing.record);
+        for member in down.filter(|member| cx.replica.holds_last_writes(scope, member)) {
+            members.remove(&member.node);
+        }
+    }
+    2 * (connected + 1) > members.len() + 1
 }

@@ -11,6 +11,7 @@
 
 use super::context::context;
 use super::expiry::Expirer;
+use super::push::OwedAck;
 use super::{EVICTED, Engine, broadcast, circuits, expiry, push, repair, retention};
 use crate::api::{Event, MemberChange, Output, Summary};
 use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
@@ -49,7 +50,7 @@ impl<D: Document> Engine<D> {
         self.route_repair_events(now);
     }
 
-    pub(super) fn run_retention(&mut self, event: retention::InEvent, now: Instant) {
+    pub(super) fn run_retention(&mut self, event: retention::InEvent<'_>, now: Instant) {
         self.retainer.handle(&mut context!(self), &mut self.repair, event, now);
         self.route_repair_events(now);
     }
@@ -84,6 +85,7 @@ impl<D: Document> Engine<D> {
     pub(super) fn settle(&mut self, now: Instant) {
         self.route_until_idle(now);
 
+        self.settle_completeness(now);
         self.retainer.settle(&mut context!(self), now);
         if self.started {
             self.expirer.settle(&mut context!(self), now);
@@ -155,14 +157,28 @@ impl<D: Document> Engine<D> {
                 self.membership.handle_message(peer, Via::Stream, message, now);
             }
             Frame::Push { seq, ack, changes } => {
-                self.receive_push(session, peer, ack.then_some(seq), changes, now);
+                let owed = OwedAck { session, seq, forwarded_as: None };
+                self.receive_push(peer, ack.then_some(owed), changes, now);
             }
             Frame::Relay { seq, ack, span, changes } => {
+                // In a full mesh, no edit waits for the acknowledgement of a relay. It only tests this node as a head.
+                let is_probe = ack && self.membership.is_full_mesh();
+                let forwarded_as = self.ids.next_seq();
+
                 // A purge must reach each peer before a new document with the purged name does.
                 self.retainer.send_announcements(&mut context!(self));
-                self.run_broadcast(broadcast::InEvent::Forward { from: peer, span, changes: &changes }, now);
+                let forward = broadcast::InEvent::Forward {
+                    from: peer,
+                    span,
+                    changes: &changes,
+                    seq: forwarded_as,
+                    ack: is_probe,
+                };
+                self.run_broadcast(forward, now);
+
                 planted!(self.faults, RelayBeforePersist if ack, self.send(session, &Frame::Held { seq }));
-                self.receive_push(session, peer, ack.then_some(seq), changes, now);
+                let owed = OwedAck { session, seq, forwarded_as: is_probe.then_some(forwarded_as) };
+                self.receive_push(peer, ack.then_some(owed), changes, now);
             }
             Frame::Held { seq } => {
                 self.run_broadcast(broadcast::InEvent::Held { peer, seq }, now);
@@ -198,19 +214,12 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    /// Stores a peer's push. With `ack_seq`, the peer gets an acknowledgement of that number once it is durable.
-    fn receive_push(
-        &mut self,
-        session: SessionId,
-        peer: NodeId,
-        ack_seq: Option<u64>,
-        changes: Vec<DocumentChanges>,
-        now: Instant,
-    ) {
+    /// Stores a peer's push. With `ack`, the peer gets an acknowledgement once it is durable.
+    fn receive_push(&mut self, peer: NodeId, ack: Option<OwedAck>, changes: Vec<DocumentChanges>, now: Instant) {
         let mut delivery = None;
-        if let Some(seq) = ack_seq {
+        if let Some(ack) = ack {
             let ticket = self.ids.next_ticket();
-            self.run_push(push::InEvent::AckRequested { ticket, session, seq }, now);
+            self.run_push(push::InEvent::AckRequested { ticket, ack }, now);
             delivery = Some(ticket);
         }
         self.replica.receive(peer, Origin::Push, changes, delivery, now, &mut self.stats);
@@ -321,6 +330,7 @@ impl<D: Document> Engine<D> {
 
             // This node has raised its incarnation. The start count is part of that, and must survive a restart.
             Action::Refuted { incarnation } => {
+                self.run_retention(retention::InEvent::Refuted, now);
                 if incarnation.starts > self.record.starts {
                     self.record.starts = incarnation.starts;
                     self.replica.save_node(&self.record);
@@ -339,6 +349,7 @@ impl<D: Document> Engine<D> {
 
     fn on_member_changed(&mut self, change: MemberChange, now: Instant) {
         self.run_repair(repair::InEvent::PeersChanged, now);
+        self.run_retention(retention::InEvent::MemberChanged(&change), now);
         self.schedule_idle_check(now);
         self.emit(Event::Member(change));
 

@@ -358,8 +358,8 @@ impl<D: Document> Engine<D> {
 
     fn deactivate(&mut self, peer: NodeId, now: Instant) {
         self.sessions.clear_active(peer);
+        self.run_retention(retention::InEvent::SessionClosed { peer }, now);
         self.run_repair(repair::InEvent::SessionClosed { peer }, now);
-        self.run_retention(retention::InEvent::SessionClosed, now);
     }
 
     /// Counts the peer's addresses that rank above the session's route.

@@ -1,18 +1,7 @@
 //! The engine's queries: what a driver can ask about members, documents, replication and queues without any I/O.
 //!
-//! Several queries tell whether this node's data may be incomplete:
-//!
-//! | Query | The node |
-//! |---|---|
-//! | [`Engine::is_joining`] | is new or restored, and has not met its cluster |
-//! | [`Engine::first_sync`] is `None` | is new or restored, and still dials its seeds or fetches from them |
-//! | [`Engine::is_returning`] | has restarted, and waits to sync with a majority |
-//! | [`Engine::complete_from`] is `None` | is in any of these three states |
-//! | [`Engine::is_catching_up`] | is in its first sync, or is a replacement that is joining |
-//! | [`Engine::is_partial`] | is catching up, or may lack documents of its zone |
-//!
-//! A *replacement* is a node restored from a backup, in place of a member of a running cluster. A *sequence number* is
-//! a position in this node's change feed. In a large cluster, a node keeps sessions only to its *neighbours*.
+//! A *sequence number* is a position in this node's change feed. In a large cluster, a node keeps sessions only to its
+//! *neighbours*. The module [`completeness`](super::completeness) tells whether this node may lack data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +9,14 @@ use std::time::Duration;
 use super::Engine;
 use super::context::shared_scopes;
 use super::retention::expected_members;
-use super::witnesses::has_unfetched;
 use crate::api::{CatchUpStatus, ExpiryStatus, InSync, ScopeStatus, Summary, ZoneBytes};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
-use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId, Span};
+use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
 use crate::membership::{Departures, Member, Record, STRANGERS_MAX, Status};
+use crate::replication::Sum;
 use crate::replication::archive::ClusterIdentity;
-use crate::replication::{Newcomer, Sum};
 use crate::retention::{Damaged, HistoryStatus, Unplaced};
 use crate::seal::{ClusterKey, KeyId, KeyRing};
 use crate::stats::{Queue, Stats};
@@ -318,10 +306,19 @@ impl<D: Document> Engine<D> {
         self.is_handed_over(global) && (self.is_handed_over(zone) || self.may_close_zone())
     }
 
-    /// Whether the scope is empty, or a peer that stays has reported an equal root.
+    /// Whether the scope is empty, or a peer that stays has reported an equal root or has fetched the scope.
     fn is_handed_over(&self, scope: &Scope) -> bool {
         let root = self.replica.index().root(scope);
-        root.count == 0 || self.repair.in_sync(scope, root).any(|peer| self.retainer.relies_on(peer))
+        if root.count == 0 {
+            return true;
+        }
+
+        let taken_changes = self.stats.changes_authored;
+        let members = self.membership.members().map(|member| member.record.node);
+        let fetchers = members.filter(|peer| {
+            self.sessions.of(*peer).is_some() && self.retainer.peer_has_fetched(*peer, scope, self.node, taken_changes)
+        });
+        self.repair.in_sync(scope, root).chain(fetchers).any(|peer| self.retainer.relies_on(peer))
     }
 
     /// Whether this is the last server of its zone, and the zone has no documents that are still wanted.
@@ -334,8 +331,8 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn documents_only_here(&self) -> Option<u64> {
         let zone = &self.config.zone;
-        let has_other_server =
-            self.has_live_in(zone, |_| true) || self.departures().missing().any(|missing| missing.record.zone == *zone);
+        let has_other_server = self.live_peers_in(zone).next().is_some()
+            || self.departures().missing().any(|missing| missing.record.zone == *zone);
         if has_other_server {
             return None;
         }
@@ -344,123 +341,16 @@ impl<D: Document> Engine<D> {
         Some(zones.map(|status| status.documents).sum())
     }
 
-    /// Whether no other live member is known to hold the documents of that server's zone. A member does not hold them if
-    /// it has joined while the zone's other servers were down.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_last_of_zone(&self, server: &Record) -> bool {
-        // This node itself holds the documents if it shares the zone and has nothing left to fetch.
-        let [_, own_zone] = &self.scopes;
-        let is_peer_in_zone = server.zone == self.config.zone && server.node != self.node;
-        if is_peer_in_zone && !has_unfetched(&self.membership, &self.replica, own_zone) {
-            return false;
-        }
-
-        // Otherwise the peers' reports decide, but each covers only the members that its sender knows. A new peer never
-        // learns of a server that has left the member table, so its report proves nothing about that server.
-        if self.record_and_status(&server.node).is_none() {
-            return true;
-        }
-
-        !self.has_live_in(&server.zone, |node| node != server.node && self.is_known_to_hold_zone(node))
-    }
-
-    fn is_known_to_hold_zone(&self, peer: NodeId) -> bool {
-        // A peer reports if it may lack documents of its zone. Earlier releases never do, so their silence proves
-        // nothing. They are recognised by not knowing the hints of repair either.
-        let would_report_lack = self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session));
-        would_report_lack && self.retainer.witnesses().holds_zone(peer)
-    }
-
-    /// Whether another live member of the zone passes the test.
-    fn has_live_in(&self, zone: &str, test: impl FnMut(NodeId) -> bool) -> bool {
-        let whole_ring = Span { from: self.node, to: self.node };
-        self.membership.live_in_span(&whole_ring, zone).any(test)
-    }
-
     /// Whether the cluster has no other member. A member that is expected to return counts.
     #[must_use]
     pub fn is_last_member(&self) -> bool {
         self.expected_peers() == 0
     }
 
-    /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
-    ///
-    /// That ends when it has synced with a member that trims, or has met most of the servers that its
-    /// [seeds](Engine::join) name. A [replacement](crate::archive::ArchiveEntry::replacement) must meet them all.
-    #[must_use]
-    pub fn is_joining(&self) -> bool {
-        self.joining.is_joining(&self.membership, &self.replica)
-    }
-
-    /// The sequence number at which this run's first sync ended, or 0 if it needed none.
-    ///
-    /// `None` while a new or restored node dials its seeds, or fetches what the peers that it has met hold. Its reads may
-    /// then miss documents. Never `None` without [`Engine::retain`].
-    #[must_use]
-    pub fn first_sync(&self, now: Instant) -> Option<u64> {
-        let sequence = self.joining.first_sync(now)?;
-
-        // A peer that has lost commits may hold outdated documents, so it withholds their scope from new nodes.
-        // The first sync is then incomplete, unless another server has supplied that scope.
-        let is_connected = |peer| self.sessions.of(peer).is_some();
-        if self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected) {
-            return None;
-        }
-        Some(sequence)
-    }
-
-    /// Whether this node knows that its cluster may hold data which it lacks: its [first sync](Engine::first_sync) is
-    /// running, or it is a [replacement](crate::archive::ArchiveEntry::replacement) that has not met the cluster.
-    #[must_use]
-    pub fn is_catching_up(&self, now: Instant) -> bool {
-        self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
-    }
-
-    /// Whether a backup may lack documents that the cluster holds. Beyond [catching up](Engine::is_catching_up), that is
-    /// so if this node has joined while the other servers of its zone were down, until it has synced with one of them.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_partial(&self, now: Instant) -> bool {
-        self.is_catching_up(now) || self.retainer.lacks_zone(&self.membership, &self.replica, &self.repair)
-    }
-
-    /// True after a restart until this node has synced with a majority, or has waited a minute for one.
-    #[must_use]
-    pub const fn is_returning(&self) -> bool {
-        self.returning.caught_up_at().is_none()
-    }
-
-    /// The sequence number from which this node's state is complete, as far as it can know. `None` while it
-    /// [is joining](Engine::is_joining), during its [first sync](Engine::first_sync), and while it
-    /// [is returning](Engine::is_returning).
-    #[must_use]
-    pub fn complete_from(&self, now: Instant) -> Option<u64> {
-        let first_sync = self.first_sync(now)?;
-        let caught_up_at = self.returning.caught_up_at()?;
-        if self.is_joining() {
-            return None;
-        }
-        Some(first_sync.max(caught_up_at))
-    }
-
     /// Whether every expected member has reported an equal global root.
     #[must_use]
     pub fn is_held_by_all(&self) -> bool {
         self.repair.in_sync(&Scope::Global, self.replica.index().root(&Scope::Global)).count() >= self.expected_peers()
-    }
-
-    /// Whether every expected member's reported global state is present here. Can hold during writes.
-    ///
-    /// Beyond a full mesh only neighbours report. They stand for the other members while those are alive.
-    #[must_use]
-    pub fn lacks_nothing(&self) -> bool {
-        let me = self.me().record.node;
-        self.membership.members().filter(|member| member.is_expected() && member.record.node != me).all(|member| {
-            let node = member.record.node;
-            let has_nothing_new = self.repair.has_nothing_new(node, &Scope::Global);
-            has_nothing_new || (member.status == Status::Alive && !self.membership.is_neighbour(&node))
-        })
     }
 
     /// Whether a late edit has awaited its replay at this time or later.

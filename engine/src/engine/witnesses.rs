@@ -7,15 +7,14 @@
 //! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. A report is a list of
 //! members and their stability rounds, so each flag travels as an extra entry with a reserved node id.
 //!
-//! One flag concerns another gap. An empty replacement of a server lacks the documents of its zone while the members
-//! that hold them are down. A node tells that from its *sources*: the servers from which it has ever fetched a scope.
+//! One flag concerns another gap: the sender is [behind](super::completeness) a member of its zone that is down. That
+//! tells the servers of other zones that the sender is no copy of that member.
 
 use std::collections::BTreeMap;
 
-use super::context::{Context, ZONE_SCOPE};
+use super::context::Context;
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
-use crate::membership::Membership;
 use crate::replication::{Replica, RoundList};
 use crate::wire::Wanted;
 
@@ -47,7 +46,7 @@ pub(super) struct SenderFlags {
     pub(super) has_never_fetched: bool,
     /// The sender has doubtful documents in this scope.
     pub(super) has_doubts: bool,
-    /// The sender's zone has [unfetched] members. Only the report of the global scope says so.
+    /// The sender is behind a member of its zone that is down. Only the report of the global scope says so.
     pub(super) lacks_zone: bool,
 }
 
@@ -89,11 +88,11 @@ impl Witnesses {
     }
 
     /// Whether what this node reports about itself has changed since the last call.
-    pub(super) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>) -> bool {
+    pub(super) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>, lacks_zone: bool) -> bool {
         let gaps = Gaps {
             has_doubts: cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope)),
             has_lost_commits: cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope)),
-            lacks_zone: has_unfetched(cx.membership, cx.replica, &cx.scopes[ZONE_SCOPE]),
+            lacks_zone,
         };
         std::mem::replace(&mut self.own_gaps, gaps) != gaps
     }
@@ -144,27 +143,4 @@ impl Witnesses {
         let accepts_any_holder = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
         cx.holders(scope).iter().any(|(peer, _)| accepts_any_holder || self.is_witness(*peer, scope))
     }
-}
-
-pub(super) fn has_unfetched(membership: &Membership, replica: &Replica<impl Document>, zone: &Scope) -> bool {
-    unfetched(membership, replica, zone).next().is_some()
-}
-
-/// The members of this node's `zone` that are down, and may hold documents which it lacks because it has never fetched
-/// from them.
-pub(super) fn unfetched<'a>(
-    membership: &'a Membership,
-    replica: &'a Replica<impl Document>,
-    zone: &'a Scope,
-) -> impl Iterator<Item = NodeId> {
-    // A node lacks nothing once it has synced with any member and has entered a stability round.
-    let incomplete = replica.scope_state(zone).filter(|state| {
-        let is_complete = state.rounds().has_begun() && !state.sources().is_empty();
-        !is_complete
-    });
-
-    incomplete.into_iter().flat_map(move |state| {
-        let down = membership.departures().missing().filter(|missing| zone.is_held_in(&missing.record.zone));
-        down.map(|missing| missing.record.node).filter(|node| !state.sources().contains(node))
-    })
 }

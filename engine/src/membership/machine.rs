@@ -75,6 +75,8 @@ pub struct Membership {
     dirty: bool,
     /// [`Departures::changes`] at the last [`Self::take_dirty`].
     departures_taken: u64,
+    /// When this node last heard that it had been declared failed, or been retired, while it was running.
+    declared_down_at: Option<Instant>,
 }
 
 impl Membership {
@@ -97,6 +99,7 @@ impl Membership {
             reaped: Reaped::default(),
             dirty: true,
             departures_taken: 0,
+            declared_down_at: None,
         };
 
         let first = machine.core.jitter(machine.core.config.probe_interval);
@@ -486,6 +489,10 @@ impl Membership {
         self.core.view_hash()
     }
 
+    pub(crate) const fn declared_down_at(&self) -> Option<Instant> {
+        self.declared_down_at
+    }
+
     pub(crate) fn strangers(&self) -> usize {
         self.streams.strangers()
     }
@@ -537,7 +544,7 @@ impl Membership {
     }
 
     /// Live peers of `zone` within `span`, in ring order.
-    pub fn live_in_span<'a>(&'a self, span: &Span, zone: &'a str) -> impl Iterator<Item = NodeId> + 'a {
+    pub fn live_in_span<'a>(&'a self, span: &Span, zone: &'a str) -> impl Iterator<Item = NodeId> + use<'a> {
         let span = *span;
         let of_zone = move |entry: &&Entry| entry.is_live() && entry.record().zone == zone;
         let within = self.core.table.iter_from(span.from).take_while(move |entry| span.holds(&entry.node()));

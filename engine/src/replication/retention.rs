@@ -28,6 +28,7 @@
 pub(crate) mod actors;
 mod expiry;
 pub(crate) mod first_sync;
+mod last_writes;
 pub(crate) mod purge;
 pub(crate) mod rounds;
 mod timeline;
@@ -40,12 +41,13 @@ use std::time::Duration;
 use self::actors::{OwnActors, PurgedActors};
 use self::expiry::{Marks, Sweep};
 use self::first_sync::FirstSync;
+use self::last_writes::HeldLastWrites;
 use self::rounds::{Report, Rounds};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
 use super::open::rewrite::Clearance;
-use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
+use super::store::meta::{HISTORY, JUMPED, LAST_WRITES, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
 use super::store::{LocalAuthor, Store};
@@ -68,6 +70,7 @@ const NOT_IN_THIS_RUN: u64 = u64::MAX;
 #[derive(Debug)]
 pub(crate) struct Retained<D> {
     pub(crate) first_sync: FirstSync,
+    pub(crate) last_writes: HeldLastWrites,
     /// Without a retention, the node keeps everything and runs no rounds.
     retention: Option<Retention>,
     timeline: Timeline,
@@ -126,6 +129,7 @@ pub(crate) struct Synced {
 #[derive(Debug, Default)]
 pub(crate) struct StoredRetained {
     first_sync: FirstSync,
+    last_writes: HeldLastWrites,
     timeline: Timeline,
     rounds: BTreeMap<Scope, Rounds>,
     sources: BTreeMap<Scope, BTreeSet<NodeId>>,
@@ -142,6 +146,8 @@ impl StoredRetained {
             (self.timeline, self.rounds, self.last_problem_number) = decode(Table::Meta, value)?;
         } else if key == SOURCES {
             self.sources = decode(Table::Meta, value)?;
+        } else if key == LAST_WRITES {
+            self.last_writes = HeldLastWrites::from_row(value)?;
         } else if key == JUMPED {
             self.clock_trusted_from_ms = Some(decode(Table::Meta, value)?);
         } else if key.starts_with(PURGED) {
@@ -184,6 +190,7 @@ impl StoredRetained {
         Retained {
             scopes,
             first_sync: self.first_sync,
+            last_writes: self.last_writes,
             retention: None,
             timeline: self.timeline,
             marks: self.marks,
@@ -360,12 +367,18 @@ impl<D: Document> Retained<D> {
             store.write(meta_write(JUMPED, &[], Some(clock_trusted_from_ms)));
         }
         self.save_sources(store);
+        // A full disk may have refused the row when it changed.
+        if !self.last_writes.is_empty() {
+            self.last_writes.save(store);
+        }
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
         if [HISTORY, JUMPED, SOURCES].contains(&key) {
             self.save_history(store, now);
+        } else if key == LAST_WRITES {
+            self.last_writes.save(store);
         } else if let Some(first_actor) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
             // The row holds a range of purged actors, and its key ends with the first of them.
             for state in self.scopes.values_mut() {

@@ -4,6 +4,7 @@ mod absences;
 mod acknowledgements;
 mod circuits;
 mod cluster;
+mod completeness;
 mod damaged;
 mod defaults;
 mod displaced;

@@ -190,6 +190,30 @@ fn servers_that_retire_together_do_not_rely_on_each_other() {
 }
 
 #[test]
+fn a_server_hands_over_its_writes_to_a_peer_that_it_lags_behind() {
+    let mut cluster = Cluster::new(2);
+    cluster.patch(0, &named("ann"), json!({"x": 1}));
+    cluster.converge();
+
+    // The driver asks every 100 ms. Each question comes just after the retiring server has received a newer write.
+    let mut is_handed_over = false;
+    for step in 0..10 {
+        cluster.run(100);
+        cluster.patch(1, &named("busy"), json!({"step": step}));
+        cluster.run_until(100, |cluster| cluster.nodes[0].engine.scopes() == cluster.nodes[1].engine.scopes());
+        cluster.nodes[0].engine.begin_handover(cluster.now);
+        is_handed_over = cluster.nodes[0].engine.is_held_elsewhere();
+    }
+    assert!(is_handed_over);
+
+    // The confirmation does not cover a later write.
+    cluster.partition(&[0]);
+    cluster.patch(0, &named("ann"), json!({"x": 2}));
+    cluster.nodes[0].engine.begin_handover(cluster.now);
+    assert!(!cluster.nodes[0].engine.is_held_elsewhere());
+}
+
+#[test]
 fn the_first_sync_ends_once_the_newcomer_holds_what_its_peers_hold() {
     let mut cluster = Cluster::new(2);
     (0..300).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"key": key})));

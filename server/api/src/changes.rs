@@ -104,6 +104,12 @@ pub struct FeedProgress {
     /// At the end of a snapshot: it may lack documents, because the server has not caught up or has damaged data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
+    /// With `incomplete`: only the documents of the server's zone may be missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub zone_only: bool,
+    /// At the end of a snapshot: the server cannot tell whether it is behind its cluster, as during a partition.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
 }
 
 /// Why the feed cannot continue.
@@ -151,6 +157,12 @@ impl FeedProgress {
     /// The feed is complete up to `sequence`.
     #[must_use]
     pub fn new(sequence: u64) -> Self {
-        Self { sequence, incomplete: false }
+        Self { sequence, incomplete: false, zone_only: false, unconfirmed: false }
+    }
+
+    /// Whether the snapshot may lack documents of a scope, such as `global` or `zone:au`.
+    #[must_use]
+    pub fn is_incomplete_in(&self, scope: &str) -> bool {
+        self.incomplete && !(self.zone_only && scope == "global")
     }
 }

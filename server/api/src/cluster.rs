@@ -240,6 +240,9 @@ pub struct MemberOutcome {
     /// The server's zone, if no live server is known to hold its documents any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_zone: Option<String>,
+    /// The server that responds may lack writes that the removed server took before it went down. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
 }
 
 /// The body of `POST /api/cluster/leave`, which retires the server that receives it.
@@ -352,6 +355,38 @@ pub struct SyncStatus {
     /// Whether the server takes the parameter `connect`. Releases before 0.1.2 do not.
     #[serde(default)]
     pub connects: bool,
+    /// Whether the server holds all that its cluster has written, for each of its scopes. Releases before 0.1.3 omit it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub completeness: Vec<ScopeCompleteness>,
+}
+
+/// Whether a server holds all that its cluster has written to one scope.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct ScopeCompleteness {
+    /// `global`, or the scope of the server's zone.
+    pub scope: String,
+    /// `complete`, `behind` or `unknown`.
+    pub state: Completeness,
+    /// The names of the members that have run without this server, and whose writes it has not fetched. It can be empty
+    /// during the first sync.
+    pub behind: Vec<String>,
+    /// The names of the members that may have done so.
+    pub unconfirmed: Vec<String>,
+}
+
+open_enum! {
+    /// What a server knows about the writes that it may lack.
+    pub enum Completeness {
+        /// It holds every write that it could know of, apart from the lag behind connected peers.
+        Complete = "complete",
+        /// It is in its first sync, or another member has run without it.
+        Behind = "behind",
+        /// It has not met the members that could tell.
+        Unknown = "unknown",
+    }
 }
 
 /// The query of `GET /api/cluster/sync`.

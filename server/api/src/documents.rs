@@ -192,10 +192,15 @@ pub struct DocumentPage<T = Value> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub damaged: Vec<String>,
-    /// The server has damaged documents that it cannot name, so the list may lack more than `damaged`. Omitted if false.
+    /// The list may lack more than `damaged`: the server is behind its cluster, or has damaged documents that it cannot
+    /// name. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub incomplete: bool,
+    /// The server cannot tell whether it is behind its cluster, as during a partition. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub unconfirmed: bool,
     /// With `count=true`, the number of matching documents on all pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{CatchUpProgress, MemberStatus, MissingMember};
+use crate::cluster::{CatchUpProgress, MemberStatus, MissingMember, ScopeCompleteness};
 use crate::evolution::present;
 use crate::leaves::LeafStatus;
 use crate::store::StoreStatus;
@@ -130,6 +130,9 @@ pub struct ServerStatus {
     /// Documents have a deadline, but too few of their servers are alive to delete them. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub expiry_stopped: bool,
+    /// Whether the server holds all that its cluster has written, for each of its scopes. Releases before 0.1.3 omit it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub completeness: Vec<ScopeCompleteness>,
     /// The collections, as `SCOPE/NAME`, whose indexes the server has dropped for their size. Omitted if empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dropped_indexes: Vec<String>,

@@ -92,7 +92,8 @@ pub(crate) fn ensure_complete<T>(url: &ServerUrl, page: &DocumentPage<T>) -> Res
     match page.damaged.first() {
         Some(key) => Err(damaged(url, key)),
         None if page.incomplete => {
-            Err(Error::Incomplete { url: url.clone(), why: "it has damaged documents that it cannot name".to_owned() })
+            let why = "it is behind its cluster, or has damaged documents that it cannot name".to_owned();
+            Err(Error::Incomplete { url: url.clone(), why })
         }
         None => Ok(()),
     }

@@ -8,7 +8,7 @@
 mod members;
 
 use knot_api::build;
-use knot_api::cluster::MemberList;
+use knot_api::cluster::{Completeness, MemberList};
 use knot_api::leaves::LeafStatus;
 use knot_api::status::{AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimmingStatus};
 use knot_api::store::StoreStatus;
@@ -40,6 +40,7 @@ kinds![
     LeafOffline "leaf_offline",
     LeafWarning "leaf_warning",
     RefusedChanges "refused_changes",
+    Behind "behind",
     MemberMissing "member_missing",
     ReplicationStalled "replication_stalled",
     SharedAddress "shared_address",
@@ -69,6 +70,7 @@ pub fn list(status: &ServerStatus, members: &MemberList) -> Vec<Finding> {
         check_leaf(leaf, &mut found);
     }
 
+    check_completeness(status, &mut found);
     members::check(members, &mut found);
     if status.expiry_stopped {
         found.add(
@@ -184,6 +186,24 @@ fn check_leaf(leaf: &LeafStatus, found: &mut Findings) {
     }
 }
 
+/// Names the first scope in which the server is behind. If it cannot tell, a member is missing, which is a finding too.
+fn check_completeness(status: &ServerStatus, found: &mut Findings) {
+    let Some(scope) = status.completeness.iter().find(|scope| scope.state == Completeness::Behind) else { return };
+    let Some(first) = scope.behind.first() else {
+        let next = "knot wait --in-sync; if that makes no progress: knot netcheck";
+        return found.add(Kind::Behind, "this server has not fetched its cluster's data yet", next);
+    };
+
+    let names = scope.behind.join(", ");
+    let message = format!("this server may lack documents of {} that {names} took in its absence", scope.scope);
+    let next = if status.missing.iter().any(|missing| missing.name == *first) {
+        format!("restart {first}; to give those documents up: knot cluster force-leave {first} --close-zone")
+    } else {
+        "knot wait --in-sync".to_owned()
+    };
+    found.add(Kind::Behind, message, next);
+}
+
 fn check_history(history: &TrimmingStatus, found: &mut Findings) {
     if history.damaged > 0 {
         let message = format!("damaged documents: {}", history.damaged);
@@ -285,6 +305,16 @@ mod tests {
     fn work_that_the_server_has_given_up_is_a_finding() {
         let status = json!({"store": {"compaction_failing": true}, "dropped_indexes": ["global/orders"]});
         assert_eq!(kinds(status), ["compaction_failing", "index_dropped"]);
+    }
+
+    #[test]
+    fn a_server_that_is_behind_a_missing_member_names_it() {
+        let status = |state: &str| {
+            let zone = json!({"scope": "zone:au", "state": state, "behind": ["n2"]});
+            json!({"completeness": [zone], "missing": [{"name": "n2"}]})
+        };
+        assert!(found(status("behind"), json!({"data": []}))[0].next.starts_with("restart n2"));
+        assert!(kinds(status("unknown")).is_empty());
     }
 
     #[test]

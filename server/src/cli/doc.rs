@@ -208,8 +208,8 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc put users/ann '{\"name\": \"Ann\"}'
   knot doc get users/ann
   knot doc list users";
-pub(super) const UNNAMED_DAMAGE: &str =
-    "documents may be missing, because damage on this server has cost their names: see `knot cluster damaged list`";
+pub(super) const INCOMPLETE: &str =
+    "documents may be missing, because this server is behind its cluster or has damaged data: see `knot status`";
 const GET_EXAMPLES: &str = "EXAMPLES:
   knot doc get users/ann
   knot doc get users/ann --at 5f0c12

@@ -11,6 +11,8 @@
 //! A peer has *confirmed* once either moment lies after the start of the wait, by a margin for the delay of reports.
 //! After 3 s of waiting, a `confirmed_ms_ago` of 1,000 thus suffices, and one of 4,000 does not.
 //!
+//! Members that are down cannot confirm. The command still waits while the server knows that it is behind one of them.
+//!
 //! A server of a large cluster is connected only to some members, its *neighbours*. The command asks it to connect to
 //! the others, some at a time, and remembers which have confirmed.
 
@@ -19,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hyper::{Method, StatusCode};
-use knot_api::cluster::{PeerSync, SyncQuery, SyncStatus};
+use knot_api::cluster::{Completeness, PeerSync, SyncQuery, SyncStatus};
 use knot_api::leaves::LeafStatus;
 use serde_json::json;
 
@@ -185,6 +187,12 @@ fn cluster_pending(args: &WaitArgs, servers: &[ServerProgress]) -> Result<Option
     if servers.iter().any(|server| compares_only_neighbours(&server.view)) {
         eprintln!("warning: an earlier release has compared itself only with its neighbours");
     }
+
+    let scopes = servers.iter().flat_map(|server| &server.view.completeness);
+    let unconfirmed: BTreeSet<&String> = scopes.flat_map(|scope| &scope.unconfirmed).collect();
+    for name in unconfirmed {
+        eprintln!("warning: no live server is known to have the last writes of {}", printable(name));
+    }
     Ok(None)
 }
 
@@ -310,6 +318,11 @@ fn peers_pending(args: &WaitArgs, view: &SyncStatus, confirmed: &BTreeSet<String
         if let Some(problem) = problem {
             problems.push(format!("{} {problem}", peer.name));
         }
+    }
+
+    for scope in view.completeness.iter().filter(|scope| scope.state == Completeness::Behind) {
+        let source = if scope.behind.is_empty() { "its cluster".to_owned() } else { scope.behind.join(", ") };
+        problems.push(format!("the server is behind {source} in {}", scope.scope));
     }
 
     // A new server knows no peers until it has joined.

@@ -7,6 +7,7 @@
 
 mod accounts;
 mod administration;
+mod completeness;
 mod deletes;
 mod expiry;
 mod feeds;
@@ -77,6 +78,7 @@ pub(crate) enum Promise {
     Accounts,
     Spaces,
     Status,
+    Complete,
     Trimmed,
     Own,
 }
@@ -129,6 +131,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     accounts::check(swarm, history, ended, &mut verdicts);
     spaces::check(swarm, history, ended, &mut verdicts);
     status::check(swarm, history, &mut verdicts);
+    completeness::check(swarm, history, &mut verdicts);
     verdicts
 }
 
@@ -166,6 +169,7 @@ impl Promise {
             Self::Accounts => ("accounts", Invariant::Accounts),
             Self::Spaces => ("spaces", Invariant::Spaces),
             Self::Status => ("status", Invariant::ViewsAgree),
+            Self::Complete => ("complete", Invariant::ViewsAgree),
             Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
             Self::Own => ("own workload", Invariant::EditedAsAsked),
         }

@@ -43,6 +43,7 @@ pub(crate) struct History {
     pub(crate) revocations: revocations::Revocations,
     pub(crate) views: Vec<MemberView>,
     pub(crate) claims: Vec<SyncClaim>,
+    pub(crate) all_clears: Vec<AllClear>,
     pub(crate) trimmed: Vec<TrimCount>,
     /// The secrets, by number.
     pub(crate) secrets: BTreeMap<u32, Secret>,
@@ -167,6 +168,16 @@ pub(crate) struct SyncClaim {
     pub(crate) step: Step,
     pub(crate) agreed: Instant,
     /// What the peer has shown of the step's document afterwards.
+    pub(crate) lookup: Lookup,
+}
+
+/// A server has said that it holds all that its cluster has written to the scope of the step's document.
+#[derive(Debug)]
+pub(crate) struct AllClear {
+    pub(crate) step: Step,
+    /// When the client asked.
+    pub(crate) at: Instant,
+    /// What the server has shown of that document afterwards.
     pub(crate) lookup: Lookup,
 }
 

@@ -93,3 +93,34 @@ fn a_state_says_what_it_leaves_out() {
     shell.expect("knot state get --out state.json", 0, "omits the deadlines of documents that expire (1)");
     shell.expect("sed 's/\"port\": 80/\"port\": 81/' state.json | knot state set --dry-run", 0, "no longer expire (1)");
 }
+
+#[test]
+fn a_server_that_was_down_gives_no_all_clear_for_its_zone() {
+    const ORDERS: &str = "/api/zones/au/documents/orders";
+    let mut servers = cluster::start(Setup::cluster(&["au", "au", "gb"]));
+    Shell::on(&servers[2]).expect("knot wait --in-sync --servers 3", 0, "in sync");
+    servers[0].stop();
+    servers[1].client().put(&format!("{ORDERS}/1"), &json!({})).expect(201);
+    servers[1].kill();
+    cluster::wait_for_status(&servers[2], "n1", "failed", cluster::JOIN_TIMEOUT);
+    servers[0].restart();
+
+    let stale = servers[0].client();
+    wait_until("it knows that it is behind", || stale.get(ORDERS).json()["incomplete"] == true);
+    let shell = Shell::on(&servers[0]);
+    shell.expect("knot status", 1, "may lack documents of zone:au that n1 took");
+    shell.expect("knot wait --in-sync --timeout 1s", 1, "behind n1 in zone:au");
+    shell.expect("knot doc export orders --zone au", 1, "documents may be missing");
+    shell.expect("knot backup create today", 1, "documents may be missing");
+    shell.expect("knot cluster force-leave --failed", 1, "kept n1 of zone au");
+
+    // It still serves, and its global documents are complete.
+    stale.put(&format!("{ORDERS}/2"), &json!({})).expect(201);
+    assert_eq!(stale.get("/api/documents/orders").json().get("incomplete"), None);
+    wait_until("a snapshot lacks only the zone", || stale.changes("", &[]).snapshot().1.data["zone_only"] == true);
+
+    servers[1].restart();
+    Shell::on(&servers[0]).expect("knot wait --in-sync --servers 3", 0, "in sync");
+    assert_eq!(stale.get(&format!("{ORDERS}?count=true&limit=1")).json()["count"], 2);
+    wait_until("it is complete", || stale.get(ORDERS).json().get("incomplete").is_none());
+}

@@ -19,6 +19,7 @@ export async function killed(page, shoot) {
   await is("n2", "failed");
   say(`an open page showed a killed server as failed after ${Date.now() - began} ms`);
   await shoot("cluster-killed");
+  await page.setViewportSize({ width: 1280, height: 800 });
   const overflow = await page.getByRole("group", { name: "Servers", exact: true }).evaluate((table) => table.scrollWidth - table.clientWidth);
   check(overflow === 0, `the table of servers is ${overflow} px too wide`);
   check(await page.locator("#banner p").count() === 0, "who sees two of three is not cut off");

@@ -3,8 +3,8 @@
 //! A *relay* is a push that its receiver, the *head*, must forward to a *span*: a range of node ids.
 //!
 //! A member can be alive and still forward nothing, for example behind a stream that has stalled. So the sender asks for
-//! an acknowledgement of some relays, the *probes*. A head that misses one is replaced, and repair delivers what it has
-//! held back.
+//! an acknowledgement of some relays, the *probes*. A head that misses one is replaced. In a full mesh, a head
+//! acknowledges a probe only once a member of its span has done so, since the head may be partitioned from its own zone.
 //!
 //! The latest probe of a head gives its state:
 //!
@@ -63,14 +63,20 @@ impl Heads {
         self.await_until(head, seq, now);
     }
 
-    /// The head has acknowledged the relay `seq`. A late acknowledgement does not count.
-    pub(super) fn on_held(&mut self, head: NodeId, seq: u64, now: Instant) {
-        if let Some(probe) = self.0.get_mut(&head)
-            && probe.awaited == Some(seq)
-            && now <= probe.until
-        {
+    /// The head has acknowledged the relay `seq`. Returns whether that counts, which a late acknowledgement does not.
+    pub(super) fn on_held(&mut self, head: NodeId, seq: u64, now: Instant) -> bool {
+        let Some(probe) = self.0.get_mut(&head) else { return false };
+        let is_in_time = probe.awaited == Some(seq) && now <= probe.until;
+        if is_in_time {
             *probe = ProbedRelay { awaited: None, until: now + TRUSTED_FOR };
         }
+        is_in_time
+    }
+
+    /// The first moment at which the head has missed the acknowledgement that it owes, if it owes one.
+    pub(super) fn overdue_at(&self, head: NodeId) -> Option<Instant> {
+        let probe = self.0.get(&head).filter(|probe| probe.awaited.is_some())?;
+        Some(probe.until + Duration::from_micros(1))
     }
 
     /// When the member last missed an acknowledgement, if that still counts against it.

@@ -43,7 +43,7 @@ fn forwards_at_once_what_its_zone_holds() {
         let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["a", "a", "b"]));
         let changes = &[DocumentChanges { document: document(Scope::Zone(zone.into())), ..changes().remove(0) }];
         let (from, span) = (node(3), Span { from: node(3), to: node(3) });
-        tree.handle(&mut local.cx(), InEvent::Forward { from, span, changes }, NOW);
+        tree.handle(&mut local.cx(), InEvent::Forward { from, span, changes, seq: 1, ack: false }, NOW);
         assert_eq!(local.frames().len(), forwarded);
     }
 }
@@ -70,6 +70,30 @@ fn replaces_a_head_that_does_not_acknowledge_in_time() {
         [first, first, second, third, first, first],
         "once all have failed, the earliest gets another turn"
     );
+}
+
+#[test]
+fn another_head_takes_over_the_relays_since_the_last_acknowledgement() {
+    let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["b"; 2]));
+    let mut relays = Vec::new();
+    for seq in 1..=3 {
+        let now = NOW + Duration::from_millis(400 * seq);
+        let write = Broadcast { scope: Scope::Global, seq, acks_needed: 0, zones: None, changes: changes() };
+        tree.handle(&mut local.cx(), InEvent::Broadcast(write), now);
+        relays.extend(local.frames());
+        tree.handle(&mut local.cx(), InEvent::Held { peer: node(relays[0].0), seq: 1 }, now);
+    }
+
+    // The second head misses its acknowledgement too, and the relays do not return to the first.
+    let mut repeated = Vec::new();
+    while let Some(now) = tree.poll_timeout() {
+        tree.handle(&mut local.cx(), InEvent::Timeout, now);
+        repeated.extend(local.frames());
+    }
+    let [(one, Frame::Relay { seq: 2, .. }), (other, Frame::Relay { seq: 3, .. })] = repeated[..] else {
+        panic!("{repeated:?}")
+    };
+    assert!(one == other && one != relays[0].0);
 }
 
 #[test]

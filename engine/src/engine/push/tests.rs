@@ -71,7 +71,8 @@ fn acknowledges_only_complete_deliveries() {
     let (mut push, mut local, repair) = setup(&["a"]);
     for (seq, complete) in [(7, false), (8, true)] {
         let ticket = Ticket(seq);
-        push.handle(&mut local.cx(), &repair, InEvent::AckRequested { ticket, session: session(1), seq }, NOW);
+        let ack = OwedAck { session: session(1), seq, forwarded_as: None };
+        push.handle(&mut local.cx(), &repair, InEvent::AckRequested { ticket, ack }, NOW);
         push.handle(&mut local.cx(), &repair, InEvent::Delivered { ticket, complete }, NOW);
         assert!(!push.awaits(ticket));
     }
@@ -88,4 +89,22 @@ fn large_cluster_broadcasts_through_relay() {
         push.handle(&mut local.cx(), &repair, event, NOW);
     }
     assert!(matches!(local.answers()[..], [Edited { replicated: true, .. }]));
+}
+
+#[test]
+fn a_probe_is_acknowledged_once_it_is_durable_here_and_on_a_recipient() {
+    for is_durable_first in [true, false] {
+        let (mut push, mut local, repair) = setup(&["b", "a"]);
+        let ticket = Ticket(1);
+        let ack = OwedAck { session: session(1), seq: 7, forwarded_as: Some(3) };
+        push.handle(&mut local.cx(), &repair, InEvent::AckRequested { ticket, ack }, NOW);
+
+        let durable = InEvent::Delivered { ticket, complete: true };
+        let forwarded = InEvent::Ack { seq: 3, session: session(2), peer: node(2) };
+        let [first, second] = if is_durable_first { [durable, forwarded] } else { [forwarded, durable] };
+        push.handle(&mut local.cx(), &repair, first, NOW);
+        assert!(local.frames().is_empty());
+        push.handle(&mut local.cx(), &repair, second, NOW);
+        assert!(matches!(local.frames()[..], [(1, Frame::Held { seq: 7 })]));
+    }
 }

@@ -22,6 +22,7 @@ use super::Replica;
 use crate::documents::{Actor, Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::membership::Record;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::first_sync::Newcomer;
 use crate::replication::retention::rounds::Report;
@@ -77,6 +78,19 @@ impl<D: Document> Replica<D> {
     /// Makes a newcomer an ordinary member.
     pub(crate) fn end_first_sync(&mut self) {
         self.retained.first_sync.end(&mut self.store);
+    }
+
+    /// Whether this node holds all that a member had written to the scope when it went down with this record.
+    pub(crate) fn holds_last_writes(&self, scope: &Scope, member: &Record) -> bool {
+        self.retained.last_writes.contains(scope, member)
+    }
+
+    pub(crate) fn hold_last_writes(&mut self, scope: &Scope, member: &Record) {
+        self.retained.last_writes.insert(&mut self.store, scope, member);
+    }
+
+    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&NodeId) -> bool) {
+        self.retained.last_writes.remove(&mut self.store, is_forgotten);
     }
 
     /// Sets the other members that the scope's rounds wait for.

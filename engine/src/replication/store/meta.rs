@@ -18,6 +18,8 @@ pub(crate) const NEWCOMER: &[u8] = b"newcomer";
 pub(crate) const FETCHING: &[u8] = b"fetching";
 /// For each scope, the servers whose data this node has fetched at some time.
 pub(crate) const SOURCES: &[u8] = b"sources";
+/// For each scope, the members that are down and whose last writes this node holds. Exists while there are any.
+pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
 /// An uptime of this node. Deadlines that it stored earlier ignore the wall clock, because a clock has jumped since.
 /// Exists after the first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";

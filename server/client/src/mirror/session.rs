@@ -148,7 +148,7 @@ impl Session {
                 let removal = Update { key: gone.key.into(), entry: None };
                 Ok(Some(Progress::Update(removal)))
             }
-            Some(FeedEvent::SnapshotEnd(end)) if end.incomplete => {
+            Some(FeedEvent::SnapshotEnd(end)) if end.is_incomplete_in(&selection.scope) => {
                 let why = "it has not caught up with its cluster, or has damaged data".to_owned();
                 Err(Error::Incomplete { url: self.url.clone(), why })
             }

@@ -80,8 +80,7 @@ impl Backup {
     pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
         let (manifest, cluster) = handle
             .query(move |engine, at| {
-                let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
-                let manifest = Manifest::from_engine(engine, now, is_empty_joiner || engine.is_partial(at));
+                let manifest = Manifest::from_engine(engine, now, engine.is_partial(at));
                 (manifest, engine.cluster_identity())
             })
             .await?;

@@ -42,7 +42,7 @@ use futures_util::future::BoxFuture;
 use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
-use knot_engine::{NodeId, Summary};
+use knot_engine::{Completeness, NodeId, Summary};
 use knot_node::handle::{
     ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, Stopped,
 };
@@ -442,8 +442,7 @@ impl Feed {
 
     async fn end_snapshot(&mut self) -> Result<(), End> {
         self.phase = Phase::Live;
-        let mut progress = FeedProgress::new(self.cursor);
-        progress.incomplete = self.may_lack_documents().await?;
+        let progress = self.describe_snapshot().await?;
         self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
         Ok(())
     }
@@ -497,23 +496,40 @@ impl Feed {
         Ok(())
     }
 
-    /// Whether the server's own state up to the cursor may lack documents that the reader has asked for.
-    async fn may_lack_documents(&mut self) -> Result<bool, Stopped> {
-        let cursor = self.cursor;
+    /// Tells whether the server's own state up to the cursor may lack documents that the reader has asked for.
+    async fn describe_snapshot(&mut self) -> Result<FeedProgress, Stopped> {
+        // A window has one scope. Any other feed has both of the server's.
+        let has_zone = self.window.as_ref().is_none_or(|window| *window.scope() != Scope::Global);
+        let completeness = self.sources.handle.query(move |engine, now| {
+            let zone = Scope::Zone(engine.me().record.zone.as_str().into());
+            (engine.completeness(&Scope::Global, now), has_zone.then(|| engine.completeness(&zone, now)))
+        });
+        let (global, zone) = completeness.await?;
 
-        let state = self.sources.handle.query(move |engine, now| {
-            let has_caught_up = engine.complete_from(now).is_some_and(|sequence| sequence <= cursor);
+        let has_caught_up = global.serving_from().is_some_and(|sequence| sequence <= self.cursor);
+        let lacks_any = !has_caught_up || global.is_behind() || self.may_hide_damage().await?;
+
+        let mut progress = FeedProgress::new(self.cursor);
+        progress.zone_only = !lacks_any && zone.as_ref().is_some_and(Completeness::is_behind);
+        progress.incomplete = lacks_any || progress.zone_only;
+        progress.unconfirmed = !lacks_any && (global.is_unknown() || zone.is_some_and(|zone| zone.is_unknown()));
+        Ok(progress)
+    }
+
+    /// Whether damage may hide a document that the reader has asked for.
+    async fn may_hide_damage(&mut self) -> Result<bool, Stopped> {
+        let state = self.sources.handle.query(move |engine, _| {
             let damaged = engine.damaged(0, DAMAGED_MAX);
-            let is_unsure = !has_caught_up || damaged.len() == DAMAGED_MAX;
+            let has_more = damaged.len() == DAMAGED_MAX;
             let damaged = damaged.into_iter().map(|entry| entry.document);
             let hidden: Vec<_> =
                 damaged.filter(|id| id.as_ref().is_none_or(|id| engine.summary(id).is_none())).collect();
-            (is_unsure, hidden)
+            (has_more, hidden)
         });
-        let (is_unsure, hidden) = state.await?;
+        let (has_more, hidden) = state.await?;
 
         // A damaged document whose name is lost may be any document.
-        Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_in_view(id))))
+        Ok(has_more || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_in_view(id))))
     }
 
     /// Waits for a live update, a heartbeat, a change of the reader's rights, or shutdown.

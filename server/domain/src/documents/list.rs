@@ -27,7 +27,7 @@ use knot_api::documents::{ListQuery, PAGE_ROWS_MAX};
 use knot_engine::ReadError;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_formats::timestamp;
-use knot_node::handle::Handle;
+use knot_node::handle::{Handle, Stopped};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -96,16 +96,17 @@ pub async fn list(
     let order = order.as_deref().map(SortOrder::parse).transpose()?;
 
     let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
+    let caveats = Caveats::new(handle, scope.clone(), warnings).await?;
     let whole = KeyRange::new(scope, collection, conflicts);
     let ranges = split(&whole, &readable, &keys);
     let Some(range) = ranges.first().cloned() else {
         let mut json = PAGE_START.to_vec();
-        end_page(&mut json, None, count.then_some(0), &Omitted::default(), &warnings)?;
+        end_page(&mut json, None, count.then_some(0), &Omitted::default(), &caveats)?;
         return Ok(Listed { json: PageJson::Whole(json), index: None });
     };
 
     let listing =
-        Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit, warnings };
+        Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit, caveats };
     let Listed { json, index } = if let Some(order) = order {
         ordered::page(handle, indexes, listing, ranges, &order, after).await?
     } else {
@@ -143,8 +144,15 @@ pub(super) async fn first(
     let Some(range) = ranges.first().cloned() else { return Ok((Vec::new(), None)) };
 
     let filter = query.filter.clone();
-    let mut listing =
-        Listing { range, filter, projection: None, with_values: false, with_count: false, limit, warnings: Vec::new() };
+    let mut listing = Listing {
+        range,
+        filter,
+        projection: None,
+        with_values: false,
+        with_count: false,
+        limit,
+        caveats: Caveats::default(),
+    };
     let ranked = ordered::rank(handle, indexes, &mut listing, ranges, &query.order, after).await?;
     let (found, last) = ranked.ranking.finish();
     Ok((found.into_iter().map(|(id, _)| id).collect(), last))
@@ -190,7 +198,25 @@ struct Listing {
     with_values: bool,
     with_count: bool,
     limit: usize,
+    caveats: Caveats,
+}
+
+/// What a page says about its own reliability, apart from damage.
+#[derive(Default)]
+struct Caveats {
+    /// The server lacks writes that another server has taken.
+    is_behind: bool,
+    /// The server cannot tell.
+    is_unconfirmed: bool,
     warnings: Vec<String>,
+}
+
+impl Caveats {
+    /// Call it before reading the documents: a server that is complete afterwards may not have been so meanwhile.
+    async fn new(handle: &Handle, scope: Scope, warnings: Vec<String>) -> Result<Self, Stopped> {
+        let completeness = handle.completeness(scope).await?;
+        Ok(Self { is_behind: completeness.is_behind(), is_unconfirmed: completeness.is_unknown(), warnings })
+    }
 }
 
 impl Listing {
@@ -245,7 +271,7 @@ fn end_page(
     next: Option<&str>,
     count: Option<usize>,
     damaged: &Omitted,
-    warnings: &[String],
+    caveats: &Caveats,
 ) -> Result<(), DocumentError> {
     json.extend_from_slice(b"],\"next\":");
     write(json, &next)?;
@@ -254,16 +280,19 @@ fn end_page(
         json.extend_from_slice(b",\"damaged\":");
         write(json, &damaged.keys)?;
     }
-    if damaged.has_unnamed {
+    if damaged.has_unnamed || caveats.is_behind {
         json.extend_from_slice(b",\"incomplete\":true");
+    }
+    if caveats.is_unconfirmed {
+        json.extend_from_slice(b",\"unconfirmed\":true");
     }
     if let Some(count) = count {
         json.extend_from_slice(b",\"count\":");
         write(json, &count)?;
     }
-    if !warnings.is_empty() {
+    if !caveats.warnings.is_empty() {
         json.extend_from_slice(b",\"warnings\":");
-        write(json, &warnings)?;
+        write(json, &caveats.warnings)?;
     }
 
     json.push(b'}');

@@ -101,8 +101,7 @@ impl RecordStore {
 
     /// Whether this server has met its configured peers and the index holds what they had.
     pub(crate) async fn knows_cluster(&self) -> Result<bool, Stopped> {
-        let has_joined = self.handle.query(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
-        let has_joined = has_joined.await?;
+        let has_joined = self.handle.completeness(Scope::Global).await?.has_met_cluster();
         self.caught_up().await?;
         Ok(has_joined)
     }

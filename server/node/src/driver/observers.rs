@@ -19,6 +19,7 @@ use super::upkeep::{FAST_INTERVAL, Ticker};
 use crate::handle::ServerEngine;
 use crate::links::LinkProblem;
 use crate::net::BoxedNetwork;
+use crate::netcheck::RecentProbes;
 use crate::netcheck::{Checker, ClusterNetwork, EngineSnapshot, LocalProber, MembershipView, Symptoms};
 
 /// A simulated node starts no observer. An observer that was not started ignores what the driver tells it.
@@ -137,6 +138,7 @@ fn start_checker(config: &SessionConfig, Startup { engine, resources, inputs }: 
         snapshot: watch::Sender::new(EngineSnapshot::from_engine(engine)),
         dialer: resources.dialer.clone(),
         network: ClusterNetwork::new(),
+        recent: RecentProbes::default(),
     };
 
     let inputs = (*inputs).clone();

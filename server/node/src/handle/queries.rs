@@ -7,7 +7,7 @@ use std::sync::Arc;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::membership::{Member, Record};
 use knot_engine::transfer::StoredDocument;
-use knot_engine::{Damaged, HistoryStatus, Instant, NodeId, Summary, Unplaced};
+use knot_engine::{Completeness, Damaged, HistoryStatus, Instant, NodeId, Summary, Unplaced};
 
 use super::{Handle, ServerEngine, Stopped};
 
@@ -61,6 +61,12 @@ impl Handle {
     /// Whether this server knows that its cluster may hold data which it lacks.
     pub async fn is_catching_up(&self) -> Result<bool, Stopped> {
         self.query(ServerEngine::is_catching_up).await
+    }
+
+    /// What this server may lack of a scope.
+    #[doc(hidden)]
+    pub async fn completeness(&self, scope: Scope) -> Result<Completeness, Stopped> {
+        self.query(move |engine, now| engine.completeness(&scope, now)).await
     }
 
     /// The state of trimming and purging.

@@ -73,7 +73,7 @@ struct Table {
     /// Whether there are too many documents for the requested sort.
     is_unordered: bool,
     /// Whether the list may lack documents, because they are damaged on this server.
-    is_damaged: bool,
+    is_incomplete: bool,
 }
 
 struct ColumnHead {
@@ -254,7 +254,7 @@ impl Table {
         limit: usize,
     ) -> Result<Vec<Summary>, ApiError> {
         let page = selection.page(api, access, PageRequest { after, limit, with_values: false }).await?;
-        self.is_damaged |= page.incomplete || !page.damaged.is_empty();
+        self.is_incomplete |= page.incomplete || !page.damaged.is_empty();
         self.next = page.next;
 
         let scope = selection.scope.clone();

@@ -15,6 +15,7 @@ use knot_domain::accounts::Access;
 use knot_domain::documents::error::DocumentError;
 use knot_domain::documents::feed::{self, Feed, FeedRequest, Since, Subscriber, may_follow};
 use knot_domain::documents::search::Outline;
+use knot_engine::documents::Scope;
 
 use super::error::{ApiError, RequestError};
 use super::state::{Api, Shared};
@@ -105,8 +106,8 @@ pub(super) async fn confirm_refusal(
     }
 
     let current = async {
-        let complete_from = api.handle.query(|engine, now| engine.complete_from(now)).await?;
-        api.accounts.caught_up_to(complete_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
+        let serving_from = api.handle.completeness(Scope::Global).await?.serving_from();
+        api.accounts.caught_up_to(serving_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
         guard::authenticate(api, &Method::GET, headers).await
     };
     let is_admitted_now = current.await.map(|access| access.as_ref().is_some_and(admits));

@@ -103,6 +103,7 @@ pub fn force_leave_member(
 ) -> Result<MemberOutcome, MemberError> {
     let (node, name) = find_gone(engine, selector)?;
     let closed_zone = zone_closed_by_removal(engine, &node);
+    let unconfirmed = engine.may_lack_last_writes(&node);
     engine.force_leave(&node, force, now).map_err(|error| match error {
         ForceLeaveError::Unknown => MemberError::Unknown,
         ForceLeaveError::Alive => MemberError::Alive,
@@ -110,7 +111,7 @@ pub fn force_leave_member(
     })?;
 
     let status = status_name(Status::Left).to_owned();
-    Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone }))
+    Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone, unconfirmed }))
 }
 
 /// The zone of `node`, if that zone has no other server.

@@ -17,6 +17,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
+use knot_engine::documents::Scope;
 use knot_node::handle::CausalContext;
 use knot_node::transitions::DrainPhase;
 use tokio::time::Instant;
@@ -181,8 +182,9 @@ async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
     if !headers.contains_key(header::AUTHORIZATION) {
         return ApiError::Unauthorized;
     }
-    let is_joining = api.handle.query(|engine, now| engine.is_joining() || engine.first_sync(now).is_none()).await;
-    if is_joining.unwrap_or(false) { ApiError::UnauthorizedWhileJoining } else { ApiError::Unauthorized }
+    let completeness = api.handle.completeness(Scope::Global).await;
+    let is_joining = completeness.is_ok_and(|completeness| !completeness.has_met_cluster());
+    if is_joining { ApiError::UnauthorizedWhileJoining } else { ApiError::Unauthorized }
 }
 
 /// Runs the handler. Writes complete even if the client disconnects, and `context` records them.

@@ -14,6 +14,7 @@ use knot_api::status::{
 };
 use knot_domain::backup;
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
+use knot_engine::documents::Scope;
 use knot_engine::{Instant, ScopeStatus, Wall};
 use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
@@ -68,11 +69,12 @@ pub(super) async fn readyz(State(api): State<Shared>, uri: Uri) -> Result<Respon
     let ReadinessQuery { complete, .. } = query::parse(&uri)?;
     ensure_ready(&api).await?;
 
-    // The first sync may begin as the server meets its cluster, so this check comes first.
-    if complete && api.handle.query(|engine, _| engine.is_joining()).await? {
+    // The server may meet its cluster, and so begin its first sync, between the two checks.
+    let is_new = complete && !api.handle.completeness(Scope::Global).await?.has_met_cluster();
+    ensure_synced(&api).await?;
+    if is_new {
         return Err(ApiError::NotReady("the server is new, and has not met its cluster"));
     }
-    ensure_synced(&api).await?;
     Ok(axum::Json(build!(ProbeStatus { status: "ready".to_owned() })).into_response())
 }
 
@@ -281,6 +283,7 @@ fn describe_engine(engine: &ServerEngine, now: Instant) -> ServerStatus {
         disk_full: engine.is_disk_full(),
         fenced: engine.is_fenced(),
         catch_up: sync::catch_up(engine, now),
+        completeness: sync::completeness(engine, now),
         expiry_stopped: engine.expiry_status(now).lacks_replicas,
     })
 }

@@ -1,4 +1,4 @@
-//! Reports when this server last held the same data as each peer.
+//! Reports when this server last held the same data as each peer, and whether it may lack any.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use knot_api::build;
-use knot_api::cluster::{CatchUpProgress, PeerSync, SyncQuery, SyncStatus};
+use knot_api::cluster::{CatchUpProgress, Completeness, PeerSync, ScopeCompleteness, SyncQuery, SyncStatus};
+use knot_engine::documents::Scope;
 use knot_engine::membership::{Member, Record, Status};
 use knot_engine::{CatchUpStatus, InSync, Instant, NodeId};
 use knot_node::handle::ServerEngine;
@@ -35,9 +36,9 @@ async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, A
             engine.keep_session(peer, now);
         }
         engine.confirm_roots(now);
-        (engine.me().record.node.to_string(), peers(engine, now), catch_up(engine, now))
+        (engine.me().record.node.to_string(), peers(engine, now), catch_up(engine, now), completeness(engine, now))
     };
-    let (id, peers, catch_up) = api.handle.look(compare).await?;
+    let (id, peers, catch_up, completeness) = api.handle.look(compare).await?;
 
     // `connects` tells the client that this release takes the parameter `connect`.
     Ok(Json(build!(SyncStatus {
@@ -46,16 +47,45 @@ async fn sync(State(api): State<Shared>, uri: Uri) -> Result<Json<SyncStatus>, A
         clustered: api.is_clustered,
         peers,
         catch_up,
-        connects: true
+        connects: true,
+        completeness,
     })))
 }
 
 /// Describes the progress of this server's catch-up from a peer, if one is running.
 pub fn catch_up(engine: &ServerEngine, now: Instant) -> Option<CatchUpProgress> {
     let CatchUpStatus { from, documents_fetched, documents_left, time_left, .. } = engine.catch_up_status(now)?;
-    let from = engine.record_and_status(&from).map_or_else(|| from.to_string(), |(record, _)| record.name.clone());
+    let from = name_of(engine, from);
     let left_s = time_left.map(|left| left.as_secs() + 1);
     Some(build!(CatchUpProgress { from, documents_fetched, documents_left, left_s }))
+}
+
+/// Tells for each of this server's scopes whether it holds all that the cluster has written.
+pub(super) fn completeness(engine: &ServerEngine, now: Instant) -> Vec<ScopeCompleteness> {
+    let zone = Scope::Zone(engine.me().record.zone.as_str().into());
+    [Scope::Global, zone].iter().map(|scope| describe_completeness(engine, scope, now)).collect()
+}
+
+fn describe_completeness(engine: &ServerEngine, scope: &Scope, now: Instant) -> ScopeCompleteness {
+    let completeness = engine.completeness(scope, now);
+    let state = if completeness.is_complete() {
+        Completeness::Complete
+    } else if completeness.is_behind() {
+        Completeness::Behind
+    } else {
+        Completeness::Unknown
+    };
+
+    let behind = completeness.behind().map(|node| name_of(engine, node)).collect();
+    let unconfirmed = completeness.unconfirmed().map(|node| name_of(engine, node)).collect();
+    build!(ScopeCompleteness { scope: scope.to_string(), state, behind, unconfirmed })
+}
+
+/// The name of a member, which the member table may have dropped. Its id if the server knows no name.
+fn name_of(engine: &ServerEngine, node: NodeId) -> String {
+    let listed = engine.record_and_status(&node).map(|(record, _)| record);
+    let record = listed.or_else(|| engine.departures().get(&node).map(|missing| &*missing.record));
+    record.map_or_else(|| node.to_string(), |record| record.name.clone())
 }
 
 /// Whether a live member has the same data as this server, if that is known.

@@ -50,6 +50,8 @@ pub(super) struct Omissions {
     pub(super) damaged_keys: Vec<String>,
     /// The server may also lack documents that it cannot name.
     pub(super) is_incomplete: bool,
+    /// The server cannot tell whether it does.
+    pub(super) is_unconfirmed: bool,
 }
 
 /// The outcome of one bulk request.
@@ -77,6 +79,8 @@ struct RawPage<'a> {
     damaged: Vec<String>,
     #[serde(default)]
     incomplete: bool,
+    #[serde(default)]
+    unconfirmed: bool,
 }
 
 fn parse_page<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, String> {
@@ -144,6 +148,7 @@ fn visit_pages<V: PageVisitor>(
         visitor.visit(page.data)?;
         omissions.damaged_keys.extend(page.damaged);
         omissions.is_incomplete |= page.incomplete;
+        omissions.is_unconfirmed |= page.unconfirmed;
     }
     Ok((visitor, omissions))
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::batches::BATCH_RECORDS;
 use super::collection::{Collection, ListOptions, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
-use crate::cli::doc::UNNAMED_DAMAGE;
+use crate::cli::doc::INCOMPLETE;
 use crate::cli::error::CliError;
 use crate::cli::output::{is_confirmed, print, printable};
 
@@ -77,7 +77,7 @@ async fn list_keys(client: &Client, collection: &Collection, prefix: &str) -> Re
     let (mut keys, omissions) = collection.list(client, ListOptions::keys(prefix), Vec::new()).await?;
     keys.extend(omissions.damaged_keys);
     if omissions.is_incomplete {
-        eprintln!("warning: {UNNAMED_DAMAGE}");
+        eprintln!("warning: {INCOMPLETE}");
     }
     Ok(keys)
 }

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::collection::{Collection, ListOptions, PageVisitor, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
-use crate::cli::doc::UNNAMED_DAMAGE;
+use crate::cli::doc::INCOMPLETE;
 use crate::cli::error::CliError;
 use crate::cli::output::{print_streamed, printable};
 
@@ -68,6 +68,8 @@ struct Totals {
     damaged: usize,
     /// The server may lack documents that it cannot name.
     is_incomplete: bool,
+    /// The server cannot tell whether it does.
+    is_unconfirmed: bool,
 }
 
 async fn export_collection(
@@ -82,6 +84,7 @@ async fn export_collection(
 
     totals.exported += printer.printed;
     totals.is_incomplete |= omissions.is_incomplete;
+    totals.is_unconfirmed |= omissions.is_unconfirmed;
     for key in omissions.damaged_keys {
         totals.damaged += 1;
         eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
@@ -90,12 +93,19 @@ async fn export_collection(
 }
 
 /// Prints the count. Fails if documents are missing, or if the named collection has none at all.
-fn report(args: &ExportArgs, Totals { exported, damaged, is_incomplete }: Totals) -> Result<(), CliError> {
+fn report(
+    args: &ExportArgs,
+    Totals { exported, damaged, is_incomplete, is_unconfirmed }: Totals,
+) -> Result<(), CliError> {
     if is_incomplete {
-        return Err(CliError::NotSo(UNNAMED_DAMAGE.to_owned()));
+        return Err(CliError::NotSo(INCOMPLETE.to_owned()));
     }
     if damaged > 0 {
         return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));
+    }
+
+    if is_unconfirmed {
+        eprintln!("warning: this server cannot tell whether it has the writes of all others: see `knot status`");
     }
 
     let is_filtered = args.prefix.is_some() || !args.conditions.is_empty();

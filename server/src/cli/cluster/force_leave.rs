@@ -115,6 +115,9 @@ async fn remove(client: &Client, request: &ForceLeaveRequest) -> Result<Received
         eprintln!(
             "warning: no live server is known to hold zone {zone}; if none does, its documents return only with one of its earlier servers, or from a backup of the zone"
         );
+    } else if answer.unconfirmed {
+        let name = printable(answer.name.as_deref().unwrap_or(&answer.id));
+        eprintln!("warning: this server cannot tell whether it has the last writes of {name}; keep that server's disk");
     }
     Ok(answer)
 }

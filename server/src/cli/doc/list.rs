@@ -9,7 +9,7 @@ use knot_api::documents::{DocumentPage, ListQuery, ListedDocument, PAGE_ROWS_MAX
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::UNNAMED_DAMAGE;
+use super::INCOMPLETE;
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::{abbreviated, print, print_table, printable, shortened, table, warn_of_typos};
@@ -86,7 +86,7 @@ impl Listing {
             eprintln!("{key} is damaged on this server and left out: see `knot cluster damaged list`");
         }
         if self.is_incomplete {
-            eprintln!("warning: {UNNAMED_DAMAGE}");
+            eprintln!("warning: {INCOMPLETE}");
         }
     }
 

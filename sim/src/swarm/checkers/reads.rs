@@ -89,7 +89,7 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
 
     // `Promise::Status` applies once a machine has reported that it agreed with its peers. If it has adopted a base
     // since then, it keeps the write as a pending edit, until the author replays it.
-    let may_be_pending = promise == Promise::Status;
+    let may_be_pending = matches!(promise, Promise::Status | Promise::Complete);
     let is_listed =
         lookup.listed.iter().flatten().any(|entry| (!entry.is_pending || may_be_pending) && entry.has(step));
     if is_listed || end.lists(step) {

@@ -6,31 +6,47 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 
 use super::{Client, reads};
-use crate::harness::path;
-use crate::swarm::history::{SyncClaim, TrimCount};
+use crate::harness::{path, rows};
+use crate::swarm::history::{AllClear, SyncClaim, TrimCount};
 use crate::swarm::scenario::Step;
 
 /// Asks a machine when it last agreed with each peer, and reads the step's document on those peers.
 pub(super) async fn compare(client: &Client, step: Step) {
     let sent = client.now();
-    let Some(Value::Array(peers)) = read_peers(client, step.node).await else { return };
+    let Some(status) = read_status(client, step.node).await else { return };
 
     let target = step.target();
     let holders = client.swarm.holders(&target);
     let nodes = &client.swarm.scenario.nodes;
-    for peer in peers {
+    for peer in rows(&status["peers"]) {
         let Some(node) = holders.iter().copied().find(|node| peer["name"] == nodes[*node].name) else { continue };
-        let Some(agreed) = last_agreement(&peer, sent) else { continue };
+        let Some(agreed) = last_agreement(peer, sent) else { continue };
 
         let lookup = reads::lookup(client, node, &target, &reads::request_for(&target)).await;
         client.history.lock().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
     }
+
+    for scope in rows(&status["completeness"]).filter(|scope| scope["state"] == "complete") {
+        let zone = scope["scope"].as_str().and_then(|scope| scope.strip_prefix("zone:")).map(str::to_owned);
+        test_all_clear(client, Step { zone, ..step.clone() }, sent).await;
+    }
 }
 
-/// The machine's peers, in the form of `/api/cluster/sync`. A connected leaf has one peer, which is its server.
-async fn read_peers(client: &Client, node: usize) -> Option<Value> {
+/// Reads the step's document on a server that has called its scope complete.
+async fn test_all_clear(client: &Client, step: Step, at: Instant) {
+    if client.history.lock().writes_to(&step).next().is_none() {
+        return;
+    }
+
+    let target = step.target();
+    let lookup = reads::lookup(client, step.node, &target, &reads::request_for(&target)).await;
+    client.history.lock().all_clears.push(AllClear { step, at, lookup });
+}
+
+/// The machine's status, in the form of `/api/cluster/sync`. A connected leaf has one peer, which is its server.
+async fn read_status(client: &Client, node: usize) -> Option<Value> {
     if !client.swarm.is_leaf(node) {
-        return Some(client.get(node, "/api/cluster/sync").await.ok()?["peers"].take());
+        return client.get(node, "/api/cluster/sync").await.ok();
     }
 
     let status = client.get(node, "/api/leaf").await.ok()?;
@@ -39,7 +55,8 @@ async fn read_peers(client: &Client, node: usize) -> Option<Value> {
     }
     let name = status["server"].as_str()?.strip_prefix("http://")?.split(':').next();
     let agreed = (status["synced"] == true).then_some(&status["agreed_ms_ago"]);
-    Some(json!([{ "name": name, "agreed_ms_ago": agreed, "confirmed_ms_ago": status["confirmed_ms_ago"] }]))
+    let server = json!({ "name": name, "agreed_ms_ago": agreed, "confirmed_ms_ago": status["confirmed_ms_ago"] });
+    Some(json!({ "peers": [server] }))
 }
 
 /// When the peer last agreed or confirmed. The age counts from the request's start, so the result is never too late.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use knot_engine::Wall;
+use knot_engine::documents::Scope;
 use serde_json::{Value, json};
 
 use super::credentials::Credentials;
@@ -129,8 +130,8 @@ impl Sessions {
         let unknown = if self.store.is_leaf() { Vec::new() } else { self.store.directory().unknown_roles(user) };
         for role in unknown {
             // A role can be missing for good, since a state file omits deleted roles. The read fails for a damaged one.
-            let is_complete = self.store.handle().query(|engine, now| engine.complete_from(now).is_some()).await?;
-            if self.store.read(ROLES, &role).await?.is_none() && !is_complete {
+            let has_caught_up = self.store.handle().completeness(Scope::Global).await?.serving_from().is_some();
+            if self.store.read(ROLES, &role).await?.is_none() && !has_caught_up {
                 return Err(Refusal::NotJoined.into());
             }
             self.store.caught_up().await?;

@@ -12,6 +12,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use knot_engine::ReadError;
+use knot_engine::documents::Scope;
 use serde_json::{Value, json};
 
 use crate::accounts::collections::{TOKENS, USES};
@@ -207,7 +208,7 @@ impl TokenUses {
     pub(crate) async fn sweep(&self, next_checks: &mut NextChecks) -> Result<(), AccountError> {
         let Some(running) = self.elapsed.now() else { return Ok(()) };
         // A peer may hold a later use.
-        if !self.store.handle().query(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
+        if !self.store.handle().completeness(Scope::Global).await?.is_current() {
             return Ok(());
         }
 

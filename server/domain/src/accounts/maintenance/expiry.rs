@@ -193,7 +193,8 @@ impl Expiry {
 
     /// Applies each rule to the records that have become old enough since the last round.
     pub(super) async fn expire(&mut self) -> Result<(), AccountError> {
-        if self.store.handle().query(|engine, _| engine.is_joining()).await? {
+        let completeness = self.store.handle().completeness(Scope::Global).await?;
+        if !completeness.has_met_cluster() {
             return Ok(());
         }
 
@@ -203,7 +204,7 @@ impl Expiry {
                 continue;
             }
             // Another server may hold a later use of the token.
-            if rule == Rule::UnusedToken && !self.store.handle().query(|engine, _| engine.lacks_nothing()).await? {
+            if rule == Rule::UnusedToken && !completeness.is_current() {
                 continue;
             }
             self.expire_until(rule, end).await?;

@@ -48,7 +48,7 @@ impl RetiredRecords {
                 record.sequence <= end && record.id.key().parse().is_ok_and(|node| is_retired(engine, node, grace, now))
             });
             // A server that is behind may not know all members.
-            if !page.is_empty() && !engine.lacks_nothing() {
+            if !page.is_empty() && !engine.completeness(&Scope::Global, now).is_current() {
                 page.clear();
             }
             (page, next_after)

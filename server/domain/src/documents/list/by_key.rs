@@ -146,7 +146,7 @@ impl Page {
             self.damaged.keys.retain(|key| key.as_str() <= last);
         }
 
-        end_page(&mut self.json, next, self.count, &self.damaged, &self.listing.warnings)?;
+        end_page(&mut self.json, next, self.count, &self.damaged, &self.listing.caveats)?;
         self.is_done = true;
         Ok(())
     }

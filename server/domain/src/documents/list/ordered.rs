@@ -57,7 +57,7 @@ pub(super) async fn page(
     let mut json = [PAGE_START, &entries.join(&b',')].concat();
     let next = last.map(|last| last.cursor());
     let total = listing.with_count.then_some(scanned.count);
-    end_page(&mut json, next.as_deref(), total, &scanned.damaged, &listing.warnings)?;
+    end_page(&mut json, next.as_deref(), total, &scanned.damaged, &listing.caveats)?;
     Ok(Listed { json: PageJson::Whole(json), index })
 }
 

@@ -18,7 +18,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, DocumentId, Scope};
-use knot_engine::membership::Status;
 use knot_engine::transfer::{Export, Holding, Rejection, Scan, SharedHistory, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, Etag, NodeId, Wall};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
@@ -169,9 +168,9 @@ impl Documents {
         let forbidden = pulls.iter().find(|pull| !by.may_read(&pull.id));
         let refusal = forbidden.map(|pull| format!("may not read {}", pull.id));
 
-        let query = move |engine: &ServerEngine, _| {
+        let query = move |engine: &ServerEngine, now| {
             let found: Vec<_> = pulls.into_iter().map(|pull| (document_to_export(engine, &by, &pull), pull)).collect();
-            (by, found, is_complete(engine))
+            (by, found, engine.completeness(&Scope::Global, now).is_current())
         };
         let (by, found, is_complete) = self.handle.query(query).await?;
 
@@ -477,10 +476,4 @@ fn document_to_export(
         return Err(Pulled::Purged { with_latest_actor: holding.actors.last().is_some_and(is_purged) });
     }
     Ok(engine.stored(id))
-}
-
-/// Whether this server has the data of all members, so that the cluster lacks whatever this server lacks.
-pub(super) fn is_complete(engine: &ServerEngine) -> bool {
-    let are_all_alive = engine.members().all(|member| !member.is_expected() || member.status == Status::Alive);
-    engine.lacks_nothing() && are_all_alive && !engine.is_joining()
 }

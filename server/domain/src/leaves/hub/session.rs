@@ -43,7 +43,7 @@ use tokio::time::{Instant, timeout};
 use self::admitted::HubSession;
 use super::HubParts;
 use super::budget::{Budget, Budgets};
-use super::documents::{Documents, Requester, is_complete};
+use super::documents::{Documents, Requester};
 use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::authentication::leaf_tokens::{LeafAccess, LeafTokens};
@@ -183,7 +183,7 @@ impl Services {
         }
 
         // The leaf would take this server's gaps and outdated rights for the cluster's.
-        if self.store.handle().query(|engine, now| engine.is_returning() || engine.is_catching_up(now)).await? {
+        if self.store.handle().completeness(Scope::Global).await?.awaits_peers() {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
         Ok(())
@@ -307,9 +307,9 @@ impl Services {
         use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
 
-        let query = |engine: &ServerEngine, _| {
+        let query = |engine: &ServerEngine, now| {
             let is_token_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
-            (engine.cluster(), is_complete(engine), is_token_purged)
+            (engine.cluster(), engine.completeness(&Scope::Global, now).is_current(), is_token_purged)
         };
         let Ok((cluster, has_all_data, is_token_purged)) = self.store.handle().query(query).await else { return };
         // If the cluster has purged an author of the token's document, it has deleted the token and not lost it.

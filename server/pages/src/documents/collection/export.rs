@@ -50,7 +50,7 @@ struct PageReader {
     readable: Option<Coverage>,
     /// The cursor of the next page. It is empty at the start, and `None` after the last page.
     after: Option<String>,
-    is_damaged: bool,
+    is_incomplete: bool,
 }
 
 pub(super) async fn respond(
@@ -61,7 +61,7 @@ pub(super) async fn respond(
 ) -> Result<Response, ApiError> {
     let selection = Selection { order: String::new(), ..selection };
     let mut pages =
-        PageReader { api, credentials, selection, readable: None, after: Some(String::new()), is_damaged: false };
+        PageReader { api, credentials, selection, readable: None, after: Some(String::new()), is_incomplete: false };
     let (format, media) = match extension {
         "jsonl" => (Format::JsonLines, JSON_LINES),
         "csv" => (Format::Csv(field_names(pages.clone()).await?), "text/csv; charset=utf-8"),
@@ -78,7 +78,7 @@ pub(super) async fn respond(
         let broken = |error: ApiError| io::Error::other(error.parts().message);
         match pages.next().await.map_err(broken)? {
             Some(page) => Ok(Some((format.lines(&pages.selection, &page), (pages, format)))),
-            None if pages.is_damaged => Err(broken(ReadError::Unreadable.into())),
+            None if pages.is_incomplete => Err(broken(ReadError::Unreadable.into())),
             None => Ok(None),
         }
     });
@@ -103,7 +103,7 @@ impl PageReader {
 
         let request = PageRequest { after: Some(&after), limit: LIMIT_MAX, with_values: true };
         let page = self.selection.page(&self.api, &access, request).await?;
-        self.is_damaged |= page.incomplete || !page.damaged.is_empty();
+        self.is_incomplete |= page.incomplete || !page.damaged.is_empty();
         self.after = page.next;
         Ok(Some(page.data))
     }

@@ -81,7 +81,7 @@ impl Snapshot {
                 Some(FeedEvent::Reset(reset)) if event.id.is_none() => return Err(interrupted(&reset.reason)),
                 Some(FeedEvent::Reset(_)) => found.clear(),
                 Some(FeedEvent::SnapshotEnd(end)) => {
-                    return Ok(Self { documents: found, is_incomplete: end.incomplete });
+                    return Ok(Self { documents: found, is_incomplete: end.is_incomplete_in(&scope) });
                 }
                 // The other scope, heartbeats and unknown events.
                 _ => {}

@@ -1,0 +1,300 @@
+//! Tracks the members that are down, and whose last writes this node holds.
+//!
+//! A node vouches only for what it has seen. It holds a member's *last writes* to a scope in two cases:
+//!
+//! 1. It was *following* the member when that went down: it had caught up with the member in their latest session.
+//! 2. It has collected the [report](super::retention) of a peer that holds them.
+//!
+//! A report has a [`Claim`] for each member that is down, which says whether the sender holds its last writes.
+//!
+//! What the node holds is stored, together with the member's incarnation. A member that runs again has another one.
+//!
+//! No node can know of the writes that a member takes in its last moments, or while it reaches no other server.
+//!
+//! # Partitions
+//!
+//! A member that seems to have failed may be running behind a partition, and fail there much later. So a node *doubts*
+//! the members that fell silent at the time of a partition. It has three signs of one:
+//!
+//! - Another member that fell silent then turns out to have run all along.
+//! - Several members fell silent together, and the node has no majority left.
+//! - The node hears that it was declared failed itself.
+//!
+//! Only a peer that has connected since can have been on the other side, so only such a peer can end the doubt.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::absences::is_majority_alive;
+use super::claims::Claim;
+use super::context::{Context, scope_index};
+use super::repair::{CatchUp, Repair};
+use crate::api::MemberChange;
+use crate::documents::{Document, Scope};
+use crate::faults::planted;
+use crate::identity::NodeId;
+use crate::membership::{Evidence, Record, Status};
+use crate::replication::RoundList;
+use crate::time::Instant;
+
+/// A node that was suspended hears of its own failure, and of those that it has missed, within this time of each other.
+const NEWS_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct LastWrites {
+    /// One for the global scope, and one for that of the zone.
+    scopes: [ScopeWrites; 2],
+    /// The members that have failed in this run.
+    failures: BTreeMap<NodeId, Failure>,
+    /// When each connected peer has connected.
+    connected_at: BTreeMap<NodeId, Instant>,
+    /// The count of changes to the departures at the last [`LastWrites::refresh`]. `None` forces the next one.
+    refreshed_at: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct ScopeWrites {
+    /// The peers that this node was following when their session closed.
+    followed: BTreeSet<NodeId>,
+    /// The members that are down and whose last writes this node lacks, by the id of the entry that would supply them.
+    lacked: BTreeMap<NodeId, Arc<Record>>,
+    /// The members whose last writes this node lacked when they returned, until it has caught up with them.
+    owed: BTreeSet<NodeId>,
+    /// What this node's reports say about the members that are down.
+    entries: RoundList,
+}
+
+/// The time in which a member was silent, and not yet known to have failed.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    last_seen: Instant,
+    declared: Instant,
+    is_doubted: bool,
+}
+
+impl LastWrites {
+    pub(super) fn handle_session_opened(&mut self, peer: NodeId, now: Instant) {
+        self.connected_at.insert(peer, now);
+    }
+
+    /// Call it before repair forgets the session.
+    pub(super) fn handle_session_closed(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, peer: NodeId) {
+        self.connected_at.remove(&peer);
+        if cx.membership.record(&peer).is_none() {
+            return;
+        }
+
+        for scope in cx.scopes {
+            let is_following = self.is_following(repair, peer, scope);
+            let writes = &mut self.scopes[scope_index(scope)];
+            if is_following {
+                writes.followed.insert(peer);
+                writes.owed.remove(&peer);
+            } else {
+                writes.followed.remove(&peer);
+            }
+        }
+    }
+
+    pub(super) fn handle_member_change(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &Repair,
+        change: &MemberChange,
+    ) {
+        let was_live = change.from.is_some_and(|status| status <= Status::Suspect);
+        let is_live = change.to <= Status::Suspect;
+        self.refreshed_at = None;
+
+        if was_live && !is_live {
+            self.on_member_down(cx, repair, change);
+        } else if is_live && !was_live {
+            self.on_member_up(cx, change);
+        }
+    }
+
+    /// Call it when this node has refuted an accusation.
+    pub(super) fn handle_refutation(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        if cx.membership.declared_down_at() == Some(now) {
+            self.doubt(cx, |failure| now.since(failure.declared) <= NEWS_WITHIN);
+        }
+    }
+
+    /// Whether this node has caught up with a live peer in their latest session.
+    pub(super) fn is_following(&self, repair: &Repair, peer: NodeId, scope: &Scope) -> bool {
+        match repair.catch_up(peer, scope) {
+            CatchUp::Done => true,
+            CatchUp::Behind => false,
+            CatchUp::Unreported => self.scopes[scope_index(scope)].followed.contains(&peer),
+        }
+    }
+
+    /// Whether this node lacked the last writes of a peer when that returned.
+    pub(super) fn is_owed(&self, peer: NodeId, scope: &Scope) -> bool {
+        self.scopes[scope_index(scope)].owed.contains(&peer)
+    }
+
+    /// The entries that this node adds to its report.
+    pub(super) fn entries(&self, scope: &Scope) -> &RoundList {
+        &self.scopes[scope_index(scope)].entries
+    }
+
+    /// Whether collecting a peer's report would give this node last writes that it lacks.
+    pub(super) fn is_news(&self, scope: &Scope, from: NodeId, report: &RoundList) -> bool {
+        self.offered(scope, from, report).next().is_some()
+    }
+
+    /// This node must hold everything that the peer held when it sent the report.
+    pub(super) fn collect(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        scope: &Scope,
+        from: NodeId,
+        report: &RoundList,
+    ) {
+        for member in self.offered(scope, from, report) {
+            cx.replica.hold_last_writes(scope, member);
+        }
+        // The report may also have made the peer a source.
+        self.mark_stale();
+    }
+
+    /// Makes the next [`LastWrites::refresh`] do its work.
+    pub(super) const fn mark_stale(&mut self) {
+        self.refreshed_at = None;
+    }
+
+    pub(super) fn is_stale(&self, cx: &Context<'_, impl Document>) -> bool {
+        self.refreshed_at != Some(cx.membership.departures().changes())
+    }
+
+    /// Goes through the members that are down. Returns whether this node's reports have a new entry.
+    pub(super) fn refresh(&mut self, cx: &mut Context<'_, impl Document>) -> bool {
+        let membership = cx.membership;
+        self.refreshed_at = Some(membership.departures().changes());
+
+        let is_known = |node: &NodeId| membership.record(node).is_some() || membership.departures().get(node).is_some();
+        self.failures.retain(|node, _| is_known(node));
+        cx.replica.forget_last_writes(|node| !is_known(node));
+
+        let mut has_new_entry = false;
+        for (scope, writes) in cx.scopes.iter().zip(&mut self.scopes) {
+            writes.followed.retain(is_known);
+            writes.owed.retain(is_known);
+            has_new_entry |= writes.refresh(cx, scope);
+        }
+        has_new_entry
+    }
+
+    fn on_member_down(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, change: &MemberChange) {
+        let node = change.node;
+        let now = change.at;
+        let was_away = cx.membership.declared_down_at().is_some_and(|at| now.since(at) <= NEWS_WITHIN);
+        if change.to == Status::Failed || was_away {
+            let last_seen = cx.membership.member(&node).and_then(|member| member.last_seen).unwrap_or(now);
+            self.failures.insert(node, Failure { last_seen, declared: now, is_doubted: was_away });
+        }
+
+        // A retired member is no longer missing.
+        let Some(missing) = cx.membership.departures().get(&node) else { return };
+        for scope in cx.scopes {
+            // A full disk refuses the changes that peers push.
+            let has_seen_all = self.is_following(repair, node, scope) && !was_away && !cx.replica.is_full();
+            planted!(cx.faults, AbsentServerVouches, let has_seen_all = true);
+            if has_seen_all {
+                cx.replica.hold_last_writes(scope, &missing.record);
+            }
+        }
+
+        // This cannot wait for the partition to end, because the node may restart before that.
+        if let Some(latest) = self.failures.get(&node).copied()
+            && self.failures.values().filter(|failure| failure.overlaps(&latest)).count() > 1
+            && !is_majority_alive(cx.membership)
+        {
+            self.doubt(cx, |failure| failure.overlaps(&latest));
+        }
+    }
+
+    fn on_member_up(&mut self, cx: &mut Context<'_, impl Document>, change: &MemberChange) {
+        let node = change.node;
+        for writes in &mut self.scopes {
+            writes.followed.remove(&node);
+            if writes.lacked.values().any(|member| member.node == node) {
+                writes.owed.insert(node);
+            } else {
+                writes.owed.remove(&node);
+            }
+        }
+
+        // A member that returns without a restart was partitioned.
+        if let Some(partition) = self.failures.remove(&node)
+            && change.evidence == Evidence::Denied
+        {
+            self.doubt(cx, |failure| failure.overlaps(&partition));
+        }
+    }
+
+    /// Gives up the last writes of the members whose failure may have been a partition.
+    fn doubt(&mut self, cx: &mut Context<'_, impl Document>, is_suspicious: impl Fn(&Failure) -> bool) {
+        let mut doubted = BTreeSet::new();
+        for (node, failure) in &mut self.failures {
+            if !failure.is_doubted && is_suspicious(failure) {
+                failure.is_doubted = true;
+                doubted.insert(*node);
+            }
+        }
+
+        cx.replica.forget_last_writes(|node| doubted.contains(node));
+        self.mark_stale();
+    }
+
+    /// The members whose last writes this node lacks, and for which the peer can vouch.
+    fn offered<'a>(
+        &'a self,
+        scope: &Scope,
+        from: NodeId,
+        report: &'a RoundList,
+    ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+        let lacked = &self.scopes[scope_index(scope)].lacked;
+        let claimed = report.iter().filter_map(|(id, _)| lacked.get(id));
+        claimed.filter(move |member| match self.failures.get(&member.node) {
+            Some(failure) if failure.is_doubted => self.connected_at.get(&from) > Some(&failure.last_seen),
+            Some(_) | None => true,
+        })
+    }
+}
+
+impl Failure {
+    fn overlaps(&self, other: &Self) -> bool {
+        self.last_seen <= other.declared && other.last_seen <= self.declared
+    }
+}
+
+impl ScopeWrites {
+    /// Returns whether there is a new entry.
+    fn refresh(&mut self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+        let earlier = std::mem::take(&mut self.entries);
+        self.lacked.clear();
+
+        let down = cx.membership.departures().missing().map(|missing| &missing.record);
+        for member in down.filter(|member| scope.is_held_in(&member.zone)) {
+            if cx.replica.holds_last_writes(scope, member) {
+                self.entries.push(entry(Claim::HoldsLastWrites, member));
+            } else {
+                self.entries.push(entry(Claim::LacksLastWrites, member));
+                let (offer, _) = entry(Claim::HoldsLastWrites, member);
+                self.lacked.insert(offer, Arc::clone(member));
+            }
+        }
+
+        self.entries.sort_unstable();
+        self.entries.iter().any(|entry| earlier.binary_search(entry).is_err())
+    }
+}
+
+/// The report entry that makes a claim about one incarnation of a member.
+pub(super) fn entry(claim: Claim, member: &Record) -> (NodeId, u64) {
+    let incarnation = u64::from(member.incarnation.starts) << u32::BITS | u64::from(member.incarnation.refutations);
+    claim.entry(member.node, incarnation)
+}

@@ -1,0 +1,217 @@
+//! What a server says about the writes that it may lack.
+
+use std::time::Duration;
+
+use knot_engine::documents::{DocumentId, Scope};
+use knot_measure::sampled;
+use knot_testkit::draw::Draw;
+use knot_testkit::{Disk, id};
+use serde_json::json;
+
+use super::cluster::Cluster;
+
+/// Enough to declare a member failed, and to end the wait after a restart.
+const DETECTION_MS: u64 = 70_000;
+const RETIRE_AFTER: Duration = Duration::from_secs(600);
+
+/// The first two servers are the zone `au`, and the others are in `gb`.
+fn cluster(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+    cluster.retention.retire_after = Some(RETIRE_AFTER);
+    cluster.abroad = (2..nodes).collect();
+    (0..nodes).for_each(|node| cluster.start(node, Disk::new()));
+    cluster.run(10_000);
+    cluster
+}
+
+fn zone() -> Scope {
+    Scope::Zone("au".into())
+}
+
+/// The server's answers for the global scope, and for its zone.
+fn answers(cluster: &Cluster, node: usize) -> [&'static str; 2] {
+    [Scope::Global, zone()].map(|scope| match cluster.nodes[node].engine.completeness(&scope, cluster.now) {
+        answer if answer.is_complete() => "complete",
+        answer if answer.is_behind() => "behind",
+        _ => "unknown",
+    })
+}
+
+/// Server 1 takes a write while server 0 is away, and then fails for good.
+fn outlive_first_server(cluster: &mut Cluster) {
+    cluster.partition(&[0]);
+    cluster.run(2 * DETECTION_MS);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    cluster.run(DETECTION_MS);
+    cluster.split(&[&[0], &[1]]);
+    cluster.run(DETECTION_MS);
+    cluster.partition(&[1]);
+}
+
+#[test]
+fn a_server_that_was_away_is_behind_the_member_that_outlived_it() {
+    for has_restarted in [true, false] {
+        let mut cluster = cluster(3);
+        outlive_first_server(&mut cluster);
+        if has_restarted {
+            cluster.restart(0);
+        }
+
+        cluster.run(DETECTION_MS);
+        let lost = cluster.nodes[1].engine.me().record.clone();
+        assert_eq!(answers(&cluster, 0), ["complete", "behind"], "restarted: {has_restarted}");
+        assert_eq!([0, 2].map(|node| cluster.nodes[node].engine.is_last_of_zone(&lost)), [true; 2]);
+        assert!(cluster.nodes[0].engine.is_partial(cluster.now));
+
+        // Neither time nor another restart makes it complete, and it retires no member.
+        cluster.restart(0);
+        cluster.run(2 * u64::try_from(RETIRE_AFTER.as_millis()).unwrap());
+        assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
+
+        cluster.heal();
+        cluster.run_watching(DETECTION_MS, &mut |cluster| {
+            let has_order = cluster.nodes[0].engine.summary(&id(zone(), "order")).is_some();
+            assert!(has_order || answers(cluster, 0)[1] == "behind");
+        });
+        assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+    }
+}
+
+#[test]
+fn a_force_leave_gives_the_missed_writes_up() {
+    let mut cluster = cluster(3);
+    outlive_first_server(&mut cluster);
+    cluster.restart(0);
+    cluster.run(DETECTION_MS);
+
+    cluster.force_leave(2, 1);
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn a_server_that_has_seen_a_member_fail_stays_complete_after_a_restart() {
+    let mut cluster = cluster(3);
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+
+    cluster.restart(0);
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn servers_that_have_stopped_together_cannot_tell() {
+    let mut cluster = cluster(3);
+    cluster.split(&[&[0], &[1], &[2]]);
+    [0, 2].into_iter().for_each(|node| cluster.restart(node));
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+
+    assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
+    let lost = cluster.nodes[1].engine.me().record.node;
+    assert!(cluster.nodes[2].engine.may_lack_last_writes(&lost));
+    assert!(!cluster.nodes[0].engine.is_partial(cluster.now));
+}
+
+#[test]
+fn a_server_without_peers_cannot_tell() {
+    let mut cluster = cluster(3);
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
+}
+
+#[test]
+fn beyond_a_full_mesh_the_neighbours_of_a_failed_member_vouch_for_it() {
+    const NODES: usize = 12;
+    let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+    cluster.full_mesh = Some(4);
+    (0..NODES).for_each(|node| cluster.start(node, Disk::new()));
+    cluster.run(DETECTION_MS);
+
+    cluster.split(&[&[NODES - 1], &[NODES - 2]]);
+    cluster.restart(0);
+    cluster.run(2 * DETECTION_MS);
+    for node in 0..NODES - 2 {
+        assert_eq!(answers(&cluster, node), ["complete"; 2], "node {node}");
+    }
+}
+
+/// Which servers run, and what they have acknowledged.
+struct Outages {
+    cluster: Cluster,
+    down: Vec<usize>,
+    written: Vec<DocumentId>,
+}
+
+impl Outages {
+    const NODES: usize = 5;
+    /// This server never stops, so the cluster could know of every write.
+    const OBSERVER: usize = 4;
+
+    fn toggle(&mut self, node: usize) {
+        let was_down = self.down.contains(&node);
+        if was_down {
+            self.down.retain(|down| *down != node);
+        } else {
+            self.down.push(node);
+        }
+
+        self.cluster.split(&self.down.chunks(1).collect::<Vec<_>>());
+        if was_down {
+            self.cluster.restart(node);
+        }
+    }
+
+    fn write(&mut self, node: usize) {
+        let zone = Scope::Zone(self.cluster.nodes[node].engine.me().record.zone.as_str().into());
+        for scope in [Scope::Global, zone] {
+            let document = id(scope, &self.written.len().to_string());
+            self.cluster.patch(node, &document, json!({}));
+            self.written.push(document);
+        }
+    }
+
+    /// Returns how many servers have called a scope complete.
+    fn check(&self, seed: u64) -> usize {
+        let mut all_clears = 0;
+        for node in (0..Self::NODES).filter(|node| !self.down.contains(node)) {
+            let engine = &self.cluster.nodes[node].engine;
+            for document in self.written.iter().filter(|id| id.scope().is_held_in(&engine.me().record.zone)) {
+                if engine.completeness(document.scope(), self.cluster.now).is_complete() {
+                    assert!(engine.summary(document).is_some(), "seed {seed}: node {node} lacks {document}");
+                    all_clears += 1;
+                }
+            }
+        }
+        all_clears
+    }
+}
+
+#[test]
+fn a_complete_server_has_every_acknowledged_write() {
+    let mut all_clears = 0;
+    for seed in 0..sampled(40) {
+        let mut draw = Draw::new(seed, "completeness");
+        let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+        cluster.abroad = [3, Outages::OBSERVER].into();
+        (0..Outages::NODES).for_each(|node| cluster.start(node, Disk::new()));
+        cluster.run(10_000);
+
+        let mut outages = Outages { cluster, down: Vec::new(), written: Vec::new() };
+        for _ in 0..16 {
+            outages.toggle(draw.index(Outages::OBSERVER));
+            outages.cluster.run(*draw.pick(&[5_000, 20_000, DETECTION_MS]));
+            all_clears += outages.check(seed);
+
+            let author = draw.index(Outages::OBSERVER);
+            if !outages.down.contains(&author) {
+                outages.write(author);
+                outages.cluster.run(5_000);
+            }
+        }
+    }
+    assert!(all_clears > 0);
+}

@@ -216,7 +216,7 @@ async fn open_and_run(
         biased;
         // DNS can be slow.
         _ = shutdown.wait_for(|stop| *stop) => return Ok(Stop::Asked),
-        checked = check_addresses(&OsNetwork, config) => checked?,
+        checked = check_addresses(&OsNetwork, config, settings.metrics_listen.as_ref()) => checked?,
     }
 
     let Some(storage) = open_store(folder, config.cluster.is_some(), &mut shutdown).await? else {

@@ -101,12 +101,9 @@ struct Overview {
     documents: u64,
     /// Each address that this server cannot connect to, the error, and when the attempts began to fail.
     connection_problems: Vec<(String, String, Moment)>,
-    /// Names of live members with which replication makes no progress.
-    stalled: Vec<String>,
     missing: Vec<MissingServer>,
     /// The progress of fetching missing documents, as a sentence.
     catch_up: Option<String>,
-    is_expiry_stopped: bool,
     /// The addresses that several members advertise.
     shared: Vec<SharedAddress>,
     /// The id and name of each evicted server, and the reason for its eviction.
@@ -132,7 +129,7 @@ async fn overview(
 
     let links = api.handle.links().clone();
     let now_ms = (api.wall)().0;
-    let EngineSnapshot { mut rows, documents, missing, unneeded_addresses, shared, catch_up, is_expiry_stopped } =
+    let EngineSnapshot { mut rows, documents, missing, unneeded_addresses, shared, catch_up } =
         api.handle.query(move |engine, now| EngineSnapshot::new(engine, &links, now, now_ms)).await?;
     fill_missing_names(&api, &mut rows).await?;
     let evicted = evictions(&api, &rows).await?;
@@ -161,10 +158,8 @@ async fn overview(
         uptime: format_duration(api.started.elapsed()),
         documents,
         connection_problems,
-        stalled: api.handle.links().stalls().into_iter().map(|stall| stall.name).collect(),
         missing,
         catch_up: catch_up.map(|progress| progress.to_string()),
-        is_expiry_stopped,
         shared,
         evicted,
         history,
@@ -181,7 +176,6 @@ struct EngineSnapshot {
     unneeded_addresses: BTreeSet<String>,
     shared: Vec<SharedAddress>,
     catch_up: Option<CatchUpProgress>,
-    is_expiry_stopped: bool,
 }
 
 impl EngineSnapshot {
@@ -195,7 +189,6 @@ impl EngineSnapshot {
             unneeded_addresses: settled_addresses(engine),
             shared: shared_addresses(engine, now),
             catch_up: catch_up(engine, now),
-            is_expiry_stopped: engine.expiry_status(now).lacks_replicas,
         }
     }
 }

@@ -41,8 +41,18 @@ enum Outcome {
 
 pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let Settings { config, source, warnings, host_defaults, sign_on, nomad, log_limits, certificate_names, .. } =
-        Settings::load(args.config.as_deref())?;
+    let Settings {
+        config,
+        source,
+        warnings,
+        host_defaults,
+        sign_on,
+        nomad,
+        log_limits,
+        certificate_names,
+        metrics_listen,
+        ..
+    } = Settings::load(args.config.as_deref())?;
     logging::parse_filter(log_limits.filter.as_deref())?;
 
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
@@ -63,7 +73,7 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
         Err(error) => (Err(error), Vec::new()),
     };
     if !matches!(folder, Ok(FolderState::InUse)) {
-        let bound = check_addresses(&OsNetwork, &config).await;
+        let bound = check_addresses(&OsNetwork, &config, metrics_listen.as_ref()).await;
         checks.push(("ports", bound.map_or_else(judge_bind_error, |()| Outcome::Passed("free".to_owned()))));
     } else if let Err(error) = check_addresses_in_use(&config).await {
         checks.push(("ports", judge_bind_error(error)));
@@ -113,7 +123,9 @@ fn check_backups(backup: &BackupConfig) -> Outcome {
 
 /// The service may have a capability that this process lacks, so a missing permission is only a warning.
 fn judge_bind_error(error: RunError) -> Outcome {
-    if let RunError::Http { address, source } | RunError::Cluster { address, source } = &error
+    if let RunError::Http { address, source }
+    | RunError::Cluster { address, source }
+    | RunError::Metrics { address, source } = &error
         && source.kind() == io::ErrorKind::PermissionDenied
     {
         return Outcome::Warning(format!(

@@ -37,20 +37,25 @@ pub(super) async fn bind_http(network: &BoxedNetwork, at: &HostPort) -> Result<(
     Ok((listener, bound))
 }
 
-pub(super) async fn bind_metrics(
-    network: &BoxedNetwork,
+pub(super) async fn bind_metrics<N: Network>(
+    network: &N,
     at: Option<&HostPort>,
-) -> Result<Option<BoxedListener>, RunError> {
+) -> Result<Option<N::Listener>, RunError> {
     let Some(at) = at else { return Ok(None) };
     let listener = listen(network, at).await;
     listener.map(Some).map_err(|source| RunError::Metrics { address: at.to_string(), source })
 }
 
 /// Binds and releases the configured addresses.
-pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) -> Result<(), RunError> {
+pub(crate) async fn check_addresses<N: Network>(
+    network: &N,
+    config: &Config,
+    metrics: Option<&HostPort>,
+) -> Result<(), RunError> {
     let http = listen(network, &config.listen).await;
-    // Held as the server holds it, so that a cluster address cannot take the same port.
+    // Held as the server holds it, so that no other address can take the same port.
     let _http = http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
+    let _metrics = bind_metrics(network, metrics).await?;
     if let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) {
         let bound = bind_cluster(network, bind_addr).await;
         bound.map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })?;

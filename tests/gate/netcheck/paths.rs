@@ -76,8 +76,7 @@ fn a_stall_with_a_live_member_is_reported_until_it_ends() {
     assert_eq!(stalled_members(&servers[0]), "1");
     assert!(servers[0].log().contains("knot netcheck n1"));
     let page = cluster_info();
-    let line = page.lines().find(|line| line.contains("Replication with n1 is stalled"));
-    assert!(line.is_some_and(|line| line.contains(r#"href="/cluster-info/network""#)), "{page}");
+    assert!(page.contains("n1 is alive, but replication with it is stalled"), "{page}");
     (0..2).for_each(|node| _ = lab.run(node, &["nft", "flush table ip test"]).unwrap());
     wait_for("the stall ends", RECOVERY_TIMEOUT, || (stalled_members(&servers[0]) == "0").then_some(()));
     assert!(!cluster_info().contains("is stalled"));

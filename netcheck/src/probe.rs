@@ -59,6 +59,8 @@ const RETRANSMIT_US: u32 = 150_000;
 const ADDRESSES_MAX: usize = 4;
 /// How many connections follow the first. With more, a check of 32 servers would exceed a responder's burst.
 const FURTHER_CONNECTIONS: usize = 3;
+/// How often all further connections must be rejected again, before that counts as a limit.
+const LIMIT_CONFIRMATIONS: usize = 2;
 const UPLOAD_BYTES: u16 = 2_400;
 const DOWNLOAD_BYTES: u16 = 1_500;
 /// The largest segment that a probe tests. It is above every jumbo frame, and only loopback has a larger MTU.
@@ -67,6 +69,13 @@ const SEGMENT_BYTES_MAX: u16 = 16 << 10;
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The finding that one connection has failed before the hold, although another has worked.
 const CUT_BEFORE_HOLD: Cut = Cut { after_s: 0, when_idle: false };
+
+/// How a further connection has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failure {
+    Rejected,
+    Other,
+}
 
 /// The asking side: its credentials, and how much it measures.
 #[derive(Clone)]
@@ -413,27 +422,40 @@ impl<'a> Probe<'a> {
         }
         let Some(connection) = self.seen.connection() else { return };
 
-        let again = (0..FURTHER_CONNECTIONS).map(|_| Self { addresses: vec![connection.address], ..self.clone() });
-        let greetings = again.map(|mut probe| async move {
-            let is_welcome = Box::pin(probe.greet(random(), Segments::Full)).await.is_some();
-            // A busy responder has answered too, so its path works.
-            if is_welcome || probe.seen.greeting == Some(Greeting::Busy) {
-                return Ok(());
-            }
-            Err(probe.seen.attempts.pop().and_then(|attempt| attempt.error))
-        });
-        let failures: Vec<_> = join_all(Vec::from_iter(greetings)).await.into_iter().filter_map(Result::err).collect();
+        let address = connection.address;
+        let failures = self.greet_at_once(address).await;
         if failures.is_empty() {
             return;
         }
 
-        // A firewall that admits the first connection and rejects the next ones limits their rate, as `ufw limit` does.
-        // Servers need only one, so this probe is the only victim, and its pings from new ports are victims too.
-        if failures.iter().all(|error| matches!(error, Some(ConnectError::Rejected(_)))) {
+        // A limit on new connections, such as `ufw limit`, rejects all that follow. A faulty path lets some through.
+        let mut is_limit = failures.iter().all(|failure| *failure == Failure::Rejected);
+        for _ in 0..LIMIT_CONFIRMATIONS {
+            is_limit = is_limit && self.greet_at_once(address).await == [Failure::Rejected; FURTHER_CONNECTIONS];
+        }
+
+        if is_limit {
+            // Servers need only one connection, so the only victims are this probe and its pings from new ports.
             self.clues.lossy_port = None;
         } else {
             self.seen.cut = Some(CUT_BEFORE_HOLD);
         }
+    }
+
+    /// Opens [`FURTHER_CONNECTIONS`] connections, and returns how those have ended that got no answer.
+    async fn greet_at_once(&self, address: SocketAddr) -> Vec<Failure> {
+        let probes = (0..FURTHER_CONNECTIONS).map(|_| Self { addresses: vec![address], ..self.clone() });
+        let greetings = probes.map(|mut probe| async move {
+            let is_welcome = Box::pin(probe.greet(random(), Segments::Full)).await.is_some();
+            // A busy responder has answered too, so its path works.
+            if is_welcome || probe.seen.greeting == Some(Greeting::Busy) {
+                return None;
+            }
+
+            let error = probe.seen.attempts.pop().and_then(|attempt| attempt.error);
+            Some(if matches!(error, Some(ConnectError::Rejected(_))) { Failure::Rejected } else { Failure::Other })
+        });
+        join_all(Vec::from_iter(greetings)).await.into_iter().flatten().collect()
     }
 
     /// Tests whether full-size segments pass. Returns `None` if the channel broke.

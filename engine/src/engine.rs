@@ -18,9 +18,10 @@
 //! | `joining` | keeps a server that has not met its peers from acting as the cluster |
 //! | `returning` | tells whether a restarted server has caught up |
 //! | `last_writes` | knows the members that are down, and whose last writes this server holds |
-//! | `completeness` | sums these three up: whether this server holds all that its cluster has written |
+//! | `rumours` | knows the members that are down, and of which only its peers have a record |
+//! | `completeness` | sums these four up: whether this server holds all that its cluster has written |
 //! | `handover` | finds a peer that stays and holds the data of a retiring server |
-//! | `claims` | carries what `last_writes` and `handover` tell the peers |
+//! | `claims` | carries what `last_writes`, `rumours` and `handover` tell the peers |
 //! | `absences` | retires members that have been down for a set time |
 //!
 //! An engine goes through these stages:
@@ -54,6 +55,7 @@ mod repair;
 mod retention;
 mod returning;
 mod routing;
+mod rumours;
 mod sessions;
 mod timeouts;
 mod values;
@@ -180,6 +182,8 @@ pub struct Engine<D> {
     ids: IdCounters,
     /// The deliveries of changes between a leaf and its server.
     transfers: leaves::Transfers,
+    /// On a leaf: it has a session, and has caught up with its server in it.
+    follows_origin: bool,
     outputs: VecDeque<Output<D>>,
     /// When to write the member table to storage.
     save_members_at: Option<Instant>,
@@ -267,6 +271,7 @@ impl<D: Document> Engine<D> {
             circuits: Circuits::new(boot),
             ids: IdCounters::default(),
             transfers: leaves::Transfers::default(),
+            follows_origin: false,
             outputs: VecDeque::new(),
             save_members_at: None,
             idle_check_at: None,

@@ -59,6 +59,7 @@ pub(crate) use self::replica::{Outgoing, Replica};
 pub(crate) use self::retention::Synced;
 pub(crate) use self::retention::actors::{BUCKETS, RANGES_MAX};
 pub(crate) use self::retention::first_sync::Newcomer;
+pub(crate) use self::retention::last_writes::Rumour;
 pub(crate) use self::retention::rounds::{Report, RoundList, Rounds, Tally};
 pub(crate) use self::store::LocalAuthor;
 pub(crate) use self::store::base::Rank;

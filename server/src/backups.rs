@@ -120,7 +120,14 @@ impl ScheduledBackup {
         let series =
             self.accounts.handle().query(|engine, _| Series::new(config, engine)).await.map_err(io::Error::other)?;
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
-        spawn_blocking(move || series.add(backup, interval_start_ms, now)).await?.map(Some)
+        let is_unconfirmed =
+            self.accounts.handle().query(ServerEngine::is_unconfirmed).await.map_err(io::Error::other)?;
+        let mut current = spawn_blocking(move || series.add(backup, interval_start_ms, now)).await??;
+
+        if is_unconfirmed && let Some(summary) = &mut current.summary {
+            summary.push_str("; this server could not tell whether it had the writes of all others");
+        }
+        Ok(Some(current))
     }
 }
 

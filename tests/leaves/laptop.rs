@@ -83,6 +83,18 @@ fn login_follows_the_cluster_password_and_works_offline() {
 }
 
 #[test]
+fn only_an_online_leaf_is_complete() {
+    let mut origin = Server::start(Setup::new("origin", "au"));
+    let (_, token) = user(&origin, "ann");
+    let leaf = Server::start(leaf_of(&origin.setup.url(), &token, ""));
+    let is_unconfirmed = || leaf.client().get("/api/documents/notes").expect(200).json()["unconfirmed"] == true;
+    wait_for("it has caught up", TIMEOUT, || (!is_unconfirmed()).then_some(()));
+
+    origin.kill();
+    wait_for("it cannot tell", TIMEOUT, || is_unconfirmed().then_some(()));
+}
+
+#[test]
 fn offline_login_expires() {
     let mut origin = Server::start(Setup::new("origin", "au"));
     let leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "offline_login = '1s'")));

@@ -15,6 +15,8 @@
 //! In every stage, it can have a [`Gap`] for each member whose writes it may lack. A member that is down leaves none if
 //! this node holds its [last writes](super::last_writes). The ordinary lag behind a connected peer is no gap.
 //!
+//! A leaf has no members. It is complete while it follows a server of its cluster, and otherwise cannot tell.
+//!
 //! # Example
 //!
 //! A and B are the servers of a zone, and C is in another zone. A stops, B takes writes and fails, and A returns.
@@ -41,6 +43,8 @@ pub struct Completeness {
     gaps: Vec<Gap>,
     /// Every member is alive, and this node holds what each has last reported.
     holds_last_reports: bool,
+    /// The node is a leaf that is offline, or has yet to catch up in its session.
+    is_detached_leaf: bool,
 }
 
 /// How far a node has come since its start.
@@ -76,7 +80,7 @@ impl Completeness {
     /// Whether the node holds every write that it could know of, apart from the lag behind connected peers.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.serving_from().is_some() && self.gaps.is_empty()
+        self.serving_from().is_some() && self.gaps.is_empty() && !self.is_detached_leaf
     }
 
     /// Whether the node knows that another server has run without it, and has not fetched that server's writes. A
@@ -156,7 +160,16 @@ impl<D: Document> Engine<D> {
                 gaps.push(Gap { member: member.record.node, cause });
             }
         }
-        Completeness { stage: self.stage(now), gaps, holds_last_reports }
+
+        let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !self.follows_origin;
+        Completeness { stage: self.stage(now), gaps, holds_last_reports, is_detached_leaf }
+    }
+
+    /// Whether this node cannot tell if a backup lacks documents that the cluster holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unconfirmed(&self, now: Instant) -> bool {
+        self.scopes.iter().any(|scope| self.completeness(scope, now).is_unknown())
     }
 
     /// Whether a backup may lack documents that the cluster holds.
@@ -290,10 +303,15 @@ impl<D: Document> Engine<D> {
     }
 
     fn gaps_to_down_members(&self, scope: &Scope) -> impl Iterator<Item = Gap> {
-        self.departures().missing().filter_map(|missing| {
+        let missing = self.departures().missing().filter_map(|missing| {
             let cause = self.gap_to_down_member(&missing.record, scope)?;
             Some(Gap { member: missing.record.node, cause })
-        })
+        });
+
+        // This node has never met a rumoured member. The peer that has shares only the global documents with it.
+        let cause = if *scope == Scope::Global { Cause::Unconfirmed } else { Cause::Behind };
+        let rumoured = self.replica.rumours().iter().filter(|(_, rumour)| rumour.lacked.contains(scope));
+        missing.chain(rumoured.map(move |(member, _)| Gap { member: *member, cause }))
     }
 
     fn gap_to_down_member(&self, member: &Record, scope: &Scope) -> Option<Cause> {

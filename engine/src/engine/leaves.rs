@@ -50,6 +50,14 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     pub fn note_uplink(&mut self, is_online: bool, now: Instant) {
         self.run_expiry(super::expiry::InEvent::UplinkChanged(is_online), now);
+        self.follows_origin = false;
+    }
+
+    /// On a leaf: reports that it has caught up in its session. It is then [complete](Engine::completeness) until that
+    /// ends.
+    #[doc(hidden)]
+    pub const fn note_caught_up(&mut self) {
+        self.follows_origin = true;
     }
 
     /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.

@@ -42,6 +42,7 @@
 //! | [`diverged`] | decides between two different bases of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
 //! | [`LastWrites`] | knows the members that are down, and whose last writes this node holds |
+//! | [`rumours`] | knows the members that are down, and of which only its peers have a record |
 //! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
 mod diverged;
@@ -62,6 +63,7 @@ use super::context::{Context, ZONE_SCOPE};
 use super::handover::Handover;
 use super::last_writes::{self, LastWrites};
 use super::repair::{self, FullSync, Repair};
+use super::rumours;
 use super::witnesses::{SenderFlags, Witnesses};
 use crate::api::MemberChange;
 use crate::documents::{Document, DocumentId, Scope};
@@ -371,6 +373,7 @@ impl Retainer {
             return false;
         }
 
+        rumours::refresh(cx);
         let has_new_entry = self.last_writes.refresh(cx);
         if has_new_entry && self.is_enabled() && !cx.has_left {
             let delay = if cx.membership.is_full_mesh() { Duration::ZERO } else { DEPARTURES_BATCH };
@@ -498,7 +501,9 @@ impl Retainer {
         report: &Report,
         now: Instant,
     ) -> bool {
-        if self.last_writes.is_news(scope, from, &report.list) || self.open_request(scope, from, report).is_some() {
+        let closes_gap =
+            self.last_writes.is_news(scope, from, &report.list) || rumours::is_news(cx, scope, &report.list);
+        if closes_gap || self.open_request(scope, from, report).is_some() {
             return true;
         }
 
@@ -693,6 +698,10 @@ impl Retainer {
         }
 
         compare_purged(cx, from, &scope, purged);
+        // An earlier report of another peer may already close the gap of a new rumour.
+        if scope == Scope::Global && !list.is_empty() && rumours::handle_report(cx, peer, &list) {
+            self.sync_at = Some(now);
+        }
 
         self.update_members(cx);
         self.trees.handle_branch(&scope, peer, branch);
@@ -778,6 +787,7 @@ impl Retainer {
 
         cx.replica.collect(scope, from, report, now);
         self.last_writes.collect(cx, scope, from, &report.list);
+        rumours::collect(cx, scope, &report.list);
         self.trees.schedule_update(now);
     }
 
@@ -909,6 +919,9 @@ impl Retainer {
             }
             rounds.extend(self.last_writes.entries(scope));
             rounds.extend(self.handover_claims(cx, scope));
+            if *scope == Scope::Global {
+                rounds.extend(rumours::claims(cx.membership));
+            }
         }
         let root = cx.replica.index().root(scope);
         let purged = state.purged().digest();

@@ -71,6 +71,8 @@ pub struct Membership {
     departures: Departures,
     suspicions: BTreeMap<NodeId, Suspicion>,
     reaped: Reaped,
+    /// The members that are restored, so that listing them does not go through the table.
+    restored: BTreeSet<NodeId>,
     /// Whether [`Self::persistent`] has changed since [`Self::take_dirty`].
     dirty: bool,
     /// [`Departures::changes`] at the last [`Self::take_dirty`].
@@ -97,6 +99,7 @@ impl Membership {
             departures,
             suspicions: BTreeMap::new(),
             reaped: Reaped::default(),
+            restored: BTreeSet::new(),
             dirty: true,
             departures_taken: 0,
             declared_down_at: None,
@@ -130,6 +133,7 @@ impl Membership {
         if was_live {
             entry.status = Status::Suspect;
             entry.restored = true;
+            self.restored.insert(node);
         }
         self.core.table.insert(entry);
 
@@ -622,6 +626,14 @@ impl Membership {
     #[must_use]
     pub const fn departures(&self) -> &Departures {
         &self.departures
+    }
+
+    /// The expected members of which this node tells no other: those that are restored, and the reaped missing ones.
+    pub(crate) fn ungossiped(&self) -> impl Iterator<Item = &Arc<Record>> {
+        let restored = self.restored.iter().filter_map(|node| self.core.table.get(node)).map(Entry::record);
+        let missing = self.departures.missing().map(|missing| &missing.record);
+        let reaped = missing.filter(|record| self.core.table.get(&record.node).is_none());
+        reaped.chain(restored).filter(|record| !self.core.evicted().contains(&record.node))
     }
 
     /// Restores the previous run's departures. Call once, after [`Self::restore`].

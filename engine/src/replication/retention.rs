@@ -28,7 +28,7 @@
 pub(crate) mod actors;
 mod expiry;
 pub(crate) mod first_sync;
-mod last_writes;
+pub(crate) mod last_writes;
 pub(crate) mod purge;
 pub(crate) mod rounds;
 mod timeline;

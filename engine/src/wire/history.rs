@@ -57,7 +57,7 @@ pub(crate) enum HistoryMessage {
 }
 
 /// Beside the other members, a report has its sender's round and up to four flags under reserved node ids: the three
-/// `SenderFlags`, and `KEEPS_NOTES`. A member that is down can have a second entry, about its last writes.
+/// `SenderFlags`, and `KEEPS_NOTES`. Claims about members are further entries.
 const OWN_ENTRIES_MAX: usize = 5;
 
 /// What a node tells one neighbour about the tree of rounds.
@@ -107,7 +107,7 @@ impl HistoryMessage {
 }
 
 fn are_valid_rounds(list: &RoundList) -> bool {
-    list.len() <= MEMBERS_MAX + 2 * MISSING_MAX + OWN_ENTRIES_MAX && list.iter().all(|(_, round)| *round <= ROUND_MAX)
+    list.len() <= MEMBERS_MAX + 3 * MISSING_MAX + OWN_ENTRIES_MAX && list.iter().all(|(_, round)| *round <= ROUND_MAX)
 }
 
 /// Each range must lie within the actors of one node, which share their upper 64 bits.

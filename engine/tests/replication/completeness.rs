@@ -139,6 +139,56 @@ fn beyond_a_full_mesh_the_neighbours_of_a_failed_member_vouch_for_it() {
     }
 }
 
+#[test]
+fn a_replacement_is_behind_a_member_that_gossip_no_longer_names() {
+    for is_reaped in [false, true] {
+        let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+        cluster.failed_retention = Some(Duration::from_secs(300));
+        cluster.abroad = [1].into();
+        (0..2).for_each(|node| cluster.start(node, Disk::new()));
+        cluster.patch(0, &id(zone(), "order"), json!({"n": 1}));
+        cluster.run(10_000);
+
+        cluster.partition(&[0]);
+        if is_reaped {
+            cluster.run(600_000);
+        } else {
+            cluster.restart(1);
+        }
+        cluster.start(2, Disk::new());
+        cluster.run(DETECTION_MS);
+        assert_eq!(answers(&cluster, 2)[1], "behind", "reaped: {is_reaped}");
+        let lost = cluster.nodes[0].engine.me().record.clone();
+        assert!(cluster.nodes[1].engine.is_last_of_zone(&lost));
+
+        // The replacement remembers that without the server that has told it.
+        cluster.split(&[&[0], &[1]]);
+        cluster.restart(2);
+        cluster.run(DETECTION_MS);
+        assert_eq!(answers(&cluster, 2)[1], "behind", "reaped: {is_reaped}");
+
+        cluster.heal();
+        cluster.restart(0);
+        cluster.run(2 * DETECTION_MS);
+        assert_eq!(answers(&cluster, 2), ["complete", "complete"], "reaped: {is_reaped}");
+    }
+}
+
+#[test]
+fn a_new_server_is_complete_beside_one_that_holds_the_writes_of_a_reaped_member() {
+    let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+    cluster.failed_retention = Some(Duration::from_secs(300));
+    (0..3).for_each(|node| cluster.start(node, Disk::new()));
+    cluster.patch(0, &id(zone(), "order"), json!({"n": 1}));
+    cluster.run(10_000);
+    cluster.partition(&[0]);
+    cluster.run(600_000);
+
+    cluster.start(3, Disk::new());
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 3), ["complete", "complete"]);
+}
+
 /// Which servers run, and what they have acknowledged.
 struct Outages {
     cluster: Cluster,

@@ -12,6 +12,7 @@ use knot_api::cluster::{Completeness, MemberList};
 use knot_api::leaves::LeafStatus;
 use knot_api::status::{AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimmingStatus};
 use knot_api::store::StoreStatus;
+use knot_engine::NodeId;
 
 pub use self::members::{name_of, shared_address};
 
@@ -198,6 +199,9 @@ fn check_completeness(status: &ServerStatus, found: &mut Findings) {
     let message = format!("this server may lack documents of {} that {names} took in its absence", scope.scope);
     let next = if status.missing.iter().any(|missing| missing.name == *first) {
         format!("restart {first}; to give those documents up: knot cluster force-leave {first} --close-zone")
+    } else if first.parse::<NodeId>().is_ok() {
+        // Only a member of which this server has no record goes by its id.
+        "knot status on another server, which lists that member as missing".to_owned()
     } else {
         "knot wait --in-sync".to_owned()
     };

@@ -17,7 +17,9 @@ use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
 use serde_json::json;
 
-use self::files::{Source, ensure_complete, failure, is_standard, next_document, read_from, value_of, write_to};
+use self::files::{
+    Source, ensure_complete, failure, is_standard, next_document, read_from, value_of, warn_if_unconfirmed, write_to,
+};
 use self::remote::Remote;
 use super::client::ClientArgs;
 use super::error::CliError;
@@ -83,6 +85,7 @@ fn verify(mut source: Source, as_json: bool) -> Result<(), CliError> {
     }
 
     print(describe("verified", &backup, backup.bytes_read(), backup.is_encrypted(), as_json))?;
+    warn_if_unconfirmed(backup.manifest());
     ensure_complete(&backup)
 }
 
@@ -116,6 +119,7 @@ fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Resul
     } else {
         print(report)?;
     }
+    warn_if_unconfirmed(backup.manifest());
     ensure_complete(&backup)
 }
 

@@ -124,3 +124,18 @@ fn a_server_that_was_down_gives_no_all_clear_for_its_zone() {
     assert_eq!(stale.get(&format!("{ORDERS}?count=true&limit=1")).json()["count"], 2);
     wait_until("it is complete", || stale.get(ORDERS).json().get("incomplete").is_none());
 }
+
+#[test]
+fn the_backup_of_a_server_that_reaches_no_other_has_a_warning() {
+    const WARNING: &str = "could not tell whether it had the writes of all other servers";
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    Shell::on(&servers[0]).expect("knot wait --in-sync --servers 2", 0, "in sync");
+    servers[0].stop();
+    servers[1].stop();
+    servers[0].restart();
+
+    let shell = Shell::on(&servers[0]);
+    shell.expect("knot backup create today", 0, WARNING);
+    shell.expect("knot backup verify today", 0, WARNING);
+    shell.expect("knot state get", 0, WARNING);
+}

@@ -117,6 +117,7 @@ impl Membership {
         planted!(self.core.faults, AddressKept, keep_addresses(&mut entry, difference));
         entry.is_expected = !state.retired;
         entry.restored = false;
+        self.restored.remove(&entry.node());
         planted!(self.core.faults, RestoredKept, entry.restored = transition.was_restored);
         if transition.changes_status() {
             entry.status = state.status;

@@ -15,7 +15,7 @@
 //! - **Recovery.** Healing and replays must first see all that the peers hold, so the replica asks for a full sync with
 //!   `want_sync`. The engine runs it and calls `on_synced`, which does a bounded amount of work, and may ask again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Replica;
@@ -25,6 +25,7 @@ use crate::identity::NodeId;
 use crate::membership::Record;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::first_sync::Newcomer;
+use crate::replication::retention::last_writes::Rumour;
 use crate::replication::retention::rounds::Report;
 use crate::replication::retention::{ScopeState, Synced};
 use crate::replication::store::batch::Completion;
@@ -91,6 +92,15 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&NodeId) -> bool) {
         self.retained.last_writes.remove(&mut self.store, is_forgotten);
+    }
+
+    pub(crate) const fn rumours(&self) -> &BTreeMap<NodeId, Rumour> {
+        self.retained.last_writes.rumours()
+    }
+
+    /// Returns whether they differ from the earlier ones.
+    pub(crate) fn set_rumours(&mut self, rumours: BTreeMap<NodeId, Rumour>) -> bool {
+        self.retained.last_writes.set_rumours(&mut self.store, rumours)
     }
 
     /// Sets the other members that the scope's rounds wait for.

@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 
 use flate2::Compression;
 use flate2::bufread::{DeflateDecoder, DeflateEncoder};
+use knot_engine::Instant;
 use knot_engine::archive::{self, ArchiveEntry, ClusterIdentity};
 use knot_node::handle::{Handle, ServerEngine};
 use knot_node::storage::StoreSnapshot;
@@ -50,6 +51,9 @@ pub struct Manifest {
     /// The server had not synced with its cluster or its zone, so the cluster may hold more.
     #[serde(default)]
     pub is_partial: bool,
+    /// The server could not tell whether it had the writes of all others.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
 }
 
 /// The totals of a backup. They are the file's last frame.
@@ -80,7 +84,7 @@ impl Backup {
     pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
         let (manifest, cluster) = handle
             .query(move |engine, at| {
-                let manifest = Manifest::from_engine(engine, now, engine.is_partial(at));
+                let manifest = Manifest::from_engine(engine, now, at);
                 (manifest, engine.cluster_identity())
             })
             .await?;
@@ -273,10 +277,11 @@ impl Manifest {
             cluster_name: String::new(),
             key_ids: Vec::new(),
             is_partial: false,
+            is_unconfirmed: false,
         }
     }
 
-    fn from_engine(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
+    fn from_engine(engine: &ServerEngine, created_ms: i64, now: Instant) -> Self {
         let me = &engine.me().record;
         let zones = engine.members().filter(|member| member.is_expected()).map(|member| member.record.zone.clone());
         // The member list forgets a server that has been down for long.
@@ -291,7 +296,8 @@ impl Manifest {
             cluster: engine.cluster().to_string(),
             cluster_name: engine.cluster_name().to_owned(),
             key_ids: engine.key_ids().iter().map(ToString::to_string).collect(),
-            is_partial,
+            is_partial: engine.is_partial(now),
+            is_unconfirmed: engine.is_unconfirmed(now),
         }
     }
 }

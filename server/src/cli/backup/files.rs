@@ -118,6 +118,13 @@ pub(super) fn ensure_complete(backup: &BackupReader<'_>) -> Result<(), CliError>
     Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact{names}")))
 }
 
+pub(super) fn warn_if_unconfirmed(manifest: &Manifest) {
+    if manifest.is_unconfirmed {
+        let server = printable(&manifest.server);
+        eprintln!("warning: {server} could not tell whether it had the writes of all other servers");
+    }
+}
+
 /// A server holds the documents of only one zone. `remedy` says how to cover the others.
 pub(super) fn warn_of_other_zones(what: &str, manifest: &Manifest, remedy: &str) {
     if !manifest.other_zones.is_empty() {

@@ -12,7 +12,9 @@ use knot_domain::collections::is_settings;
 use knot_engine::documents::{DocumentId, Scope};
 
 use super::access::{Access, Consent};
-use super::files::{Source, ensure_complete, failure, next_document, value_of, warn_of_other_zones};
+use super::files::{
+    Source, ensure_complete, failure, next_document, value_of, warn_if_unconfirmed, warn_of_other_zones,
+};
 use super::preview::Preview;
 use super::remote::{Remote, Upload};
 use crate::cli::client::ClientArgs;
@@ -164,6 +166,7 @@ fn upload_selected(
 }
 
 fn warn_if_incomplete(backup: &BackupReader<'_>) {
+    warn_if_unconfirmed(backup.manifest());
     if let Err(error) = ensure_complete(backup) {
         eprintln!("warning: {error}");
     }

@@ -23,7 +23,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::access::{Access, Consent};
-use super::files::{ensure_complete, failure, next_document, read_from, value_of, warn_of_other_zones, write_to};
+use super::files::{
+    ensure_complete, failure, next_document, read_from, value_of, warn_if_unconfirmed, warn_of_other_zones, write_to,
+};
 use super::remote::{Remote, SizedDocument};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -142,6 +144,7 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };
     write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))?;
     warn_of_other_zones("the state", backup.manifest(), "get the state of one server in each");
+    warn_if_unconfirmed(backup.manifest());
     omissions.warn();
     Ok(())
 }

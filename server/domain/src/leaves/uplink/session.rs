@@ -226,7 +226,10 @@ impl<'a> UplinkSession<'a> {
 
         let Connection { is_grant_new, changed, must_compare, .. } = &self.connection;
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
-        self.has_synced |= !is_busy;
+        if !is_busy && !self.has_synced {
+            self.has_synced = true;
+            self.store.handle().look(|engine, _| engine.note_caught_up()).await?;
+        }
         if self.has_synced && self.connection.link.has_progress {
             self.connection.response_timeout = RESPONSE_TIMEOUT;
         }

@@ -347,6 +347,7 @@ impl Log {
         times.map(|wall| if wall == UNKNOWN_TIME { known } else { wall }).max().unwrap_or(known)
     }
 
+    /// In the order of their first changes in this log.
     pub(crate) fn actors(&self) -> impl Iterator<Item = &Actor> {
         self.authors.iter().map(|author| &author.actor)
     }

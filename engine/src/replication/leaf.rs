@@ -46,7 +46,7 @@ use super::store::{LocalAuthor, Store};
 use crate::api::Etag;
 use crate::documents::{Actor, Document, DocumentId, Log};
 use crate::faults::planted;
-use crate::identity::ChangeHash;
+use crate::identity::{ChangeHash, NodeId};
 use crate::storage::{Table, Write};
 
 /// A leaf's actors of one document differ in a number, the *salt*. These bits of it count recreations, and the others
@@ -260,13 +260,28 @@ pub(crate) fn recreate(
     ticket: Ticket,
     creator: &Actor,
 ) {
-    // The rebuild treats every other actor as purged, which leaves the creator's changes to replay.
-    let mut others: BTreeSet<Actor> = cx.open.log(&key).into_iter().flat_map(Log::actors).cloned().collect();
-    if others.remove(creator) {
-        recovery.start_rebuild(cx, key, Cause::Purged(others, Some(ticket)));
-    } else {
-        cx.store.outbox.fail_part(Some(ticket));
+    let node = cx.store.author().node();
+    let purged = cx.open.get(&key).and_then(|open| actors_before_recreation(open.log()?, open.id(), node, creator));
+    match purged {
+        Some(purged) => recovery.start_rebuild(cx, key, Cause::Purged(purged, Some(ticket))),
+        None => cx.store.outbox.fail_part(Some(ticket)),
     }
+}
+
+/// The actors that a leaf treats as purged when it creates a document again. `None` if the log lacks the creator.
+///
+/// A leaf does not learn which actors the cluster has purged. It only knows that the creator is not among them. Nor
+/// are its own later actors, because the cluster can hold their changes only together with the creator's.
+fn actors_before_recreation(log: &Log, id: &DocumentId, leaf: NodeId, creator: &Actor) -> Option<BTreeSet<Actor>> {
+    let creator_position = log.actors().position(|actor| actor == creator)?;
+
+    let mut purged = BTreeSet::new();
+    for (position, actor) in log.actors().enumerate() {
+        if position < creator_position || !actor.is_of_leaf(leaf, id) {
+            purged.insert(actor.clone());
+        }
+    }
+    Some(purged)
 }
 
 /// Runs [`Transfer::PurgeCreator`].

@@ -16,6 +16,7 @@ mod history;
 mod images;
 mod large;
 mod late;
+mod leaves;
 mod link;
 mod range;
 mod repeats;

@@ -164,16 +164,11 @@ impl LogComparison<'_> {
     }
 
     fn kept_actors(&self) -> BTreeMap<ActorBytes, KeptActor> {
-        // A leaf treats all actors but one creator as purged, although its own later ones cannot be.
-        let since_creation = self.headers().skip_while(|header| !self.is_creation(header));
-        let begun = since_creation.filter(|header| header.seq == 1 && self.is_own(&header.actor));
-        let begun: BTreeSet<&Actor> = begun.map(|header| &header.actor).collect();
-
         let mut actors = BTreeMap::new();
         for actor in self.old.actors() {
             let Ok(bytes) = actor.0[..].try_into() else { continue };
             let last = self.old.greatest_seq(actor);
-            let is_purged = self.purged.contains(actor) && !begun.contains(actor);
+            let is_purged = self.purged.contains(actor);
             actors.insert(bytes, KeptActor { taken: self.new.greatest_seq(actor).min(last), last, is_purged });
         }
         actors

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Secret};
-use knot_domain::backup::{Backup, Encryption, TASK};
+use knot_domain::backup::{Backup, Encryption, Manifest, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
@@ -110,7 +110,9 @@ impl ScheduledBackup {
         }
 
         // A server that has not synced may lack documents, and its file would count as this interval's backup.
-        if self.accounts.handle().query(ServerEngine::is_partial).await.map_err(io::Error::other)? {
+        let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
+        let Manifest { is_partial, is_unconfirmed, .. } = *backup.manifest();
+        if is_partial {
             return Err(io::Error::other(
                 "this server has not synced with the other servers of its cluster and its zone yet",
             ));
@@ -119,9 +121,6 @@ impl ScheduledBackup {
         let config = self.config.clone();
         let series =
             self.accounts.handle().query(|engine, _| Series::new(config, engine)).await.map_err(io::Error::other)?;
-        let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
-        let is_unconfirmed =
-            self.accounts.handle().query(ServerEngine::is_unconfirmed).await.map_err(io::Error::other)?;
         let mut current = spawn_blocking(move || series.add(backup, interval_start_ms, now)).await??;
 
         if is_unconfirmed && let Some(summary) = &mut current.summary {

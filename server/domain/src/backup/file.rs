@@ -99,6 +99,13 @@ impl Backup {
         Self { manifest, snapshot, cluster: None }
     }
 
+    /// Says what the server knew when it took the snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
     /// Writes the whole backup, and blocks the thread until that is done.
     pub fn write(self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<Contents, BackupError> {
         let mut writer = BackupWriter::new(to, &self.manifest, encryption)?;

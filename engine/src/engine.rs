@@ -19,9 +19,10 @@
 //! | `returning` | tells whether a restarted server has caught up |
 //! | `last_writes` | knows the members that are down, and whose last writes this server holds |
 //! | `rumours` | knows the members that are down, and of which only its peers have a record |
-//! | `completeness` | sums these four up: whether this server holds all that its cluster has written |
+//! | `moves` | knows the members that have left a zone for another one |
+//! | `completeness` | sums these five up: whether this server holds all that its cluster has written |
 //! | `handover` | finds a peer that stays and holds the data of a retiring server |
-//! | `claims` | carries what `last_writes`, `rumours` and `handover` tell the peers |
+//! | `claims` | carries what `last_writes`, `rumours`, `moves` and `handover` tell the peers |
 //! | `absences` | retires members that have been down for a set time |
 //!
 //! An engine goes through these stages:
@@ -50,6 +51,7 @@ mod handover;
 mod joining;
 mod last_writes;
 mod leaves;
+mod moves;
 mod push;
 mod repair;
 mod retention;

@@ -546,7 +546,7 @@ impl PromiseFault {
 /// take effect only with the feature `planted`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// One bit for each bug: first those of [`Fault`], then those of the other enums.
+    /// One bit for each bug. The bits of [`Fault`] come before the bits of the other enums.
     bugs: [u64; WORDS],
     nodes_max: Option<u16>,
     slice_increments: Option<u8>,

@@ -214,6 +214,9 @@ async fn assemble_and_run(
     let mut tasks = JoinSet::new();
     let mut node = Node::open(options, &mut tasks)?;
     node.cap_catch_up(settings.catch_up_kbps.and_then(bytes_per_second));
+    for zone in &settings.abandoned_zones {
+        node.abandon_zone(zone);
+    }
     if config.origin.is_some() {
         node.become_leaf();
     }

@@ -17,6 +17,7 @@ use crate::documents::{Document, Scope};
 use crate::faults::Faults;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::{Membership, Status};
+use crate::replication::MemberRun;
 use crate::time::Instant;
 
 /// The members are checked this often within the set time, as far as the bounds below allow.
@@ -66,7 +67,7 @@ impl Absences {
         for missing in departures.missing() {
             let record = &missing.record;
             let holds_its_documents = record.zone == cx.config.zone
-                && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, record));
+                && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, MemberRun::from(&**record)));
             if holds_its_documents {
                 let key = (record.node, record.incarnation);
                 let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);

@@ -13,7 +13,8 @@
 //! | `Serving` | has synced, or has given up waiting | |
 //!
 //! In every stage, it can have a [`Gap`] for each member whose writes it may lack. A member that is down leaves none if
-//! this node holds its [last writes](super::last_writes). The ordinary lag behind a connected peer is no gap.
+//! this node holds its [last writes](super::last_writes). The same goes for a member that has [moved](super::moves) out
+//! of the zone. The ordinary lag behind a connected peer is no gap.
 //!
 //! A leaf has no members. It is complete while it follows a server of its cluster, and otherwise cannot tell.
 //!
@@ -28,11 +29,12 @@
 
 use super::Engine;
 use super::context::{ZONE_SCOPE, context, scope_index};
+use super::last_writes::told_runs;
 use super::repair::CatchUp;
 use crate::documents::{Document, Scope};
 use crate::identity::{NodeId, Span};
 use crate::membership::{Member, Record, Status};
-use crate::replication::Newcomer;
+use crate::replication::{MemberRun, Newcomer};
 use crate::time::Instant;
 
 /// What a node knows about the writes to one scope that it may lack. It is complete, behind, or else unknown.
@@ -199,8 +201,8 @@ impl<D: Document> Engine<D> {
             return false;
         }
 
-        // Otherwise the peers' reports decide, but each covers only the members that its sender knows. A new peer never
-        // learns of a server that has left the member table, so its report proves nothing about that server.
+        // Otherwise the peers' reports decide. A new peer hears of a reaped server only by a rumour, which may not have
+        // reached it yet, so its report proves nothing about that server.
         if self.record_and_status(&server.node).is_none() {
             return true;
         }
@@ -263,6 +265,14 @@ impl<D: Document> Engine<D> {
         self.expected_peers_of(&Scope::Global).all(|member| self.holds_last_report(&member, &Scope::Global))
     }
 
+    /// Gives up the writes to a former zone of this node that no other server holds. The zone's servers then no longer
+    /// count as behind this node. The documents stay on disk.
+    #[doc(hidden)]
+    pub fn abandon_zone(&mut self, zone: &str, now: Instant) {
+        self.retainer.abandon_zone(&mut context!(self), zone, now);
+        self.settle(now);
+    }
+
     pub(super) fn has_met_cluster(&self, now: Instant) -> bool {
         self.stage(now).has_met_cluster()
     }
@@ -302,32 +312,34 @@ impl<D: Document> Engine<D> {
         self.gaps_to_down_members(&self.scopes[ZONE_SCOPE]).any(|gap| gap.cause == Cause::Behind)
     }
 
-    fn gaps_to_down_members(&self, scope: &Scope) -> impl Iterator<Item = Gap> {
+    fn gaps_to_down_members<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Gap> {
         let missing = self.departures().missing().filter_map(|missing| {
             let cause = self.gap_to_down_member(&missing.record, scope)?;
             Some(Gap { member: missing.record.node, cause })
         });
 
-        // This node has never met a rumoured member. The peer that has shares only the global documents with it.
+        // The peer that has told of such a run may share only the global documents with its member.
         let cause = if *scope == Scope::Global { Cause::Unconfirmed } else { Cause::Behind };
-        let rumoured = self.replica.rumours().iter().filter(|(_, rumour)| rumour.lacked.contains(scope));
-        missing.chain(rumoured.map(move |(member, _)| Gap { member: *member, cause }))
+        let told = told_runs(&self.membership, &self.replica, scope);
+        let lacked = told.filter(|run| !self.replica.holds_last_writes(scope, *run));
+        missing.chain(lacked.map(move |run| Gap { member: run.node, cause }))
     }
 
     fn gap_to_down_member(&self, member: &Record, scope: &Scope) -> Option<Cause> {
         if !scope.is_held_in(&member.zone) {
             return None;
         }
-        if self.replica.holds_last_writes(scope, member) {
+        let run = MemberRun::from(member);
+        if self.replica.holds_last_writes(scope, run) {
             // Without any peer, this node would not hear that the member is running again.
             return if self.streams() == 0 { Some(Cause::Unconfirmed) } else { None };
         }
 
         // Some server has seen the member go down if this node has its last global writes. So this node was away, and
         // the member was not. If all servers have stopped together, none of them can tell.
-        let was_outlived = self.replica.holds_last_writes(&Scope::Global, member);
+        let was_outlived = self.replica.holds_last_writes(&Scope::Global, run);
         let mut others = self.live_peers_in(&member.zone);
-        let has_only_copy = was_outlived && others.all(|peer| self.retainer.peer_lacks(peer, scope, member));
+        let has_only_copy = was_outlived && others.all(|peer| self.retainer.peer_lacks(peer, scope, run));
 
         if has_only_copy || self.has_never_fetched(member.node, scope) {
             Some(Cause::Behind)

@@ -11,14 +11,17 @@
 //! # Who holds the data
 //!
 //! A peer with an equal root does. But roots are rarely equal while other servers take writes. So this node also puts a
-//! *request* into its reports, which a peer confirms once it has collected such a report.
+//! numbered *fetch request* into its reports, which a peer confirms once it has collected such a report.
 //!
-//! Each change that this node takes from a client or a leaf needs another request. A change from a peer does not, because
-//! that peer holds it too.
+//! Each change that this node takes from a client or a leaf needs another fetch request. A change from a peer does not,
+//! because that peer holds it too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::claims::Claim;
+use crate::documents::Scope;
 use crate::identity::NodeId;
+use crate::replication::RoundList;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
@@ -28,12 +31,14 @@ pub(super) struct Handover {
     agreed: Option<BTreeSet<NodeId>>,
     /// The last server of a zone may retire without handing over the zone's documents.
     gives_up_zone: bool,
-    /// The count of taken changes at the last [`Handover::update_request`].
+    /// The count of taken changes at the last [`Handover::update_fetch_request`].
     last_taken: Option<u64>,
-    /// The number of the latest request. It is never used again in this run.
-    request: u64,
+    /// The number of the latest fetch request. It is never used again in this run.
+    fetch_request: u64,
     /// The count of taken changes at that request, if it belongs to this attempt.
     requested_at: Option<u64>,
+    /// For each peer that retires, its latest fetch request that this node has fulfilled in their present session.
+    fulfilled: BTreeMap<(Scope, NodeId), u64>,
 }
 
 impl Handover {
@@ -47,24 +52,57 @@ impl Handover {
     }
 
     pub(super) fn cancel(&mut self) {
-        *self = Self { attempt: self.attempt, request: self.request, ..Self::default() };
+        let fulfilled = std::mem::take(&mut self.fulfilled);
+        *self = Self { attempt: self.attempt, fetch_request: self.fetch_request, fulfilled, ..Self::default() };
     }
 
     /// Returns whether there is a new request. It waits for a pause in the writes, because each request costs a sync.
-    pub(super) fn update_request(&mut self, taken_changes: u64) -> bool {
+    pub(super) fn update_fetch_request(&mut self, taken_changes: u64) -> bool {
         let is_quiet = self.last_taken.replace(taken_changes) == Some(taken_changes);
         if !is_quiet || self.requested_at == Some(taken_changes) {
             return false;
         }
 
-        self.request += 1;
+        self.fetch_request += 1;
         self.requested_at = Some(taken_changes);
         true
     }
 
-    /// The number of the latest request, unless this node has taken a change since.
-    pub(super) fn request(&self, taken_changes: u64) -> Option<u64> {
-        if self.requested_at == Some(taken_changes) { Some(self.request) } else { None }
+    /// Whether a peer's report confirms that it holds all the changes that this node, `me`, has taken.
+    pub(super) fn is_confirmed_by(&self, report: &RoundList, me: NodeId, taken_changes: u64) -> bool {
+        self.requested_at == Some(taken_changes) && report.contains(&Claim::HasFetched.entry(me, self.fetch_request))
+    }
+
+    /// The claims with which this node asks its peers to fetch, and confirms their requests.
+    pub(super) fn claims(&self, scope: &Scope, me: NodeId, taken_changes: u64) -> RoundList {
+        let mut claims = RoundList::new();
+        if self.requested_at == Some(taken_changes) {
+            claims.push(Claim::AsksToFetch.entry(me, self.fetch_request));
+        }
+
+        for ((_, peer), request) in self.fulfilled.iter().filter(|((of, _), _)| of == scope) {
+            claims.push(Claim::HasFetched.entry(*peer, *request));
+        }
+        claims
+    }
+
+    /// Whether a peer's report has a fetch request that this node has not fulfilled.
+    pub(super) fn is_news(&self, scope: &Scope, from: NodeId, report: &RoundList) -> bool {
+        self.fulfilled.get(&(scope.clone(), from)).copied() < Claim::AsksToFetch.find(from, report)
+    }
+
+    /// This node must hold everything that the peer held when it sent the report. Returns whether that fulfils a request.
+    pub(super) fn collect(&mut self, scope: &Scope, from: NodeId, report: &RoundList) -> bool {
+        let Some(request) = Claim::AsksToFetch.find(from, report) else { return false };
+        let fulfilled = self.fulfilled.entry((scope.clone(), from)).or_default();
+        let is_new = *fulfilled < request;
+        *fulfilled = request.max(*fulfilled);
+        is_new
+    }
+
+    /// Forgets the fetch requests of the other peers. A peer numbers them from 1 in each run.
+    pub(super) fn retain_peers(&mut self, is_kept: impl Fn(NodeId) -> bool) {
+        self.fulfilled.retain(|(_, peer), _| is_kept(*peer));
     }
 
     pub(super) const fn give_up_zone(&mut self, gives_up: bool) {

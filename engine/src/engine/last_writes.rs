@@ -5,7 +5,8 @@
 //! 1. It was *following* the member when that went down: it had caught up with the member in their latest session.
 //! 2. It has collected the [report](super::retention) of a peer that holds them.
 //!
-//! A report has a [`Claim`] for each member that is down, which says whether the sender holds its last writes.
+//! A report has a [`Claim`] for each member that is down, which says whether the sender holds its last writes. That
+//! includes [rumoured](super::rumours) members, and those that have [moved](super::moves) out of the scope's zone.
 //!
 //! What the node holds is stored, together with the member's incarnation. A member that runs again has another one.
 //!
@@ -23,22 +24,22 @@
 //! Only a peer that has connected since can have been on the other side, so only such a peer can end the doubt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::absences::is_majority_alive;
 use super::claims::Claim;
 use super::context::{Context, scope_index};
 use super::repair::{CatchUp, Repair};
+use super::{moves, rumours};
 use crate::api::MemberChange;
 use crate::documents::{Document, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
-use crate::membership::{Evidence, Record, Status};
-use crate::replication::RoundList;
+use crate::membership::{Evidence, Membership, Status};
+use crate::replication::{MemberRun, Replica, RoundList};
 use crate::time::Instant;
 
-/// A node that was suspended hears of its own failure, and of those that it has missed, within this time of each other.
+/// A suspended node hears of its own failure, and of the failures that it has missed, within this time of each other.
 const NEWS_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -58,7 +59,7 @@ struct ScopeWrites {
     /// The peers that this node was following when their session closed.
     followed: BTreeSet<NodeId>,
     /// The members that are down and whose last writes this node lacks, by the id of the entry that would supply them.
-    lacked: BTreeMap<NodeId, Arc<Record>>,
+    lacked: BTreeMap<NodeId, MemberRun>,
     /// The members whose last writes this node lacked when they returned, until it has caught up with them.
     owed: BTreeSet<NodeId>,
     /// What this node's reports say about the members that are down.
@@ -153,8 +154,8 @@ impl LastWrites {
         from: NodeId,
         report: &RoundList,
     ) {
-        for member in self.offered(scope, from, report) {
-            cx.replica.hold_last_writes(scope, member);
+        for run in self.offered(scope, from, report) {
+            cx.replica.hold_last_writes(scope, run);
         }
         // The report may also have made the peer a source.
         self.mark_stale();
@@ -176,7 +177,8 @@ impl LastWrites {
 
         let is_known = |node: &NodeId| membership.record(node).is_some() || membership.departures().get(node).is_some();
         self.failures.retain(|node, _| is_known(node));
-        cx.replica.forget_last_writes(|node| !is_known(node));
+        let rumoured: BTreeSet<NodeId> = cx.replica.rumours().keys().copied().collect();
+        cx.replica.forget_last_writes(|_, node| !is_known(node) && !rumoured.contains(node));
 
         let mut has_new_entry = false;
         for (scope, writes) in cx.scopes.iter().zip(&mut self.scopes) {
@@ -198,12 +200,12 @@ impl LastWrites {
 
         // A retired member is no longer missing.
         let Some(missing) = cx.membership.departures().get(&node) else { return };
-        for scope in cx.scopes {
+        for scope in cx.scopes.iter().filter(|scope| scope.is_held_in(&missing.record.zone)) {
             // A full disk refuses the changes that peers push.
             let has_seen_all = self.is_following(repair, node, scope) && !was_away && !cx.replica.is_full();
             planted!(cx.faults, AbsentServerVouches, let has_seen_all = true);
             if has_seen_all {
-                cx.replica.hold_last_writes(scope, &missing.record);
+                cx.replica.hold_last_writes(scope, MemberRun::from(&*missing.record));
             }
         }
 
@@ -245,7 +247,11 @@ impl LastWrites {
             }
         }
 
-        cx.replica.forget_last_writes(|node| doubted.contains(node));
+        // A member takes no writes to a zone that it has left.
+        let membership = cx.membership;
+        let has_left =
+            |scope: &Scope, node| membership.record(&node).is_some_and(|known| !scope.is_held_in(&known.zone));
+        cx.replica.forget_last_writes(|scope, node| doubted.contains(node) && !has_left(scope, *node));
         self.mark_stale();
     }
 
@@ -255,9 +261,9 @@ impl LastWrites {
         scope: &Scope,
         from: NodeId,
         report: &'a RoundList,
-    ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+    ) -> impl Iterator<Item = MemberRun> + use<'a> {
         let lacked = &self.scopes[scope_index(scope)].lacked;
-        let claimed = report.iter().filter_map(|(id, _)| lacked.get(id));
+        let claimed = report.iter().filter_map(|(id, _)| lacked.get(id).copied());
         claimed.filter(move |member| match self.failures.get(&member.node) {
             Some(failure) if failure.is_doubted => self.connected_at.get(&from) > Some(&failure.last_seen),
             Some(_) | None => true,
@@ -277,14 +283,15 @@ impl ScopeWrites {
         let earlier = std::mem::take(&mut self.entries);
         self.lacked.clear();
 
-        let down = cx.membership.departures().missing().map(|missing| &missing.record);
-        for member in down.filter(|member| scope.is_held_in(&member.zone)) {
-            if cx.replica.holds_last_writes(scope, member) {
-                self.entries.push(entry(Claim::HoldsLastWrites, member));
+        let missing = cx.membership.departures().missing().filter(|missing| scope.is_held_in(&missing.record.zone));
+        let missing = missing.map(|missing| MemberRun::from(&*missing.record));
+        for run in missing.chain(told_runs(cx.membership, cx.replica, scope)) {
+            if cx.replica.holds_last_writes(scope, run) {
+                self.entries.push(Claim::HoldsLastWrites.about_run(run));
             } else {
-                self.entries.push(entry(Claim::LacksLastWrites, member));
-                let (offer, _) = entry(Claim::HoldsLastWrites, member);
-                self.lacked.insert(offer, Arc::clone(member));
+                self.entries.push(Claim::LacksLastWrites.about_run(run));
+                let (offer, _) = Claim::HoldsLastWrites.about_run(run);
+                self.lacked.insert(offer, run);
             }
         }
 
@@ -293,8 +300,11 @@ impl ScopeWrites {
     }
 }
 
-/// The report entry that makes a claim about one incarnation of a member.
-pub(super) fn entry(claim: Claim, member: &Record) -> (NodeId, u64) {
-    let incarnation = u64::from(member.incarnation.starts) << u32::BITS | u64::from(member.incarnation.refutations);
-    claim.entry(member.node, incarnation)
+/// The ended runs of which only reports tell: those of rumoured members, and of the members that have moved away.
+pub(super) fn told_runs<'a>(
+    membership: &'a Membership,
+    replica: &'a Replica<impl Document>,
+    scope: &'a Scope,
+) -> impl Iterator<Item = MemberRun> {
+    rumours::runs(replica, scope).chain(moves::runs(membership, replica, scope))
 }

@@ -43,6 +43,7 @@
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
 //! | [`LastWrites`] | knows the members that are down, and whose last writes this node holds |
 //! | [`rumours`] | knows the members that are down, and of which only its peers have a record |
+//! | [`moves`] | knows the members that have left a zone for another one |
 //! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
 mod diverged;
@@ -61,16 +62,16 @@ use self::trees::{Trees, has_losses};
 use super::claims::Claim;
 use super::context::{Context, ZONE_SCOPE};
 use super::handover::Handover;
-use super::last_writes::{self, LastWrites};
+use super::last_writes::LastWrites;
 use super::repair::{self, FullSync, Repair};
-use super::rumours;
 use super::witnesses::{SenderFlags, Witnesses};
+use super::{moves, rumours};
 use crate::api::MemberChange;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
-use crate::membership::{Membership, Record, Status};
-use crate::replication::{ActorRange, DocKey, Replica, Report, RoundList, Sum, Synced};
+use crate::membership::{Membership, Status};
+use crate::replication::{ActorRange, DocKey, MemberRun, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::history::{Branch, HistoryMessage};
@@ -235,8 +236,6 @@ struct PeerState {
     keeps_notes: bool,
     /// It reports no rounds because it may have lost data.
     has_losses: bool,
-    /// The number of its latest [request](super::handover) that this node has fulfilled, if it retires.
-    handed_over: Option<u64>,
     /// The number of the replica's latest request that a complete sync has satisfied.
     satisfied_request: u64,
     /// The incomplete syncs in a row, which set the backoff.
@@ -257,6 +256,7 @@ impl Retainer {
                 let interval = retention.round();
                 self.round = Some(RoundTimer { interval, due_at: now + interval });
                 cx.replica.retain(retention, now);
+                moves::note_own_zone(cx);
             }
             InEvent::RefreshMembers => {
                 self.members_version = None;
@@ -333,11 +333,17 @@ impl Retainer {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
     }
 
-    /// Whether a peer has reported that it has fetched the scope from `me`, which had taken that many changes.
-    pub(super) fn peer_has_fetched(&self, peer: NodeId, scope: &Scope, me: NodeId, taken_changes: u64) -> bool {
-        let Some(peer) = self.peers.get(&(scope.clone(), peer)) else { return false };
-        let Some(request) = self.handover.request(taken_changes) else { return false };
-        peer.report.list.contains(&Claim::HasFetched.entry(me, request))
+    /// The peers that have reported that they have fetched the scope from `me`, which had taken that many changes.
+    pub(super) fn fetchers(&self, scope: &Scope, me: NodeId, taken_changes: u64) -> impl Iterator<Item = NodeId> {
+        let confirms = move |peer: &PeerState| self.handover.is_confirmed_by(&peer.report.list, me, taken_changes);
+        self.peers.iter().filter(move |((of, _), peer)| of == scope && confirms(peer)).map(|((_, node), _)| *node)
+    }
+
+    /// Runs [`Engine::abandon_zone`](super::Engine::abandon_zone).
+    pub(super) fn abandon_zone(&mut self, cx: &mut Context<'_, impl Document>, zone: &str, now: Instant) {
+        if moves::abandon(cx, zone) {
+            self.report_to_all_at(now);
+        }
     }
 
     pub(super) const fn gives_up_zone(&self) -> bool {
@@ -395,8 +401,8 @@ impl Retainer {
     }
 
     /// Whether a peer has reported that it lacks the last writes of a member.
-    pub(super) fn peer_lacks(&self, peer: NodeId, scope: &Scope, member: &Record) -> bool {
-        let lacks = last_writes::entry(Claim::LacksLastWrites, member);
+    pub(super) fn peer_lacks(&self, peer: NodeId, scope: &Scope, run: MemberRun) -> bool {
+        let lacks = Claim::LacksLastWrites.about_run(run);
         self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.report.list.contains(&lacks))
     }
 
@@ -426,7 +432,7 @@ impl Retainer {
         peers.retain(|(peer, _)| !self.relies_on(*peer));
         send_history(cx, &peers, &Scope::Global, &HistoryMessage::Retiring { attempt });
 
-        if self.handover.update_request(cx.stats.changes_authored) {
+        if self.handover.update_fetch_request(cx.stats.changes_authored) {
             self.report_to_all_at(now);
         }
     }
@@ -501,34 +507,12 @@ impl Retainer {
         report: &Report,
         now: Instant,
     ) -> bool {
-        let closes_gap =
-            self.last_writes.is_news(scope, from, &report.list) || rumours::is_news(cx, scope, &report.list);
-        if closes_gap || self.open_request(scope, from, report).is_some() {
+        if self.last_writes.is_news(scope, from, &report.list) || self.handover.is_news(scope, from, &report.list) {
             return true;
         }
 
         let needs_lists = self.needs_lists(cx.membership, cx.replica, scope, now);
         cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(from, report, cx.node, needs_lists))
-    }
-
-    /// The number of the request that a retiring peer makes in its report, unless this node has fulfilled it.
-    fn open_request(&self, scope: &Scope, from: NodeId, report: &Report) -> Option<u64> {
-        let request = Claim::AsksToFetch.find(from, &report.list)?;
-        let peer = self.peers.get(&(scope.clone(), from))?;
-        if peer.handed_over < Some(request) { Some(request) } else { None }
-    }
-
-    /// The claims with which this node asks for a handover, and confirms those of its peers.
-    fn handover_claims(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> RoundList {
-        let mut claims = RoundList::new();
-        if let Some(request) = self.handover.request(cx.stats.changes_authored) {
-            claims.push(Claim::AsksToFetch.entry(cx.node, request));
-        }
-
-        for ((_, node), peer) in self.peers.iter().filter(|((of, _), _)| of == scope) {
-            claims.extend(peer.handed_over.map(|request| Claim::HasFetched.entry(*node, request)));
-        }
-        claims
     }
 
     /// Finds this node's place in the tree, and reports to the neighbours for which something has changed.
@@ -584,6 +568,7 @@ impl Retainer {
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
         self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
+        self.handover.retain_peers(|peer| cx.sessions.of(peer).is_some());
         self.last_writes.mark_stale();
 
         cx.replica.advance_rounds(is_joining, now);
@@ -615,6 +600,7 @@ impl Retainer {
             self.witnesses.forget(peer, &scope);
             self.peers.remove(&(scope, peer));
         }
+        self.handover.retain_peers(|other| other != peer);
         self.trees.forget(peer);
         self.trees.schedule_update(now);
 
@@ -698,9 +684,11 @@ impl Retainer {
         }
 
         compare_purged(cx, from, &scope, purged);
-        // An earlier report of another peer may already close the gap of a new rumour.
-        if scope == Scope::Global && !list.is_empty() && rumours::handle_report(cx, peer, &list) {
-            self.sync_at = Some(now);
+        if scope == Scope::Global && !list.is_empty() {
+            rumours::handle_report(cx, peer, &list);
+            if moves::handle_report(cx, &list) {
+                self.report_to_all_at(now + DEPARTURES_BATCH);
+            }
         }
 
         self.update_members(cx);
@@ -778,16 +766,12 @@ impl Retainer {
             self.report_at.get_or_insert(now + interval / REPORTS_PER_ROUND);
         }
 
-        if let Some(request) = self.open_request(scope, from, report)
-            && let Some(peer) = self.peers.get_mut(&(scope.clone(), from))
-        {
-            peer.handed_over = Some(request);
+        if self.handover.collect(scope, from, &report.list) {
             self.report_to_all_at(now);
         }
 
         cx.replica.collect(scope, from, report, now);
         self.last_writes.collect(cx, scope, from, &report.list);
-        rumours::collect(cx, scope, &report.list);
         self.trees.schedule_update(now);
     }
 
@@ -918,9 +902,10 @@ impl Retainer {
                 rounds.push((cx.node, state.rounds().round()));
             }
             rounds.extend(self.last_writes.entries(scope));
-            rounds.extend(self.handover_claims(cx, scope));
+            rounds.extend(self.handover.claims(scope, cx.node, cx.stats.changes_authored));
             if *scope == Scope::Global {
                 rounds.extend(rumours::claims(cx.membership));
+                rounds.extend(moves::claims(cx.membership, cx.replica));
             }
         }
         let root = cx.replica.index().root(scope);

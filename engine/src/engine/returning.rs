@@ -10,6 +10,7 @@ use super::repair::{CatchUp, Repair};
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
+use crate::replication::MemberRun;
 use crate::time::Instant;
 
 /// After this time, unreachable members count as a partition, in which a node serves what it has. That ends the wait,
@@ -69,8 +70,8 @@ fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
     let mut members = expected_members(cx.membership, cx.faults, scope);
     if *scope != Scope::Global {
         // The majority of the global scope would know if such a member had run again.
-        let down = cx.membership.departures().missing().map(|missing| &missing.record);
-        for member in down.filter(|member| cx.replica.holds_last_writes(scope, member)) {
+        let down = cx.membership.departures().missing().map(|missing| MemberRun::from(&*missing.record));
+        for member in down.filter(|run| cx.replica.holds_last_writes(scope, *run)) {
             members.remove(&member.node);
         }
     }

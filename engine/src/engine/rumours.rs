@@ -4,50 +4,51 @@
 //! joins then would never hear of that member, and would take itself for [complete](super::completeness).
 //!
 //! So each global [report](super::retention) names such members. One that the receiver does not know is a *rumoured*
-//! member there, and leaves a gap. The gap closes when the receiver has collected the report of a peer that holds the
-//! member's [last writes](super::last_writes). The rumour ends when the member appears, or no peer expects it any more.
+//! member there, and the receiver needs its [last writes](super::last_writes) like those of any member that is down.
+//! The rumour ends when the member appears, or no peer expects it any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::claims::Claim;
-use super::context::{Context, ZONE_SCOPE};
+use super::claims::{Claim, Mention, incarnation_from_number, incarnation_to_number};
+use super::context::Context;
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::membership::Membership;
-use crate::replication::{RoundList, Rumour};
+use crate::replication::{MemberRun, Replica, RoundList, Rumour, ZoneHash};
 
 /// A report names no more members, and a node remembers no more.
 const RUMOURS_MAX: usize = 256;
-/// The claims are about this reserved id, because the receiver does not know which member to look for.
-const SOMEBODY: NodeId = NodeId([0xfc; 16]);
 
-/// The claims that this node adds to its global report: for each member, the halves of its id, and its zone.
-pub(super) fn claims(membership: &Membership) -> RoundList {
-    let mut claims = RoundList::new();
-    for member in membership.ungossiped().take(RUMOURS_MAX) {
-        let (halves, _) = member.node.0.as_chunks();
-        let numbers = halves.iter().copied().map(u64::from_be_bytes).chain([zone_number(&member.zone)]);
-        claims.extend(numbers.map(|number| Claim::Expects.entry(SOMEBODY, number)));
-    }
-    claims
+/// The claims that this node adds to its global report.
+pub(super) fn claims(membership: &Membership) -> impl Iterator<Item = (NodeId, u64)> {
+    membership.ungossiped().take(RUMOURS_MAX).flat_map(|record| {
+        let number = incarnation_to_number(record.incarnation);
+        Claim::Expects.mention(Mention { member: record.node, zone: ZoneHash::new(&record.zone), number })
+    })
 }
 
-/// Takes a peer's global report. Returns whether the rumours have changed.
-pub(super) fn handle_report(cx: &mut Context<'_, impl Document>, from: NodeId, report: &RoundList) -> bool {
-    let mut named = named_in(report);
-    named.retain(|member, _| !is_known(cx, member));
-
+/// Takes a peer's global report.
+pub(super) fn handle_report(cx: &mut Context<'_, impl Document>, from: NodeId, report: &RoundList) {
     let mut rumours = cx.replica.rumours().clone();
-    for (_, rumour) in rumours.iter_mut().filter(|(member, _)| !named.contains_key(member)) {
+    for rumour in rumours.values_mut() {
         rumour.told_by.remove(&from);
     }
 
-    for (member, zone) in named {
-        if rumours.len() < RUMOURS_MAX || rumours.contains_key(&member) {
-            rumours.entry(member).or_insert_with(|| new_rumour(cx, zone)).told_by.insert(from);
+    for Mention { member, zone, number } in Claim::Expects.mentions(report) {
+        let has_room = rumours.len() < RUMOURS_MAX || rumours.contains_key(&member);
+        if !has_room || is_known(cx, &member) {
+            continue;
+        }
+
+        let incarnation = incarnation_from_number(number);
+        let rumour = rumours.entry(member).or_insert(Rumour { told_by: BTreeSet::new(), zone, incarnation });
+        rumour.told_by.insert(from);
+        if rumour.incarnation < incarnation {
+            rumour.incarnation = incarnation;
+            rumour.zone = zone;
         }
     }
-    store(cx, rumours)
+    store(cx, rumours);
 }
 
 /// Forgets the rumours that have ended by a change of the members.
@@ -56,47 +57,21 @@ pub(super) fn refresh(cx: &mut Context<'_, impl Document>) {
     store(cx, rumours);
 }
 
-/// Whether collecting the report would close a gap.
-pub(super) fn is_news(cx: &Context<'_, impl Document>, scope: &Scope, report: &RoundList) -> bool {
-    let mut rumours = cx.replica.rumours().iter();
-    rumours.any(|(member, rumour)| rumour.lacked.contains(scope) && holds_last_writes(report, *member))
+/// The last runs of the rumoured members that replicate the scope.
+pub(super) fn runs<'a>(replica: &'a Replica<impl Document>, scope: &'a Scope) -> impl Iterator<Item = MemberRun> {
+    let rumours = replica.rumours().iter();
+    rumours
+        .filter(|(_, rumour)| *scope == Scope::Global || rumour.zone.is_zone_of(scope))
+        .map(|(node, rumour)| MemberRun { node: *node, incarnation: rumour.incarnation })
 }
 
-/// This node must hold everything that the peer held when it sent the report.
-pub(super) fn collect(cx: &mut Context<'_, impl Document>, scope: &Scope, report: &RoundList) {
-    let mut rumours = cx.replica.rumours().clone();
-    for (_, rumour) in rumours.iter_mut().filter(|(member, _)| holds_last_writes(report, **member)) {
-        rumour.lacked.remove(scope);
-    }
-    store(cx, rumours);
-}
-
-/// The members of a report's [`claims`], each with the number of its zone.
-fn named_in(report: &RoundList) -> BTreeMap<NodeId, u64> {
-    let numbers: Vec<u64> = Claim::Expects.numbers(SOMEBODY, report).collect();
-    let (members, _) = numbers.as_chunks();
-    let named = members.iter().map(|&[high, low, zone]| {
-        let id = u128::from(high) << u64::BITS | u128::from(low);
-        (NodeId(id.to_be_bytes()), zone)
-    });
-    named.collect()
-}
-
-fn new_rumour(cx: &Context<'_, impl Document>, zone: u64) -> Rumour {
-    let mut lacked = BTreeSet::from([Scope::Global]);
-    if zone == zone_number(&cx.config.zone) {
-        lacked.insert(cx.scopes[ZONE_SCOPE].clone());
-    }
-    Rumour { told_by: BTreeSet::new(), lacked }
-}
-
-/// Stores the rumours that have not ended. Returns whether they differ from the earlier ones.
-fn store(cx: &mut Context<'_, impl Document>, mut rumours: BTreeMap<NodeId, Rumour>) -> bool {
+/// Stores the rumours that have not ended.
+fn store(cx: &mut Context<'_, impl Document>, mut rumours: BTreeMap<NodeId, Rumour>) {
     rumours.retain(|member, rumour| {
         rumour.told_by.retain(|peer| !is_retired(cx, peer));
         !rumour.told_by.is_empty() && !is_known(cx, member)
     });
-    cx.replica.set_rumours(rumours)
+    cx.replica.set_rumours(rumours);
 }
 
 fn is_known(cx: &Context<'_, impl Document>, member: &NodeId) -> bool {
@@ -113,13 +88,4 @@ fn is_retired(cx: &Context<'_, impl Document>, peer: &NodeId) -> bool {
         // A peer's first reports can precede its member record.
         None => cx.membership.departures().get(peer).is_none() && cx.sessions.of(*peer).is_none(),
     }
-}
-
-fn holds_last_writes(report: &RoundList, member: NodeId) -> bool {
-    Claim::HoldsLastWrites.find(member, report).is_some()
-}
-
-fn zone_number(zone: &str) -> u64 {
-    let hash = blake3::hash(zone.as_bytes());
-    u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
 }

@@ -313,11 +313,8 @@ impl<D: Document> Engine<D> {
             return true;
         }
 
-        let taken_changes = self.stats.changes_authored;
-        let members = self.membership.members().map(|member| member.record.node);
-        let fetchers = members.filter(|peer| {
-            self.sessions.of(*peer).is_some() && self.retainer.peer_has_fetched(*peer, scope, self.node, taken_changes)
-        });
+        let fetchers = self.retainer.fetchers(scope, self.node, self.stats.changes_authored);
+        let fetchers = fetchers.filter(|peer| self.sessions.of(*peer).is_some());
         self.repair.in_sync(scope, root).chain(fetchers).any(|peer| self.retainer.relies_on(peer))
     }
 

@@ -189,6 +189,88 @@ fn a_new_server_is_complete_beside_one_that_holds_the_writes_of_a_reaped_member(
     assert_eq!(answers(&cluster, 3), ["complete", "complete"]);
 }
 
+/// Stops a server while the servers `away` are partitioned, and starts it in the other zone.
+fn stop_and_move(cluster: &mut Cluster, node: usize, away: &[usize]) {
+    cluster.split(&[away, &[node]]);
+    cluster.run(DETECTION_MS);
+    cluster.partition(away);
+    change_zone(cluster, node);
+    cluster.run(DETECTION_MS);
+}
+
+fn change_zone(cluster: &mut Cluster, node: usize) {
+    if !cluster.abroad.remove(&node) {
+        cluster.abroad.insert(node);
+    }
+    cluster.restart(node);
+}
+
+/// Server 1 takes a write while server 0 is away, and then moves to the other zone.
+fn move_with_the_only_copy() -> Cluster {
+    let mut cluster = cluster(3);
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    stop_and_move(&mut cluster, 1, &[0]);
+    cluster
+}
+
+#[test]
+fn a_server_that_was_away_is_behind_a_member_that_has_moved_out_of_its_zone() {
+    for is_mover_down in [false, true] {
+        let mut cluster = move_with_the_only_copy();
+        cluster.partition(if is_mover_down { &[1] } else { &[] });
+        cluster.run(DETECTION_MS);
+        cluster.restart(0);
+        cluster.start(3, Disk::new());
+        cluster.run(DETECTION_MS);
+        assert_eq!([0, 3].map(|node| answers(&cluster, node)), [["complete", "behind"]; 2], "down: {is_mover_down}");
+
+        // The servers of the zone fetch the write when the member moves back, and stay complete when it leaves again.
+        cluster.heal();
+        for _ in 0..2 {
+            stop_and_move(&mut cluster, 1, &[]);
+            assert_eq!([0, 3].map(|node| answers(&cluster, node)), [["complete"; 2]; 2], "down: {is_mover_down}");
+            assert!(cluster.nodes[0].engine.summary(&id(zone(), "order")).is_some());
+        }
+    }
+}
+
+#[test]
+fn a_member_that_has_moved_can_abandon_the_documents_of_its_former_zone() {
+    let mut cluster = move_with_the_only_copy();
+    cluster.heal();
+    cluster.restart(0);
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
+
+    cluster.nodes[1].engine.abandon_zone("au", cluster.now);
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn a_move_leaves_no_gap_if_a_server_of_the_zone_has_seen_it() {
+    let mut cluster = cluster(3);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    cluster.run(5_000);
+    stop_and_move(&mut cluster, 1, &[]);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+
+    // What a server holds of the move outlasts a partition and a restart, and passes from one new server to the next.
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    cluster.heal();
+    cluster.restart(0);
+    cluster.start(3, Disk::new());
+    cluster.run(DETECTION_MS);
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    cluster.start(4, Disk::new());
+    cluster.run(DETECTION_MS);
+    assert_eq!([3, 4].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+}
+
 /// Which servers run, and what they have acknowledged.
 struct Outages {
     cluster: Cluster,
@@ -201,7 +283,8 @@ impl Outages {
     /// This server never stops, so the cluster could know of every write.
     const OBSERVER: usize = 4;
 
-    fn toggle(&mut self, node: usize) {
+    /// Stops a server, or starts it again. With `moves`, it starts in the other zone.
+    fn toggle(&mut self, node: usize, moves: bool) {
         let was_down = self.down.contains(&node);
         if was_down {
             self.down.retain(|down| *down != node);
@@ -210,7 +293,9 @@ impl Outages {
         }
 
         self.cluster.split(&self.down.chunks(1).collect::<Vec<_>>());
-        if was_down {
+        if was_down && moves {
+            change_zone(&mut self.cluster, node);
+        } else if was_down {
             self.cluster.restart(node);
         }
     }
@@ -252,7 +337,8 @@ fn a_complete_server_has_every_acknowledged_write() {
 
         let mut outages = Outages { cluster, down: Vec::new(), written: Vec::new() };
         for _ in 0..16 {
-            outages.toggle(draw.index(Outages::OBSERVER));
+            let moves = seed % 2 == 1 && draw.index(3) == 0;
+            outages.toggle(draw.index(Outages::OBSERVER), moves);
             outages.cluster.run(*draw.pick(&[5_000, 20_000, DETECTION_MS]));
             all_clears += outages.check(seed);
 

@@ -263,6 +263,11 @@ impl Driver {
         self.engine.cap_catch_up(bytes_per_second, now);
     }
 
+    pub(crate) fn abandon_zone(&mut self, zone: &str) {
+        let now = self.now();
+        self.engine.abandon_zone(zone, now);
+    }
+
     /// Starts receiving on the cluster sockets and on WebSockets from the API.
     pub(crate) fn listen(
         &mut self,

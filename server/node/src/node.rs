@@ -187,6 +187,12 @@ impl Node {
         self.driver.cap_catch_up(bytes_per_second);
     }
 
+    /// Gives up the writes to a former zone of this server that no other server holds.
+    #[doc(hidden)]
+    pub fn abandon_zone(&mut self, zone: &str) {
+        self.driver.abandon_zone(zone);
+    }
+
     /// Takes the WebSockets that peers open to an HTTP server.
     #[must_use]
     pub fn arrivals(&self) -> mpsc::Sender<Arrival> {

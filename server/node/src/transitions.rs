@@ -204,7 +204,7 @@ impl Transitions {
         why
     }
 
-    /// Appends a transition. A member that flaps displaces its own oldest transition rather than those of others.
+    /// Appends a transition. A member that flaps displaces its own oldest transition, not another member's.
     fn keep(&self, transition: Transition) {
         let mut kept = self.kept();
         let of_member = kept.iter().filter(|other| other.node == transition.node).count();

@@ -12,7 +12,7 @@ use knot_api::cluster::{Completeness, MemberList};
 use knot_api::leaves::LeafStatus;
 use knot_api::status::{AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimmingStatus};
 use knot_api::store::StoreStatus;
-use knot_engine::NodeId;
+use knot_engine::documents::Scope;
 
 pub use self::members::{name_of, shared_address};
 
@@ -71,7 +71,7 @@ pub fn list(status: &ServerStatus, members: &MemberList) -> Vec<Finding> {
         check_leaf(leaf, &mut found);
     }
 
-    check_completeness(status, &mut found);
+    check_completeness(status, members, &mut found);
     members::check(members, &mut found);
     if status.expiry_stopped {
         found.add(
@@ -188,7 +188,7 @@ fn check_leaf(leaf: &LeafStatus, found: &mut Findings) {
 }
 
 /// Names the first scope in which the server is behind. If it cannot tell, a member is missing, which is a finding too.
-fn check_completeness(status: &ServerStatus, found: &mut Findings) {
+fn check_completeness(status: &ServerStatus, members: &MemberList, found: &mut Findings) {
     let Some(scope) = status.completeness.iter().find(|scope| scope.state == Completeness::Behind) else { return };
     let Some(first) = scope.behind.first() else {
         let next = "knot wait --in-sync; if that makes no progress: knot netcheck";
@@ -197,15 +197,28 @@ fn check_completeness(status: &ServerStatus, found: &mut Findings) {
 
     let names = scope.behind.join(", ");
     let message = format!("this server may lack documents of {} that {names} took in its absence", scope.scope);
-    let next = if status.missing.iter().any(|missing| missing.name == *first) {
-        format!("restart {first}; to give those documents up: knot cluster force-leave {first} --close-zone")
-    } else if first.parse::<NodeId>().is_ok() {
-        // Only a member of which this server has no record goes by its id.
+    found.add(Kind::Behind, message, remedy_for_gap(status, members, &scope.scope, first));
+}
+
+/// How to fetch the writes that the member `name` has taken in a scope, or else to give them up.
+fn remedy_for_gap(status: &ServerStatus, members: &MemberList, scope: &str, name: &str) -> String {
+    let zone = &status.zone;
+    let namesakes: Vec<_> = members.data.iter().filter(|member| name_of(member) == name).collect();
+    let has_moved = scope != Scope::Global.to_string()
+        && !namesakes.is_empty()
+        && namesakes.iter().all(|member| member.zone.as_ref().is_some_and(|theirs| theirs != zone));
+
+    if has_moved {
+        format!(
+            "run {name} in zone {zone} again until this server is in sync; to give those documents up, set `abandoned_zones = [\"{zone}\"]` in [server] on {name}, and restart it"
+        )
+    } else if status.missing.iter().any(|missing| missing.name == name) {
+        format!("restart {name}; to give those documents up: knot cluster force-leave {name} --close-zone")
+    } else if namesakes.is_empty() {
         "knot status on another server, which lists that member as missing".to_owned()
     } else {
         "knot wait --in-sync".to_owned()
-    };
-    found.add(Kind::Behind, message, next);
+    }
 }
 
 fn check_history(history: &TrimmingStatus, found: &mut Findings) {
@@ -319,6 +332,14 @@ mod tests {
         };
         assert!(found(status("behind"), json!({"data": []}))[0].next.starts_with("restart n2"));
         assert!(kinds(status("unknown")).is_empty());
+    }
+
+    #[test]
+    fn a_server_that_is_behind_a_moved_member_says_how_to_give_its_documents_up() {
+        let status = json!({"zone": "au", "completeness": [{"scope": "zone:au", "state": "behind", "behind": ["n2"]}]});
+        let members = |zone: &str| json!({"data": [{"name": "n2", "status": "alive", "zone": zone}]});
+        assert!(found(status.clone(), members("gb"))[0].next.contains(r#"abandoned_zones = ["au"]"#));
+        assert_eq!(found(status, members("au"))[0].next, "knot wait --in-sync");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use knot_domain::accounts::{SignOnSettings, UserLimits};
 use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
+use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
 
 use super::log::{self, LogLimits};
 use super::nomad::{self, NomadSettings};
@@ -74,6 +75,8 @@ pub struct Settings {
     pub metrics_listen: Option<HostPort>,
     /// The server logs a request if its response takes this long to begin.
     pub slow_request: Duration,
+    /// The former zones of this server whose other servers no longer wait for its documents.
+    pub abandoned_zones: Vec<String>,
     /// Further host names and addresses for a certificate that knot creates.
     pub certificate_names: Vec<String>,
     pub(crate) log_limits: LogLimits,
@@ -129,6 +132,7 @@ impl Settings {
             passwords,
             metrics_listen: metrics_listen.transpose()?,
             slow_request: given.duration("server.slow_request", parse_duration)?.unwrap_or(SLOW_REQUEST),
+            abandoned_zones: given.texts("server.abandoned_zones", zone_name)?.unwrap_or_default(),
             certificate_names: given.texts("server.tls.names", certificate_name)?.unwrap_or_default(),
             log_limits: log::read(&given)?,
             signup_role: given
@@ -165,7 +169,7 @@ impl Settings {
         Limits { document_cache_bytes, log_cache_bytes, ..defaults }
     }
 
-    /// The keys whose values a program loses if it keeps only [`Settings::config`].
+    /// The keys that are set, and that [`Settings::config`] alone does not hold.
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
         let Self {
@@ -182,6 +186,7 @@ impl Settings {
             nomad,
             metrics_listen,
             slow_request,
+            abandoned_zones,
             // A program that keeps only the configuration sets up its own log.
             certificate_names: _,
             log_limits: _,
@@ -208,6 +213,7 @@ impl Settings {
             ("nomad", nomad.is_some()),
             ("metrics_listen", metrics_listen.is_some()),
             ("slow_request", *slow_request != SLOW_REQUEST),
+            ("abandoned_zones", !abandoned_zones.is_empty()),
         ];
         keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
@@ -229,6 +235,14 @@ fn find_file(variables: &BTreeMap<String, String>) -> Option<PathBuf> {
 
     let home = variables.get("HOME").map(Path::new);
     candidates(home).into_iter().find(|path| path.is_file())
+}
+
+fn zone_name(text: &str) -> Result<String, String> {
+    let zone = text.trim();
+    if !is_label(zone, ZONE_BYTES_MAX) {
+        return Err(format!("`{text}` is not the name of a zone"));
+    }
+    Ok(zone.to_owned())
 }
 
 fn certificate_name(text: &str) -> Result<String, String> {
@@ -270,6 +284,7 @@ impl From<Config> for Settings {
             passwords: true,
             metrics_listen: None,
             slow_request: SLOW_REQUEST,
+            abandoned_zones: Vec::new(),
             certificate_names: Vec::new(),
             log_limits: LogLimits::default(),
             nomad: None,
@@ -400,4 +415,5 @@ pub const SETTINGS: &[Setting] = settings![
     "server.log_rate" "KNOT_LOG_RATE" Number "log lines of one kind in a second, on average (10)",
     "server.slow_request" "KNOT_SLOW_REQUEST" Text "log the requests that take this long (1s)",
     "server.metrics_listen" "KNOT_METRICS_LISTEN" Text "where /metrics listens, instead of on the API's port (none)",
+    "server.abandoned_zones" "KNOT_ABANDONED_ZONES" List "former zones whose documents on this server are given up (none)",
 ];

@@ -22,10 +22,10 @@ use super::Replica;
 use crate::documents::{Actor, Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
-use crate::membership::Record;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::first_sync::Newcomer;
-use crate::replication::retention::last_writes::Rumour;
+use crate::replication::retention::last_writes::{MemberRun, Rumour};
+use crate::replication::retention::moves::Moves;
 use crate::replication::retention::rounds::Report;
 use crate::replication::retention::{ScopeState, Synced};
 use crate::replication::store::batch::Completion;
@@ -81,26 +81,34 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.end(&mut self.store);
     }
 
-    /// Whether this node holds all that a member had written to the scope when it went down with this record.
-    pub(crate) fn holds_last_writes(&self, scope: &Scope, member: &Record) -> bool {
-        self.retained.last_writes.contains(scope, member)
+    /// Whether this node holds all that a member had written to the scope by the end of that run.
+    pub(crate) fn holds_last_writes(&self, scope: &Scope, run: MemberRun) -> bool {
+        self.retained.last_writes.contains(scope, run)
     }
 
-    pub(crate) fn hold_last_writes(&mut self, scope: &Scope, member: &Record) {
-        self.retained.last_writes.insert(&mut self.store, scope, member);
+    pub(crate) fn hold_last_writes(&mut self, scope: &Scope, run: MemberRun) {
+        self.retained.last_writes.insert(&mut self.store, scope, run);
     }
 
-    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&NodeId) -> bool) {
+    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&Scope, &NodeId) -> bool) {
         self.retained.last_writes.remove(&mut self.store, is_forgotten);
+    }
+
+    pub(crate) const fn moves(&self) -> &Moves {
+        &self.retained.moves
+    }
+
+    /// Returns whether they differ from the earlier ones.
+    pub(crate) fn set_moves(&mut self, moves: Moves) -> bool {
+        self.retained.moves.replace(&mut self.store, moves)
     }
 
     pub(crate) const fn rumours(&self) -> &BTreeMap<NodeId, Rumour> {
         self.retained.last_writes.rumours()
     }
 
-    /// Returns whether they differ from the earlier ones.
-    pub(crate) fn set_rumours(&mut self, rumours: BTreeMap<NodeId, Rumour>) -> bool {
-        self.retained.last_writes.set_rumours(&mut self.store, rumours)
+    pub(crate) fn set_rumours(&mut self, rumours: BTreeMap<NodeId, Rumour>) {
+        self.retained.last_writes.set_rumours(&mut self.store, rumours);
     }
 
     /// Sets the other members that the scope's rounds wait for.

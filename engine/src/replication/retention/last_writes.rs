@@ -21,12 +21,41 @@ pub(crate) struct HeldLastWrites {
     rumours: BTreeMap<NodeId, Rumour>,
 }
 
+/// A member up to one of its incarnations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemberRun {
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
+}
+
 /// A member that peers expect, and of which this node has no record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rumour {
     pub(crate) told_by: BTreeSet<NodeId>,
-    /// The scopes in which this node lacks the member's last writes.
-    pub(crate) lacked: BTreeSet<Scope>,
+    pub(crate) zone: ZoneHash,
+    /// The latest that a peer has named.
+    pub(crate) incarnation: Incarnation,
+}
+
+/// Stands for a zone's name in a report, which has room only for numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ZoneHash(pub(crate) u64);
+
+impl From<&Record> for MemberRun {
+    fn from(record: &Record) -> Self {
+        Self { node: record.node, incarnation: record.incarnation }
+    }
+}
+
+impl ZoneHash {
+    pub(crate) fn new(zone: &str) -> Self {
+        let hash = blake3::hash(zone.as_bytes());
+        Self(u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default()))
+    }
+
+    pub(crate) fn is_zone_of(self, scope: &Scope) -> bool {
+        matches!(scope, Scope::Zone(zone) if Self::new(zone) == self)
+    }
 }
 
 impl HeldLastWrites {
@@ -38,40 +67,41 @@ impl HeldLastWrites {
         self.held.is_empty() && self.rumours.is_empty()
     }
 
-    pub(crate) fn contains(&self, scope: &Scope, member: &Record) -> bool {
-        self.held.get(scope).and_then(|members| members.get(&member.node)) == Some(&member.incarnation)
+    pub(crate) fn contains(&self, scope: &Scope, run: MemberRun) -> bool {
+        let held = self.held.get(scope).and_then(|members| members.get(&run.node));
+        held.is_some_and(|held| *held >= run.incarnation)
     }
 
-    pub(crate) fn insert(&mut self, store: &mut Store, scope: &Scope, member: &Record) {
-        self.held.entry(scope.clone()).or_default().insert(member.node, member.incarnation);
-        self.save(store);
+    pub(crate) fn insert(&mut self, store: &mut Store, scope: &Scope, run: MemberRun) {
+        if !self.contains(scope, run) {
+            self.held.entry(scope.clone()).or_default().insert(run.node, run.incarnation);
+            self.save(store);
+        }
     }
 
-    pub(crate) fn remove(&mut self, store: &mut Store, is_removed: impl Fn(&NodeId) -> bool) {
-        if !self.held.values().flat_map(BTreeMap::keys).any(&is_removed) {
-            return;
+    pub(crate) fn remove(&mut self, store: &mut Store, is_removed: impl Fn(&Scope, &NodeId) -> bool) {
+        let mut has_removed = false;
+        for (scope, members) in &mut self.held {
+            let count = members.len();
+            members.retain(|node, _| !is_removed(scope, node));
+            has_removed |= members.len() < count;
         }
 
-        for members in self.held.values_mut() {
-            members.retain(|node, _| !is_removed(node));
+        if has_removed {
+            self.held.retain(|_, members| !members.is_empty());
+            self.save(store);
         }
-        self.held.retain(|_, members| !members.is_empty());
-        self.save(store);
     }
 
     pub(crate) const fn rumours(&self) -> &BTreeMap<NodeId, Rumour> {
         &self.rumours
     }
 
-    /// Returns whether they differ from the earlier ones.
-    pub(crate) fn set_rumours(&mut self, store: &mut Store, rumours: BTreeMap<NodeId, Rumour>) -> bool {
-        if self.rumours == rumours {
-            return false;
+    pub(crate) fn set_rumours(&mut self, store: &mut Store, rumours: BTreeMap<NodeId, Rumour>) {
+        if self.rumours != rumours {
+            self.rumours = rumours;
+            self.save(store);
         }
-
-        self.rumours = rumours;
-        self.save(store);
-        true
     }
 
     pub(super) fn save(&self, store: &mut Store) {

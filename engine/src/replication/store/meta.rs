@@ -20,6 +20,8 @@ pub(crate) const FETCHING: &[u8] = b"fetching";
 pub(crate) const SOURCES: &[u8] = b"sources";
 /// For each scope, the members that are down and whose last writes this node holds. Exists while there are any.
 pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
+/// This node's zone, and the members that have changed theirs.
+pub(crate) const MOVES: &[u8] = b"moves";
 /// An uptime of this node. Deadlines that it stored earlier ignore the wall clock, because a clock has jumped since.
 /// Exists after the first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";

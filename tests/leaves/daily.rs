@@ -179,3 +179,21 @@ fn the_token_page_offers_a_leaf_first() {
         ann.request("POST", "/api-tokens", &headers, Some(b"name=Laptop&leaf=on&expiry=0")).expect(201).text();
     assert!(created.contains(&format!("server = &#34;http://{}&#34;", cluster.addresses[0])), "{created}");
 }
+
+#[test]
+fn a_leaving_server_leaves_the_changes_of_its_leaves_to_other_servers() {
+    let mut cluster = Cluster::start(2, "30d");
+    let leaf = cluster.leaf(&cluster.user("ann"));
+    let admin = cluster.admin();
+    cluster.servers[1].kill();
+    admin.put(&path("notes/last"), &json!({})).expect(201);
+    admin.post("/api/cluster/leave", &json!({})).expect(202);
+    wait_until("it refuses writes", || admin.put(&path("notes/last"), &json!({})).status == 503);
+
+    merge(&leaf, "notes/mine", &json!({"n": 1}));
+    wait_for_status(&leaf, "state", "offline");
+    admin.get(&path("notes/mine")).expect(404);
+
+    cluster.servers[1].restart();
+    wait_until("the other server has it", || cluster.servers[1].client().get(&path("notes/mine")).status == 200);
+}

@@ -14,7 +14,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::Caller;
 use knot_node::handle::CausalContext;
 use knot_routes::api::error::ApiError;
-use knot_routes::api::guard::{RouteLabel, authenticate_within_limits, check, is_safe, is_same_origin, run};
+use knot_routes::api::guard::{
+    RouteLabel, authenticate_within_limits, check, is_safe, is_same_origin, refuse_write_while_leaving, run,
+};
 use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
@@ -29,6 +31,9 @@ use super::{causal, home, login};
 /// The content security policy of all pages.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The paths of the pages that manage the cluster begin with this.
+const CLUSTER_PAGES: &str = "/cluster-info";
 
 /// The memory for long forms. Anonymous clients have a budget of their own, so that they cannot starve users.
 #[derive(Clone, Debug, Default)]
@@ -157,6 +162,9 @@ async fn authorize(
     let method = request.method().clone();
     let uri = request.uri().clone();
     let headers = request.headers().clone();
+    if !page.path.starts_with(CLUSTER_PAGES) {
+        refuse_write_while_leaving(api, &method)?;
+    }
     causal::wait(api, context, &headers).await?;
 
     // The pages of documents count and sort, so reading them counts against the user's limit on queries.

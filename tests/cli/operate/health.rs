@@ -73,6 +73,8 @@ fn a_leaving_server_turns_its_clients_away_until_it_has_handed_over() {
     wait_until("it is not ready", || client.get("/readyz").status == 503);
     wait_until("it refuses writes", || client.put("/api/documents/orders/last", &json!({})).status == 503);
     client.get("/api/documents/orders/last").expect(200);
+    let form = [("content-type", "application/x-www-form-urlencoded"), ("sec-fetch-site", "same-origin")];
+    client.request("POST", "/login", &form, Some(b"email=ann&password=secret")).expect(503);
 
     servers[1].restart();
     assert!(servers[0].wait_for_exit().success());
@@ -138,4 +140,25 @@ fn the_backup_of_a_server_that_reaches_no_other_has_a_warning() {
     shell.expect("knot backup create today", 0, WARNING);
     shell.expect("knot backup verify today", 0, WARNING);
     shell.expect("knot state get", 0, WARNING);
+}
+
+#[test]
+fn a_zone_is_behind_a_server_that_has_moved_away_until_that_abandons_it() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    servers[0].kill();
+    servers[1].client().put("/api/zones/au/documents/orders/7", &json!({})).expect(201);
+    servers[1].kill();
+    servers[1].configure(|setup| setup.zone = "gb".to_owned());
+    servers.iter_mut().for_each(Server::restart);
+
+    let is_behind = |server: &Server| metric(&server.client(), r#"knot_findings{kind="behind"}"#) == Some(1);
+    let remedy = || cluster::status(&servers[0])["findings"].to_string();
+    wait_until("it names the remedy", || remedy().contains("abandoned_zones"));
+    assert!(is_behind(&servers[0]));
+
+    servers[1].kill();
+    servers[1].configure(|setup| setup.variables.push(("KNOT_ABANDONED_ZONES", "au".to_owned())));
+    servers[1].restart();
+    wait_until("the zone is complete", || cluster::status(&servers[0])["completeness"][1]["state"] == "complete");
+    assert!(!is_behind(&servers[0]));
 }

@@ -15,6 +15,8 @@ use crate::accounts::authentication::leaf_tokens::NoAccess;
 
 /// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
 pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";
+/// The detail from a server that hands its data over, and so takes no changes.
+pub(super) const LEAVING: &str = "the server is leaving the cluster";
 /// Sent as [`Problem::Unreachable`] too, so that the leaf keeps its data and retries.
 const SIGN_ON_LAPSED: &str = "your last single sign-on is too long ago";
 
@@ -130,7 +132,7 @@ impl Problem {
             "run `knot leaf connect URL` or set a new `token` in [server.origin], then restart the leaf";
         const UPGRADE: &str = "run the same version of knot as the cluster";
         match self {
-            Self::Unreachable(why) if why == NOT_SYNCED => {
+            Self::Unreachable(why) if why == NOT_SYNCED || why == LEAVING => {
                 ("unreachable", "wait, or ask an administrator to run `knot status` on that server")
             }
             Self::Unreachable(why) if why == SIGN_ON_LAPSED => {

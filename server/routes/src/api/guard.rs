@@ -104,10 +104,8 @@ async fn authorize(
     let method = request.method();
     let uri = request.uri();
     let headers = request.headers();
-    // An operator may still have to resolve what keeps the server from leaving.
-    let is_leaving = api.handle.transitions().drain_phase() == DrainPhase::RefusingWrites;
-    if is_leaving && !is_safe(method) && operation.tag != cluster::TAG {
-        return Err(ApiError::NotReady(LEAVING));
+    if operation.tag != cluster::TAG {
+        refuse_write_while_leaving(api, method)?;
     }
     causal::await_header(api, context, headers).await?;
 
@@ -140,6 +138,16 @@ async fn authorize(
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(access);
     Ok(Admission { may_see_servers, permit })
+}
+
+/// A server that hands its data over takes no further writes. The routes and pages of the cluster are exempt, because an
+/// operator may still have to resolve what keeps the server from leaving.
+#[doc(hidden)]
+pub fn refuse_write_while_leaving(api: &Api, method: &Method) -> Result<(), ApiError> {
+    if !is_safe(method) && api.handle.transitions().drain_phase() == DrainPhase::RefusingWrites {
+        return Err(ApiError::NotReady(LEAVING));
+    }
+    Ok(())
 }
 
 /// Whether the caller may learn the addresses of other servers.

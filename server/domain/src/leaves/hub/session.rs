@@ -37,6 +37,7 @@ use knot_engine::documents::{Actor, Scope};
 use knot_engine::membership::Status;
 use knot_engine::{Boot, ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
+use knot_node::transitions::DrainPhase;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -54,7 +55,7 @@ use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, RosterEntry};
-use crate::leaves::status::{NOT_SYNCED, Problem};
+use crate::leaves::status::{LEAVING, NOT_SYNCED, Problem};
 use crate::leaves::wire::{Addendum, FromHub, Grant, Greeting, Hello, VERSION};
 
 /// The child modules log under this module's path, by which released log filters select their lines.
@@ -185,6 +186,15 @@ impl Services {
         // The leaf would take this server's gaps and outdated rights for the cluster's.
         if self.store.handle().completeness(Scope::Global).await?.awaits_peers() {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
+        }
+        self.ensure_staying()
+    }
+
+    /// Turns a leaf away if this server is leaving the cluster, because each push would restart its handover. The leaf
+    /// keeps its changes, and tries another server.
+    fn ensure_staying(&self) -> Result<(), Problem> {
+        if self.store.handle().transitions().drain_phase() == DrainPhase::RefusingWrites {
+            return Err(Problem::Unreachable(LEAVING.to_owned()));
         }
         Ok(())
     }

@@ -232,6 +232,7 @@ impl HubSession<'_> {
                 Ok(self.hub.documents.pull(by, pulls).await?)
             }
             Request::Push(pushes) => {
+                self.hub.ensure_staying()?;
                 let count = check_names(pushes.iter().map(|(id, _)| id))?;
                 self.budget.charge(WRITE_COST * count);
 

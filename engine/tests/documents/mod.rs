@@ -13,6 +13,7 @@ mod genesis;
 mod histories;
 mod hostile;
 mod laws;
+mod library;
 mod long_lists;
 mod merging;
 mod plain;

@@ -89,8 +89,9 @@ pub(super) fn assert_all_merge(kinds: &[Return], edits: u32, per_mille: u64) {
 
 #[test]
 fn elements_that_share_an_identity_merge_alike_after_a_trim() {
+    // The target `full` tries these histories with every kind of return.
     for verbs in [[Verb::PutList, Verb::RemoveFirst], [Verb::AppendOnce, Verb::ReplaceList]] {
-        assert_chosen_merge(&Return::ALL, 3, |history| history.has_exactly(&verbs));
+        assert_chosen_merge(&[Return::Apart, Return::Parted, Return::Met], 3, |history| history.has_exactly(&verbs));
     }
 }
 

@@ -71,8 +71,12 @@ fn a_member_with_a_full_disk_is_stalled_for_the_others() {
         let names_it = String::from_utf8_lossy(&output.stdout).contains("its disk is full");
         assert!(names_it && output.status.code() == Some(1), "{output:?}");
     }
+    let incomplete = || servers[1].client().get("/api/documents/notes?limit=1").json()["incomplete"].as_bool();
+    assert_eq!(incomplete(), Some(true));
+
     fs::remove_file(ballast).unwrap();
     wait_for("the stall ends", timeout, || client.get("/api/cluster").json()["stalled"].is_null().then_some(()));
+    wait_for("it is complete", timeout, || incomplete().is_none().then_some(()));
     servers[1].kill();
 }
 

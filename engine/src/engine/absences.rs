@@ -5,13 +5,14 @@
 //! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
 //! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it, and only one
-//!    that holds its [last writes](super::last_writes).
+//!    that holds its [last writes](super::last_writes). No server retires a member with an open [move](super::moves).
 //! 3. The count starts again whenever the member has been back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
+use super::moves;
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::faults::Faults;
@@ -68,7 +69,8 @@ impl Absences {
             let record = &missing.record;
             let holds_its_documents = record.zone == cx.config.zone
                 && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, MemberRun::from(&**record)));
-            if holds_its_documents {
+            let has_open_move = moves::open(cx.membership, cx.replica).any(|(member, _)| member == record.node);
+            if holds_its_documents && !has_open_move {
                 let key = (record.node, record.incarnation);
                 let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);
                 self.down_for.insert(key, down_for);

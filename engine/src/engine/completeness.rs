@@ -13,8 +13,8 @@
 //! | `Serving` | has synced, or has given up waiting | |
 //!
 //! In every stage, it can have a [`Gap`] for each member whose writes it may lack. A member that is down leaves none if
-//! this node holds its [last writes](super::last_writes). The same goes for a member that has [moved](super::moves) out
-//! of the zone. The ordinary lag behind a connected peer is no gap.
+//! this node holds its [last writes](super::last_writes). An open [move](super::moves) out of the zone is a gap too.
+//! The ordinary lag behind a connected peer is none, unless the disk is full.
 //!
 //! A leaf has no members. It is complete while it follows a server of its cluster, and otherwise cannot tell.
 //!
@@ -27,14 +27,13 @@
 //! 3. No server of the zone can do the same for the zone, so A is `Behind` there.
 //! 4. It stays until B returns and A has fetched from it, or until an operator retires B.
 
-use super::Engine;
 use super::context::{ZONE_SCOPE, context, scope_index};
-use super::last_writes::told_runs;
 use super::repair::CatchUp;
+use super::{Engine, moves, rumours};
 use crate::documents::{Document, Scope};
 use crate::identity::{NodeId, Span};
 use crate::membership::{Member, Record, Status};
-use crate::replication::{MemberRun, Newcomer};
+use crate::replication::{MemberRun, Newcomer, ZoneHash};
 use crate::time::Instant;
 
 /// What a node knows about the writes to one scope that it may lack. It is complete, behind, or else unknown.
@@ -191,6 +190,30 @@ impl<D: Document> Engine<D> {
         self.scopes.iter().any(|scope| self.gap_to_down_member(&missing.record, scope).is_some())
     }
 
+    /// The zone that may lose documents if that server is removed: its own if it [is the last](Engine::is_last_of_zone),
+    /// or else [one that it has left](Engine::zone_left_behind).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn zone_at_stake(&self, server: &Record) -> Option<String> {
+        if self.is_last_of_zone(server) { Some(server.zone.clone()) } else { self.zone_left_behind(&server.node) }
+    }
+
+    /// A zone whose servers may lack the writes that a member took before it moved to another zone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn zone_left_behind(&self, member: &NodeId) -> Option<String> {
+        let open_moves = moves::open(&self.membership, &self.replica).filter(|(moved, _)| moved == member);
+        let left: Vec<ZoneHash> = open_moves.map(|(_, zone)| zone).collect();
+        if left.is_empty() {
+            return None;
+        }
+
+        // A zone without servers was renamed or closed, and no server waits for its documents.
+        let listed = self.membership.members().filter(Member::is_expected).map(|member| member.record);
+        let missing = self.departures().missing().map(|missing| missing.record.clone());
+        listed.chain(missing).map(|record| record.zone.clone()).find(|zone| left.contains(&ZoneHash::new(zone)))
+    }
+
     /// Whether no other live member is known to hold the documents of that server's zone. A member does not hold them if
     /// it was away while a server of the zone ran, and that server is down.
     #[doc(hidden)]
@@ -318,11 +341,13 @@ impl<D: Document> Engine<D> {
             Some(Gap { member: missing.record.node, cause })
         });
 
-        // The peer that has told of such a run may share only the global documents with its member.
+        // This node has never met a rumoured member. The peer that has may share only the global documents with it.
         let cause = if *scope == Scope::Global { Cause::Unconfirmed } else { Cause::Behind };
-        let told = told_runs(&self.membership, &self.replica, scope);
-        let lacked = told.filter(|run| !self.replica.holds_last_writes(scope, *run));
-        missing.chain(lacked.map(move |run| Gap { member: run.node, cause }))
+        let rumoured = rumours::runs(&self.replica, scope).filter(|run| !self.replica.holds_last_writes(scope, *run));
+        let rumoured = rumoured.map(move |run| Gap { member: run.node, cause });
+
+        let moved = moves::open(&self.membership, &self.replica).filter(|(_, zone)| zone.is_zone_of(scope));
+        missing.chain(rumoured).chain(moved.map(|(member, _)| Gap { member, cause: Cause::Behind }))
     }
 
     fn gap_to_down_member(&self, member: &Record, scope: &Scope) -> Option<Cause> {
@@ -355,6 +380,12 @@ impl<D: Document> Engine<D> {
         let is_compared = member.status <= Status::Suspect && self.membership.is_neighbour(&node);
         if !is_compared {
             return None;
+        }
+
+        // A full disk refuses the peer's changes, so this lag does not end by itself.
+        let has_reported = self.repair.catch_up(node, scope) != CatchUp::Unreported;
+        if self.replica.is_full() && has_reported && !self.repair.has_nothing_new(node, scope) {
+            return Some(Cause::Behind);
         }
 
         let is_unfetched = self.is_new_to(scope) && self.has_never_fetched(node, scope);

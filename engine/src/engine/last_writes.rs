@@ -6,7 +6,7 @@
 //! 2. It has collected the [report](super::retention) of a peer that holds them.
 //!
 //! A report has a [`Claim`] for each member that is down, which says whether the sender holds its last writes. That
-//! includes [rumoured](super::rumours) members, and those that have [moved](super::moves) out of the scope's zone.
+//! includes [rumoured](super::rumours) members.
 //!
 //! What the node holds is stored, together with the member's incarnation. A member that runs again has another one.
 //!
@@ -35,8 +35,8 @@ use crate::api::MemberChange;
 use crate::documents::{Document, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
-use crate::membership::{Evidence, Membership, Status};
-use crate::replication::{MemberRun, Replica, RoundList};
+use crate::membership::{Evidence, Status};
+use crate::replication::{MemberRun, RoundList};
 use crate::time::Instant;
 
 /// A suspended node hears of its own failure, and of the failures that it has missed, within this time of each other.
@@ -178,7 +178,7 @@ impl LastWrites {
         let is_known = |node: &NodeId| membership.record(node).is_some() || membership.departures().get(node).is_some();
         self.failures.retain(|node, _| is_known(node));
         let rumoured: BTreeSet<NodeId> = cx.replica.rumours().keys().copied().collect();
-        cx.replica.forget_last_writes(|_, node| !is_known(node) && !rumoured.contains(node));
+        cx.replica.forget_last_writes(|node| !is_known(node) && !rumoured.contains(node));
 
         let mut has_new_entry = false;
         for (scope, writes) in cx.scopes.iter().zip(&mut self.scopes) {
@@ -204,8 +204,13 @@ impl LastWrites {
             // A full disk refuses the changes that peers push.
             let has_seen_all = self.is_following(repair, node, scope) && !was_away && !cx.replica.is_full();
             planted!(cx.faults, AbsentServerVouches, let has_seen_all = true);
-            if has_seen_all {
-                cx.replica.hold_last_writes(scope, MemberRun::from(&*missing.record));
+            if !has_seen_all {
+                continue;
+            }
+
+            cx.replica.hold_last_writes(scope, MemberRun::from(&*missing.record));
+            if missing.stopped && *scope != Scope::Global {
+                moves::close_in_advance(cx, &missing.record);
             }
         }
 
@@ -247,11 +252,7 @@ impl LastWrites {
             }
         }
 
-        // A member takes no writes to a zone that it has left.
-        let membership = cx.membership;
-        let has_left =
-            |scope: &Scope, node| membership.record(&node).is_some_and(|known| !scope.is_held_in(&known.zone));
-        cx.replica.forget_last_writes(|scope, node| doubted.contains(node) && !has_left(scope, *node));
+        cx.replica.forget_last_writes(|node| doubted.contains(node));
         self.mark_stale();
     }
 
@@ -285,7 +286,7 @@ impl ScopeWrites {
 
         let missing = cx.membership.departures().missing().filter(|missing| scope.is_held_in(&missing.record.zone));
         let missing = missing.map(|missing| MemberRun::from(&*missing.record));
-        for run in missing.chain(told_runs(cx.membership, cx.replica, scope)) {
+        for run in missing.chain(rumours::runs(cx.replica, scope)) {
             if cx.replica.holds_last_writes(scope, run) {
                 self.entries.push(Claim::HoldsLastWrites.about_run(run));
             } else {
@@ -298,13 +299,4 @@ impl ScopeWrites {
         self.entries.sort_unstable();
         self.entries.iter().any(|entry| earlier.binary_search(entry).is_err())
     }
-}
-
-/// The ended runs of which only reports tell: those of rumoured members, and of the members that have moved away.
-pub(super) fn told_runs<'a>(
-    membership: &'a Membership,
-    replica: &'a Replica<impl Document>,
-    scope: &'a Scope,
-) -> impl Iterator<Item = MemberRun> {
-    rumours::runs(replica, scope).chain(moves::runs(membership, replica, scope))
 }

@@ -1,24 +1,29 @@
 //! Tells the servers of a zone about the members that have left it for another zone.
 //!
-//! A member that changes its zone keeps the old zone's documents on disk, and no longer serves them. For that zone, it
-//! is like a member that is down: the zone's servers need its [last writes](super::last_writes) to be
-//! [complete](super::completeness). Usually they hold them, because they have seen it go down.
+//! A member that changes its zone keeps the old zone's documents on disk, and no longer serves them. It may have the
+//! only copy of its [last writes](super::last_writes) there. Its *move* is then *open*: the zone's servers are not
+//! [complete](super::completeness), and the member retires only if an operator confirms that.
 //!
-//! Only the member knows of its *move*, so it names the move in its global [reports](super::retention). Every node
-//! stores the moves that it hears of, and names them in turn. A move counts until one of these happens:
+//! Only the member knows of its move, so it names the move in its global [reports](super::retention). Every node stores
+//! the moves that it hears of, and names them in turn. A move is open until one of these happens:
 //!
-//! - The member is back in the zone, where ordinary repair fetches its writes.
-//! - The member is retired.
-//! - An operator *abandons* the zone's documents on that member.
+//! | Event | Effect |
+//! |---|---|
+//! | A server of the zone was in sync with the member, and has heard its goodbye. | It closes the move in advance. |
+//! | An operator *abandons* the zone's documents on the member. | The member closes the move. |
+//! | The member is back in the zone. | The move no longer counts, and ordinary repair fetches the writes. |
+//! | The member is retired. | The move no longer counts. |
+//!
+//! A failure closes no move, because the member may have gone on behind a partition.
 
 use std::sync::Arc;
 
 use super::claims::{Claim, Mention};
 use super::context::Context;
 use crate::documents::{Document, Scope};
-use crate::identity::{Incarnation, NodeId};
+use crate::identity::NodeId;
 use crate::membership::{Membership, Record};
-use crate::replication::{MemberRun, Move, MoveMap, Replica, RoundList, ZoneHash};
+use crate::replication::{Move, MoveMap, Replica, RoundList, ZoneHash};
 
 /// A node remembers no more moves.
 const MOVES_MAX: usize = 256;
@@ -35,7 +40,7 @@ pub(super) fn note_own_zone(cx: &mut Context<'_, impl Document>) {
         && cx.replica.index().root(&Scope::Zone(zone.as_str().into())).count > 0
     {
         let last_start = cx.membership.me().record.incarnation.starts.saturating_sub(1);
-        moves.known.insert((node, ZoneHash::new(&zone)), Move { last_start, is_abandoned: false });
+        moves.known.insert((node, ZoneHash::new(&zone)), Move { last_start, is_closed: false });
     }
     cx.replica.set_moves(moves);
 }
@@ -44,9 +49,18 @@ pub(super) fn note_own_zone(cx: &mut Context<'_, impl Document>) {
 pub(super) fn abandon(cx: &mut Context<'_, impl Document>, zone: &str) -> bool {
     let mut moves = cx.replica.moves().clone();
     if let Some(own) = moves.known.get_mut(&(cx.node, ZoneHash::new(zone))) {
-        own.is_abandoned = true;
+        own.is_closed = true;
     }
     cx.replica.set_moves(moves)
+}
+
+/// Notes that this node holds all that a member of its zone has written up to its goodbye. If the member then starts in
+/// another zone, that move is closed.
+pub(super) fn close_in_advance(cx: &mut Context<'_, impl Document>, member: &Record) {
+    let mut moves = cx.replica.moves().clone();
+    let closed = Move { last_start: member.incarnation.starts, is_closed: true };
+    merge(cx.membership, &mut moves.known, (member.node, ZoneHash::new(&member.zone)), closed);
+    cx.replica.set_moves(moves);
 }
 
 /// The claims that this node adds to its global report.
@@ -55,49 +69,48 @@ pub(super) fn claims<'a>(
     replica: &'a Replica<impl Document>,
 ) -> impl Iterator<Item = (NodeId, u64)> {
     counting(membership, &replica.moves().known).flat_map(|((member, zone), known)| {
-        let number = u64::from(known.last_start) << 1 | u64::from(known.is_abandoned);
+        let number = u64::from(known.last_start) << 1 | u64::from(known.is_closed);
         Claim::HasMoved.mention(Mention { member, zone, number })
     })
 }
 
-/// Takes a peer's global report. Returns whether it had news.
+/// Takes a peer's global report. Returns whether the peers need a report in turn: it had news, or it was outdated.
 pub(super) fn handle_report(cx: &mut Context<'_, impl Document>, report: &RoundList) -> bool {
     let mut moves = cx.replica.moves().clone();
+    let mut is_outdated = false;
     for Mention { member, zone, number } in Claim::HasMoved.mentions(report).into_iter().take(MOVES_MAX) {
         let Ok(last_start) = u32::try_from(number >> 1) else { continue };
-        let told = Move { last_start, is_abandoned: number & 1 == 1 };
-
-        if let Some(known) = moves.known.get_mut(&(member, zone)) {
-            *known = told.max(*known);
-            continue;
-        }
-
-        // A move can precede its member's record, so the moves that do not count go only when there is no room.
-        if moves.known.len() >= MOVES_MAX {
-            moves.known = counting(cx.membership, &moves.known).collect();
-        }
-        if moves.known.len() < MOVES_MAX {
-            moves.known.insert((member, zone), told);
-        }
+        let told = Move { last_start, is_closed: number & 1 == 1 };
+        is_outdated |= moves.known.get(&(member, zone)) > Some(&told);
+        merge(cx.membership, &mut moves.known, (member, zone), told);
     }
-    cx.replica.set_moves(moves)
+
+    let has_news = cx.replica.set_moves(moves);
+    has_news || is_outdated
 }
 
-/// The last runs in the scope's zone of the members that have moved away, unless they have abandoned its documents.
-pub(super) fn runs<'a>(
+/// The open moves, each with its member and the zone that it has left.
+pub(super) fn open<'a>(
     membership: &'a Membership,
     replica: &'a Replica<impl Document>,
-    scope: &'a Scope,
-) -> impl Iterator<Item = MemberRun> {
-    counting(membership, &replica.moves().known)
-        .filter(|((_, zone), known)| !known.is_abandoned && zone.is_zone_of(scope))
-        .map(|((member, _), known)| last_run(member, known))
+) -> impl Iterator<Item = (NodeId, ZoneHash)> {
+    counting(membership, &replica.moves().known).filter(|(_, known)| !known.is_closed).map(|(key, _)| key)
 }
 
-/// The member's last run in the zone that it has left. Any incarnation of that run counts, because the member does not
-/// store its refutations.
-const fn last_run(member: NodeId, known: Move) -> MemberRun {
-    MemberRun { node: member, incarnation: Incarnation { starts: known.last_start, refutations: 0 } }
+/// Adds a move, unless a later version is known or there is no room.
+fn merge(membership: &Membership, moves: &mut MoveMap, key: (NodeId, ZoneHash), new: Move) {
+    if let Some(known) = moves.get_mut(&key) {
+        *known = new.max(*known);
+        return;
+    }
+
+    // A move can precede its member's record, so the moves that do not count go only when there is no room.
+    if moves.len() >= MOVES_MAX {
+        *moves = counting(membership, moves).collect();
+    }
+    if moves.len() < MOVES_MAX {
+        moves.insert(key, new);
+    }
 }
 
 /// The moves of the members that are still expected, and still in another zone.

@@ -69,9 +69,10 @@ fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
 
     let mut members = expected_members(cx.membership, cx.faults, scope);
     if *scope != Scope::Global {
-        // The majority of the global scope would know if such a member had run again.
+        // Some server has seen such a member go down, and the majority of the global scope would know if it had run
+        // again. If this node lacks the member's writes, that is a gap, which waiting does not close.
         let down = cx.membership.departures().missing().map(|missing| MemberRun::from(&*missing.record));
-        for member in down.filter(|run| cx.replica.holds_last_writes(scope, *run)) {
+        for member in down.filter(|run| cx.scopes.iter().any(|scope| cx.replica.holds_last_writes(scope, *run))) {
             members.remove(&member.node);
         }
     }

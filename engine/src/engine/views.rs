@@ -302,6 +302,10 @@ impl<D: Document> Engine<D> {
             return true;
         }
 
+        if self.zone_left_behind(&self.node).is_some() && !self.retainer.gives_up_zone() {
+            return false;
+        }
+
         let [global, zone] = &self.scopes;
         self.is_handed_over(global) && (self.is_handed_over(zone) || self.may_close_zone())
     }

@@ -191,9 +191,9 @@ fn a_new_server_is_complete_beside_one_that_holds_the_writes_of_a_reaped_member(
 
 /// Stops a server while the servers `away` are partitioned, and starts it in the other zone.
 fn stop_and_move(cluster: &mut Cluster, node: usize, away: &[usize]) {
-    cluster.split(&[away, &[node]]);
-    cluster.run(DETECTION_MS);
     cluster.partition(away);
+    cluster.nodes[node].engine.leave(false, cluster.now);
+    cluster.run(5_000);
     change_zone(cluster, node);
     cluster.run(DETECTION_MS);
 }
@@ -237,6 +237,48 @@ fn a_server_that_was_away_is_behind_a_member_that_has_moved_out_of_its_zone() {
 }
 
 #[test]
+fn a_member_that_has_moved_with_the_only_copy_retires_only_by_an_operators_decision() {
+    let mut cluster = move_with_the_only_copy();
+    cluster.abroad.extend([3, 4]);
+    [3, 4].into_iter().for_each(|node| cluster.start(node, Disk::new()));
+    cluster.heal();
+    cluster.run(DETECTION_MS);
+    assert!(!cluster.nodes[1].engine.is_held_elsewhere());
+
+    cluster.partition(&[1]);
+    cluster.run(2 * u64::try_from(RETIRE_AFTER.as_millis()).unwrap());
+    assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
+    let moved = cluster.nodes[1].engine.me().record.clone();
+    assert_eq!(cluster.nodes[2].engine.zone_at_stake(&moved).as_deref(), Some("au"));
+
+    cluster.force_leave(2, 1);
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn a_server_waits_for_no_member_that_its_peers_have_seen_go_down() {
+    let mut cluster = cluster(3);
+    outlive_first_server(&mut cluster);
+    cluster.restart(0);
+    cluster.run(20_000);
+    assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
+}
+
+#[test]
+fn a_member_that_has_moved_during_a_partition_may_have_writes_from_after_its_failure() {
+    let mut cluster = cluster(3);
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    change_zone(&mut cluster, 1);
+
+    cluster.heal();
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
+}
+
+#[test]
 fn a_member_that_has_moved_can_abandon_the_documents_of_its_former_zone() {
     let mut cluster = move_with_the_only_copy();
     cluster.heal();
@@ -256,8 +298,9 @@ fn a_move_leaves_no_gap_if_a_server_of_the_zone_has_seen_it() {
     cluster.run(5_000);
     stop_and_move(&mut cluster, 1, &[]);
     assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+    assert!(cluster.nodes[1].engine.is_held_elsewhere());
 
-    // What a server holds of the move outlasts a partition and a restart, and passes from one new server to the next.
+    // The move stays closed through a partition and a restart, and for new servers.
     cluster.partition(&[0]);
     cluster.run(DETECTION_MS);
     cluster.heal();

@@ -132,6 +132,18 @@ pub struct MissingMember {
     /// No live server is known to hold the documents of its zone, so it may have the only copy. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub last_of_zone: bool,
+    /// A zone that it has moved out of, and whose servers may lack its last writes. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone_left_behind: Option<String>,
+}
+
+impl MissingMember {
+    /// The zone that may lose documents if this member is removed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn zone_at_stake(&self) -> Option<&str> {
+        if self.last_of_zone { Some(&self.zone) } else { self.zone_left_behind.as_deref() }
+    }
 }
 
 /// An address that several live servers advertise. Only one of them is reachable there.
@@ -237,7 +249,7 @@ pub struct MemberOutcome {
     pub name: Option<String>,
     /// `left`, `evicted` or `readmitted`.
     pub status: String,
-    /// The server's zone, if no live server is known to hold its documents any more.
+    /// The server's zone, or one that it has moved out of, if no live server is known to hold its documents any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_zone: Option<String>,
     /// The server that responds may lack writes that the removed server took before it went down. Omitted if false.

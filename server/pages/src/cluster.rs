@@ -236,7 +236,7 @@ struct MissingServer {
     name: String,
     state: &'static str,
     since: Option<Moment>,
-    /// Its zone, if that has no other member.
+    /// The zone of which it may have the only copy.
     last_of: Option<String>,
 }
 
@@ -247,7 +247,7 @@ impl MissingServer {
             name: record.name.clone(),
             state: if *stopped { "stopped" } else { "failed" },
             since: since.map(|since| Moment::new(since.0, now)),
-            last_of: engine.is_last_of_zone(record).then(|| record.zone.clone()),
+            last_of: engine.zone_at_stake(record),
         }
     }
 }

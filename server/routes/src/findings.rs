@@ -203,7 +203,8 @@ fn check_completeness(status: &ServerStatus, members: &MemberList, found: &mut F
 /// How to fetch the writes that the member `name` has taken in a scope, or else to give them up.
 fn remedy_for_gap(status: &ServerStatus, members: &MemberList, scope: &str, name: &str) -> String {
     let zone = &status.zone;
-    let namesakes: Vec<_> = members.data.iter().filter(|member| name_of(member) == name).collect();
+    let expected = members.data.iter().filter(|member| member.retired != Some(true));
+    let namesakes: Vec<_> = expected.filter(|member| name_of(member) == name).collect();
     let has_moved = scope != Scope::Global.to_string()
         && !namesakes.is_empty()
         && namesakes.iter().all(|member| member.zone.as_ref().is_some_and(|theirs| theirs != zone));
@@ -337,7 +338,8 @@ mod tests {
     #[test]
     fn a_server_that_is_behind_a_moved_member_says_how_to_give_its_documents_up() {
         let status = json!({"zone": "au", "completeness": [{"scope": "zone:au", "state": "behind", "behind": ["n2"]}]});
-        let members = |zone: &str| json!({"data": [{"name": "n2", "status": "alive", "zone": zone}]});
+        let replaced = json!({"name": "n2", "status": "left", "zone": "au", "retired": true});
+        let members = |zone: &str| json!({"data": [replaced, {"name": "n2", "status": "alive", "zone": zone}]});
         assert!(found(status.clone(), members("gb"))[0].next.contains(r#"abandoned_zones = ["au"]"#));
         assert_eq!(found(status, members("au"))[0].next, "knot wait --in-sync");
     }

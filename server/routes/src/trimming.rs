@@ -111,9 +111,8 @@ impl Awaited {
         let remedy = if state == "alive" {
             format!("upgrade {name}; if it runs this version already, run `knot status` there")
         } else if let Some(missing) = missing
-            && engine.is_last_of_zone(&missing.record)
+            && let Some(zone) = engine.zone_at_stake(&missing.record)
         {
-            let zone = &missing.record.zone;
             format!(
                 "start or reconnect {name}; to give up the documents of zone {zone}: knot cluster force-leave --id {node} --close-zone"
             )

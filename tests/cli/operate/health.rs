@@ -155,6 +155,7 @@ fn a_zone_is_behind_a_server_that_has_moved_away_until_that_abandons_it() {
     let remedy = || cluster::status(&servers[0])["findings"].to_string();
     wait_until("it names the remedy", || remedy().contains("abandoned_zones"));
     assert!(is_behind(&servers[0]));
+    Shell::on(&servers[1]).expect("knot cluster leave", 6, "its former zone au");
 
     servers[1].kill();
     servers[1].configure(|setup| setup.variables.push(("KNOT_ABANDONED_ZONES", "au".to_owned())));

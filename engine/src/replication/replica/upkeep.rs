@@ -90,7 +90,7 @@ impl<D: Document> Replica<D> {
         self.retained.last_writes.insert(&mut self.store, scope, run);
     }
 
-    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&Scope, &NodeId) -> bool) {
+    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&NodeId) -> bool) {
         self.retained.last_writes.remove(&mut self.store, is_forgotten);
     }
 

@@ -79,18 +79,16 @@ impl HeldLastWrites {
         }
     }
 
-    pub(crate) fn remove(&mut self, store: &mut Store, is_removed: impl Fn(&Scope, &NodeId) -> bool) {
-        let mut has_removed = false;
-        for (scope, members) in &mut self.held {
-            let count = members.len();
-            members.retain(|node, _| !is_removed(scope, node));
-            has_removed |= members.len() < count;
+    pub(crate) fn remove(&mut self, store: &mut Store, is_removed: impl Fn(&NodeId) -> bool) {
+        if !self.held.values().flat_map(BTreeMap::keys).any(&is_removed) {
+            return;
         }
 
-        if has_removed {
-            self.held.retain(|_, members| !members.is_empty());
-            self.save(store);
+        for members in self.held.values_mut() {
+            members.retain(|node, _| !is_removed(node));
         }
+        self.held.retain(|_, members| !members.is_empty());
+        self.save(store);
     }
 
     pub(crate) const fn rumours(&self) -> &BTreeMap<NodeId, Rumour> {

@@ -28,8 +28,8 @@ pub(crate) struct Moves {
 pub(crate) struct Move {
     /// The member's count of starts in its last run there.
     pub(crate) last_start: u32,
-    /// An operator has given up the writes that only the member holds.
-    pub(crate) is_abandoned: bool,
+    /// A server of the zone has held the member's writes at its goodbye, or an operator has given them up.
+    pub(crate) is_closed: bool,
 }
 
 impl Moves {

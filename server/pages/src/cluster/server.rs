@@ -32,7 +32,7 @@ struct ServerDetails {
     path: String,
     last_seen: Option<std::time::Duration>,
     is_expected: bool,
-    is_last_of_zone: bool,
+    zone_at_stake: Option<String>,
 }
 
 impl ServerDetails {
@@ -51,7 +51,7 @@ impl ServerDetails {
             path: path_to(engine, &member, links),
             last_seen: member.last_seen.map(|seen| now.since(seen)),
             is_expected: member.is_expected(),
-            is_last_of_zone: engine.is_last_of_zone(&member.record),
+            zone_at_stake: engine.zone_at_stake(&member.record),
         })
     }
 }

@@ -114,13 +114,13 @@ pub fn force_leave_member(
     Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone, unconfirmed }))
 }
 
-/// The zone of `node`, if that zone has no other server.
+/// The zone of which `node` may have the only copy.
 fn zone_closed_by_removal(engine: &ServerEngine, node: &NodeId) -> Option<String> {
     let record = match engine.member(node) {
         Some(member) if member.is_expected() => member.record,
         _ => engine.departures().get(node)?.record.clone(),
     };
-    engine.is_last_of_zone(&record).then(|| record.zone.clone())
+    engine.zone_at_stake(&record)
 }
 
 async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
@@ -133,7 +133,7 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
         return Err(MemberError::OnlyReplica.into());
     }
 
-    let would_lose_zone = wait && !close_zone && documents_only_here(&api).await? > 0;
+    let would_lose_zone = wait && !close_zone && zone_refusal(&api).await?.is_some();
     // The server may still place a pending edit while it hands over. Other unplaced edits need an operator.
     if !is_last && (would_lose_zone || recovery::has_unplaced_for_operator(&api).await?) {
         return Err(leave_refusal(&api, close_zone).await?.into());
@@ -166,19 +166,28 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
 /// Explains why this server cannot leave.
 async fn leave_refusal(api: &Shared, close_zone: bool) -> Result<MemberError, ApiError> {
     let unplaced = api.handle.history_status().await?.unplaced;
-    let documents = documents_only_here(api).await?;
     if unplaced > 0 {
-        Ok(MemberError::HasUnplaced(unplaced))
-    } else if documents > 0 && !close_zone {
-        Ok(MemberError::LastOfZone { zone: api.zone.to_string(), documents })
-    } else {
-        Ok(MemberError::OnlyReplica)
+        return Ok(MemberError::HasUnplaced(unplaced));
     }
+
+    let of_zone = if close_zone { None } else { zone_refusal(api).await? };
+    Ok(of_zone.unwrap_or(MemberError::OnlyReplica))
 }
 
-/// Counts the documents of this server's zone if the zone has no other server, and returns 0 otherwise.
-async fn documents_only_here(api: &Shared) -> Result<u64, ApiError> {
-    Ok(api.handle.query(|engine, _| engine.documents_only_here()).await?.unwrap_or(0))
+/// Explains why this server's leave would lose documents of a zone, if it would.
+async fn zone_refusal(api: &Shared) -> Result<Option<MemberError>, ApiError> {
+    let refusal = |engine: &ServerEngine, _| {
+        let me = &engine.me().record;
+        if let Some(zone) = engine.zone_left_behind(&me.node) {
+            return Some(MemberError::ZoneLeftBehind(zone));
+        }
+
+        match engine.documents_only_here() {
+            Some(documents @ 1..) => Some(MemberError::LastOfZone { zone: me.zone.clone(), documents }),
+            Some(0) | None => None,
+        }
+    };
+    Ok(api.handle.query(refusal).await?)
 }
 
 /// The WebSocket endpoint for peers.

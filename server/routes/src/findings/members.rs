@@ -75,11 +75,12 @@ fn check_absences(members: &MemberList, state: &MemberStatus, found: &mut Findin
 
 fn restart_remedy(members: &MemberList, state: &MemberStatus, name: &str) -> String {
     let mut listed = members.missing.iter().flatten();
-    match listed.find(|server| server.state == *state && server.name == name) {
-        Some(MissingMember { zone, last_of_zone: true, .. }) => format!(
+    let server = listed.find(|server| server.state == *state && server.name == name);
+    match server.and_then(MissingMember::zone_at_stake) {
+        Some(zone) => format!(
             "restart it, because it may have the only copy of zone {zone}; to give up that zone's documents: knot cluster force-leave {name} --close-zone"
         ),
-        Some(_) | None => format!("restart it; if it is permanently lost: knot cluster force-leave {name}"),
+        None => format!("restart it; if it is permanently lost: knot cluster force-leave {name}"),
     }
 }
 

@@ -62,12 +62,11 @@ async fn ask_if_last(client: &Client, args: &ForceLeaveArgs) -> Result<(), CliEr
     let members = get::<MemberList>(client, "/api/cluster").await?;
     let is_meant =
         |server: &&MissingMember| Some(&server.name) == args.name.as_ref() || Some(&server.id) == args.id.as_ref();
-    let Some(last) = members.missing.iter().flatten().filter(is_meant).find(|server| server.last_of_zone) else {
-        return Ok(());
-    };
+    let mut meant = members.missing.iter().flatten().filter(is_meant);
+    let Some((last, zone)) = meant.find_map(|server| Some((server, server.zone_at_stake()?))) else { return Ok(()) };
 
     let name = printable(&last.name);
-    let zone = printable(&last.zone);
+    let zone = printable(zone);
     if !is_confirmed(&format!("No live server is known to hold the documents of zone {zone}. Remove {name}?")) {
         return Err(CliError::NotSo(format!("{name} stays a member")));
     }
@@ -82,7 +81,8 @@ async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), Cli
     }
 
     let failed = members.missing.iter().flatten().filter(|server| server.state == MemberStatus::Failed);
-    let (removable, kept): (Vec<_>, Vec<_>) = failed.partition(|server| args.close_zone || !server.last_of_zone);
+    let (removable, kept): (Vec<_>, Vec<_>) =
+        failed.partition(|server| args.close_zone || server.zone_at_stake().is_none());
     let mut removed = Vec::new();
     for server in removable {
         let answer = remove(client, &build!(ForceLeaveRequest { id: Some(server.id.clone()) })).await?;
@@ -101,8 +101,8 @@ async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), Cli
         return Ok(());
     }
 
-    let kept: Vec<String> =
-        kept.iter().map(|server| printable(&format!("{} of zone {}", server.name, server.zone))).collect();
+    let describe = |server: &&MissingMember| Some(format!("{} of zone {}", server.name, server.zone_at_stake()?));
+    let kept: Vec<String> = kept.iter().filter_map(describe).map(|text| printable(&text)).collect();
     Err(CliError::NotSo(format!(
         "kept {}: no live server is known to hold the documents of their zones; ask a server of such a zone, or give the documents up with --close-zone",
         kept.join(", ")

@@ -19,6 +19,8 @@ pub enum MemberError {
         zone: String,
         documents: u64,
     },
+    /// This server has moved out of the zone, and may have the only copy of its last writes there.
+    ZoneLeftBehind(String),
     /// The number of unplaced edits, which exist only on this server.
     HasUnplaced(usize),
     NotEvicted,
@@ -68,6 +70,11 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
                 "this server cannot leave: no other server holds all of its data; it is the last of zone {zone}, which has documents ({documents})"
             ),
             "add a server to its zone or delete those documents; to give them up, set \"close_zone\": true (--close-zone)",
+        ),
+        MemberError::ZoneLeftBehind(zone) => parts(
+            StatusCode::CONFLICT,
+            format!("this server cannot leave: it may have the only copy of documents of its former zone {zone}"),
+            "run it in that zone again until the zone's servers are in sync; to give the documents up, set \"close_zone\": true (--close-zone)",
         ),
         MemberError::HasUnplaced(count) => parts(
             StatusCode::CONFLICT,

@@ -62,9 +62,9 @@ pub mod wire;
 /// Exchanges documents with leaves.
 pub mod transfer {
     pub use crate::documents::replay::Additions;
-    pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
     #[doc(hidden)]
-    pub use crate::replication::{SharedHistory, SharedLog};
+    pub use crate::replication::{AutomergeFile, HistoryOmission, SharedHistory, SharedLog};
+    pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
 }
 
 pub use self::api::*;

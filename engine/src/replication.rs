@@ -50,7 +50,9 @@ mod retention;
 mod store;
 
 pub use self::leaf::discard::Discard;
-pub use self::leaf::export::{Export, Holding, Rejection, Scan, SharedHistory, SharedLog, StoredDocument};
+pub use self::leaf::export::{
+    AutomergeFile, Export, HistoryOmission, Holding, Rejection, Scan, SharedHistory, SharedLog, StoredDocument,
+};
 pub use self::leaf::{Transfer, Unsent};
 pub(crate) use self::open::queue::QueuedEdit;
 pub use self::replica::job::{Job, Verdict};

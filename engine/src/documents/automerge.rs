@@ -24,6 +24,7 @@
 //! | [`links`] | records which new operations stand for a late change |
 //! | [`replay`], [`doubles`] | write late changes again, and correct what two such replays leave |
 //! | [`provenance`] | says where the document and its values come from |
+//! | [`file`](mod@file) | exports the document for the Automerge library |
 //! | [`legacy`] | the changes of earlier releases |
 //!
 //! A document has one form, whether it was ever merged or not. Each step visits only what the request or the change
@@ -61,6 +62,7 @@ mod chunk;
 mod doubles;
 mod edit;
 mod encode;
+mod file;
 mod history;
 mod identity;
 mod image;
@@ -118,6 +120,7 @@ use crate::time::Wall;
 
 /// Marks an empty change as a delete.
 const DELETE_MESSAGE: &str = "delete";
+const GENESIS_ACTOR_BYTES: u8 = 16;
 
 /// A JSON document whose changes are Automerge changes.
 #[derive(Clone, Debug)]
@@ -613,18 +616,22 @@ fn next_surplus_removal(
 
 /// The hash of the empty first change. Its actor is a hash of the document id.
 fn genesis(id: &DocumentId) -> ChangeHash {
+    /// The number of dependencies, and the actor's length.
+    const BEFORE_ACTOR: [u8; 2] = [0, GENESIS_ACTOR_BYTES];
+    /// Sequence number 1, first operation 1, time 0, and no message, other actors or columns.
+    const AFTER_ACTOR: [u8; 6] = [1, 1, 0, 0, 0, 0];
+
+    encode::short_hash([&BEFORE_ACTOR, &genesis_actor(id), &AFTER_ACTOR])
+}
+
+fn genesis_actor(id: &DocumentId) -> [u8; GENESIS_ACTOR_BYTES as usize] {
     /// What BLAKE3 derives from the context "knot 2026 automerge genesis, layout 1".
     const LAYOUT: ContextKey = [
         0x60, 0xfa, 0x76, 0x7d, 0x96, 0x50, 0x96, 0xcd, 0x69, 0xd2, 0x6a, 0xb4, 0xba, 0xd5, 0x77, 0x76, 0xd6, 0xe2,
         0xeb, 0xed, 0x09, 0xe5, 0xa3, 0xdf, 0x26, 0xe0, 0x57, 0x19, 0x92, 0xd0, 0x1a, 0x8c,
     ];
-    const ACTOR_LEN: u8 = 16;
-    /// The number of dependencies, and the actor's length.
-    const BEFORE_ACTOR: [u8; 2] = [0, ACTOR_LEN];
-    /// Sequence number 1, first operation 1, time 0, and no message, other actors or columns.
-    const AFTER_ACTOR: [u8; 6] = [1, 1, 0, 0, 0, 0];
 
     let mut hasher = blake3::Hasher::new_from_context_key(&LAYOUT);
     id.hash_into(&mut hasher);
-    encode::short_hash([&BEFORE_ACTOR, &hasher.finalize().as_bytes()[..ACTOR_LEN.into()], &AFTER_ACTOR])
+    *hasher.finalize().as_bytes().first_chunk().expect("a hash is longer")
 }

@@ -6,6 +6,7 @@ mod compacting;
 mod convergence;
 mod creating;
 mod editing;
+mod files;
 mod first;
 mod forged;
 mod gate;

@@ -3,10 +3,12 @@
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest. A change's `order` is its index in the log. A leaf's changes are *unsent* until a server confirms them.
 //!
-//! Three modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`]
-//! hides what was removed before a share, and [`unsent`] tells a leaf what its own changes have done.
+//! Four modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`]
+//! hides what was removed before a share, [`unsent`] tells a leaf what its own changes have done, and
+//! [`file`](mod@file) exports a document for the Automerge library.
 
 mod check;
+mod file;
 mod shared;
 mod unsent;
 
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::check::Rejection;
+pub use self::file::{AutomergeFile, HistoryOmission};
 pub use self::shared::{SharedHistory, SharedLog};
 use super::Unsent;
 use crate::api::Etag;

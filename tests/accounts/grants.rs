@@ -57,7 +57,8 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
                     let what = format!("{method} {url}: {} {}", reply.status, reply.text());
                     // A bulk write repeats the keys that it was sent.
                     assert!(method == "POST" && is_filtered || !reply.text().contains(SECRET), "{what}");
-                    let is_closed = route.contains("/documents/") || is_token && operation["security"] != json!([]);
+                    let is_document = route.contains("/documents/") || route.contains("/automerge/");
+                    let is_closed = is_document || is_token && operation["security"] != json!([]);
                     assert!(reply.status == 403 || is_filtered || reads_own_settings || !is_closed, "{what}");
                     sent += 1;
                 }

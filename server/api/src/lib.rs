@@ -54,6 +54,7 @@
 
 pub mod audit;
 pub mod auth;
+pub mod automerge;
 pub mod backup;
 pub mod bulk;
 pub mod changes;

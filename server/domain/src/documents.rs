@@ -11,6 +11,7 @@
 //! | `list`, `feed` | pages of a collection; the stream of changes |
 //! | `search`, `indexes` | the query language; what narrows a query |
 //! | `versions` | which earlier versions a share gives |
+//! | `files` | documents as Automerge files |
 //! | `listed` | edits that an operator must apply or dismiss |
 //!
 //! Single, bulk and large writes, dry runs, page saves, restores and applied edits all go through `write`. A leaf runs
@@ -29,6 +30,8 @@ pub mod dry_run;
 pub mod error;
 #[doc(hidden)]
 pub mod feed;
+#[doc(hidden)]
+pub mod files;
 #[doc(hidden)]
 pub mod holdings;
 mod indexes;

@@ -15,6 +15,7 @@
 
 mod audit;
 pub mod auth;
+mod automerge;
 mod backup;
 pub mod body;
 mod bulk;
@@ -115,6 +116,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(rules::operations());
     operations.extend(documents::operations());
     operations.extend(bulk::operations());
+    operations.extend(automerge::operations());
     operations.extend(cluster::operations());
     operations.extend(sync::operations());
     operations.extend(netcheck::operations());

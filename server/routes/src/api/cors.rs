@@ -15,6 +15,7 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
+use super::automerge::HISTORY_HEADER;
 use super::changes::WARNING_HEADER;
 use super::documents::EXPIRES_HEADER;
 use super::guard::is_same_origin;
@@ -50,6 +51,7 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
             causal::HEADER,
             causal::RUN_HEADER,
             EXPIRES_HEADER,
+            HISTORY_HEADER,
             INDEX_HEADER,
             WARNING_HEADER,
         ])

@@ -285,6 +285,9 @@ fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
             "schema": {"type": "string", "maxLength": TOKEN_BYTES_MAX},
         }});
     }
+    for (name, description) in &operation.answer_headers {
+        success["headers"][name] = json!({"description": description, "schema": {"type": "string"}});
+    }
     let reads_record = operation.record.is_some() && operation.method.is_safe();
     if operation.is_conditional || reads_record {
         success["headers"]["ETag"] =

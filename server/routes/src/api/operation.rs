@@ -46,6 +46,8 @@ pub(super) struct Operation {
     pub(super) statuses: Vec<u16>,
     /// The media type and schema of a successful response.
     pub(super) answer: Option<(&'static str, SchemaOf)>,
+    /// The names and descriptions of further headers of a successful response.
+    pub(super) answer_headers: Vec<(&'static str, &'static str)>,
     pub(super) handler: MethodRouter<Shared>,
 }
 
@@ -75,6 +77,7 @@ impl Operation {
             required: &[],
             statuses: vec![200],
             answer: None,
+            answer_headers: Vec::new(),
             handler,
         }
     }
@@ -131,6 +134,11 @@ impl Operation {
 
     pub(super) fn gives_as<T: JsonSchema>(mut self, media: &'static str) -> Self {
         self.answer = Some((media, SchemaGenerator::subschema_for::<T>));
+        self
+    }
+
+    pub(super) fn gives_header(mut self, name: &'static str, description: &'static str) -> Self {
+        self.answer_headers.push((name, description));
         self
     }
 

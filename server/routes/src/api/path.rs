@@ -46,15 +46,20 @@ pub fn collection_name(text: &str) -> Result<String, ApiError> {
 
 /// Returns the scope of a path, and the rest from its collection on.
 fn split_scope(path: &str) -> Result<(Scope, &str), ApiError> {
-    if let Some(rest) = path.strip_prefix("/api/documents/") {
+    if let Some(rest) = path.strip_prefix("/api/").and_then(strip_format) {
         return Ok((Scope::Global, rest));
     }
 
     let rest = path.strip_prefix("/api/zones/").ok_or(ApiError::NoRoute)?;
     let (zone, rest) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
-    let rest = rest.strip_prefix("documents/").ok_or(ApiError::NoRoute)?;
+    let rest = strip_format(rest).ok_or(ApiError::NoRoute)?;
     let zone = decode(zone)?;
     if is_label(&zone, ZONE_BYTES_MAX) { Ok((Scope::Zone(zone.into()), rest)) } else { Err(NameError::Zone.into()) }
+}
+
+/// Removes the segment before the collection, which selects JSON or an Automerge file. Both need the same rights.
+fn strip_format(path: &str) -> Option<&str> {
+    path.strip_prefix("documents/").or_else(|| path.strip_prefix("automerge/"))
 }
 
 /// Undoes percent-encoding, and refuses malformed escapes and invalid UTF-8.

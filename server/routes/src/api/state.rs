@@ -8,6 +8,7 @@ use axum::http::HeaderValue;
 use ipnet::IpNet;
 use knot_domain::accounts::{Access, Accounts, Caller};
 use knot_domain::documents::feed::Dispatcher;
+use knot_domain::documents::files::FileExports;
 use knot_domain::documents::{DocumentWriter, Indexes};
 use knot_domain::spaces::Spaces;
 use knot_engine::Wall;
@@ -79,6 +80,7 @@ pub struct Api {
     /// The value of the `Knot-Run` header.
     pub(super) run_id: HeaderValue,
     pub documents: DocumentWriter,
+    pub(super) files: FileExports,
     openapi: OnceLock<Value>,
     pub leaf_role: LeafRole,
     pub indexes: Indexes,
@@ -111,6 +113,7 @@ impl Api {
         Self {
             token,
             run_id,
+            files: FileExports::new(documents.holdings().clone()),
             documents,
             openapi: OnceLock::new(),
             leaf_role,

@@ -7,6 +7,7 @@ mod client;
 mod conflicts;
 mod expiry;
 pub(crate) mod feed;
+pub(crate) mod files;
 mod history;
 pub(crate) mod mirror;
 mod queries;

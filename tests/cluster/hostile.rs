@@ -192,6 +192,7 @@ fn forged_changes_are_quarantined_and_reported() {
     assert!(shown.contains(hash) && shown.contains(&intruder.node().to_string()), "{shown}");
     client.patch("/api/documents/users/ada", "application/merge-patch+json", &json!({"visits": 2})).expect(200);
     wait_until_reads(&servers, "/api/documents/users/ada", &json!({"name": "Ada", "visits": 2}));
+    crate::documents::files::expect_file(&client, "/api/documents/users/ada", "whole");
     // Quarantined changes count in heads, so roots converge.
     wait_until_equal(&servers, ACT_TIMEOUT);
     let count = list.lines().count() - 1;

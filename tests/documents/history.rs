@@ -139,6 +139,9 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
     servers[2].kill();
     servers[2].restart();
     assert_eq!(settled_unplaced(&servers[2]).len(), 2);
+    for key in merged().as_object().unwrap().keys() {
+        super::files::open_file(&servers[2].client(), &format!("/api/documents/things/{key}"));
+    }
 
     let server = &servers[2];
     let list: Value = serde_json::from_str(&knot(server, "cluster unplaced list --json").1).unwrap();

@@ -40,7 +40,7 @@ use super::connect::{Answer, Endpoint, LocalRouting};
 use super::local::Local;
 use super::sessions;
 
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a client authenticates. `--token` overrides all but `Anonymous`.
 #[derive(Clone, Copy, Debug)]
@@ -428,7 +428,7 @@ fn warn_of_failover(Failover { from, error, to, .. }: Failover) {
     }
 }
 
-fn etag(headers: &HeaderMap) -> Option<String> {
+pub(super) fn etag(headers: &HeaderMap) -> Option<String> {
     let tag = headers.get(ETAG)?.to_str().ok()?;
     Some(tag.trim_start_matches("W/").trim_matches('"').to_owned())
 }

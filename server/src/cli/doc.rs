@@ -1,8 +1,10 @@
 //! `knot doc`: its command line, and the commands for one document.
 
+mod files;
 mod list;
 mod watch;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -38,6 +40,9 @@ pub(super) enum DocCommand {
         /// Read the version at this hash or prefix
         #[arg(long, value_name = "HASH", conflicts_with = "conflicts")]
         at: Option<String>,
+        /// Save the document and its history as an Automerge file; - for stdout
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["conflicts", "at"])]
+        automerge: Option<PathBuf>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -48,6 +53,9 @@ pub(super) enum DocCommand {
         document: Document,
         /// JSON, @FILE, or - for stdin [default: -]; accepts `knot doc get --json` output
         value: Option<String>,
+        /// Store the value of an Automerge file; - for stdin
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["value", "as_is"])]
+        automerge: Option<PathBuf>,
         /// Do not unwrap `knot doc get --json` output
         #[arg(long)]
         as_is: bool,
@@ -202,6 +210,9 @@ pub(super) enum DocCommand {
     },
     #[command(flatten)]
     Bulk(BulkCommand),
+    /// Internal: the child process of `knot doc put --automerge`
+    #[command(name = files::PARSER_COMMAND, hide = true)]
+    ParseAutomerge,
 }
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -213,6 +224,7 @@ pub(super) const INCOMPLETE: &str =
 const GET_EXAMPLES: &str = "EXAMPLES:
   knot doc get users/ann
   knot doc get users/ann --at 5f0c12
+  knot doc get users/ann --automerge ann.automerge
   knot doc get spaces/one --zone au --conflicts";
 const DIFF_EXAMPLES: &str = "EXAMPLES:
   knot doc diff users/ann 5f0c12
@@ -223,6 +235,7 @@ const PUT_EXAMPLES: &str = "EXAMPLES:
   knot doc get users/ann --json | knot doc put users/anna
   knot doc put users/ann @ann.json --if-none-match '*'
   knot doc put users/ann @ann.json --replicas 2 --timeout 1000
+  knot doc put users/ann --automerge ann.automerge
   knot doc put services/web-1 '{\"port\": 8080}' --ttl 30s";
 const PATCH_EXAMPLES: &str = "EXAMPLES:
   knot doc patch users/ann '{\"email\": \"ann@example.org\"}'
@@ -281,9 +294,16 @@ pub(super) struct WriteOptions {
 
 pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
     match command {
-        DocCommand::Get { document, conflicts, at, client } => get(&document, conflicts, at, &client).await,
-        DocCommand::Put { document, value, as_is, idempotency_key, ttl, options, client } => {
-            let body = Body { media_type: "application/json", text: document_body(value.as_deref(), as_is)? };
+        DocCommand::Get { document, automerge: Some(file), client, .. } => files::save(&document, &file, &client).await,
+        DocCommand::Get { document, conflicts, at, automerge: None, client } => {
+            get(&document, conflicts, at, &client).await
+        }
+        DocCommand::Put { document, value, automerge, as_is, idempotency_key, ttl, options, client } => {
+            let text = match automerge {
+                Some(file) => files::read(&file)?,
+                None => document_body(value.as_deref(), as_is)?,
+            };
+            let body = Body { media_type: "application/json", text };
             let mut query = options.query();
             query.ttl = ttl;
             let request = WriteRequest { method: Method::PUT, body: Some(body), idempotency_key, query };
@@ -318,6 +338,7 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             let request = WriteRequest { method: Method::PATCH, body: Some(body), idempotency_key, query };
             write(request, &document, &options, &client).await
         }
+        DocCommand::ParseAutomerge => files::run_parser(),
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
             bulk::delete::run(zone, name, &many, &options.query(), &client).await

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from knot_client import AuthenticatedClient
 from knot_client.api.documents import delete_api_documents_collection_key as delete
+from knot_client.api.documents import get_api_automerge_collection_key as get_file
 from knot_client.api.documents import get_api_documents_collection_key as get
 from knot_client.api.documents import patch_api_documents_collection_key as patch
 from knot_client.api.documents import put_api_documents_collection_key as put
@@ -17,6 +18,7 @@ from knot_client.models import (
     PatchApiDocumentsCollectionKeyJsonBody,
     PutApiDocumentsCollectionKeyBody,
 )
+from knot_client.types import File
 
 # This stream never ends.
 CHANGE_FEED = "/api/changes"
@@ -38,6 +40,8 @@ def edit_a_document(client: AuthenticatedClient) -> None:
         assert isinstance(counted, EditAnswer), counted
     read = get.sync_detailed(*name, client=client)
     assert read.parsed is not None and read.parsed.to_dict() == {"city": "Leeds", "visits": 1}, read
+    file = get_file.sync(*name, client=client)
+    assert isinstance(file, File) and b"Perth" in file.payload.read(), file
 
     stale = delete.sync_detailed(*name, client=client, if_match=first)
     assert stale.status_code == 412 and isinstance(stale.parsed, Error), stale

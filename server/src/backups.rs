@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Secret};
-use knot_domain::backup::{Backup, Encryption, Manifest, TASK};
+use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
@@ -110,13 +110,12 @@ impl ScheduledBackup {
         }
 
         // A server that has not synced may lack documents, and its file would count as this interval's backup.
-        let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
-        let Manifest { is_partial, is_unconfirmed, .. } = *backup.manifest();
-        if is_partial {
+        let Some(backup) = Backup::begin_unless_partial(&self.accounts).await.map_err(io::Error::other)? else {
             return Err(io::Error::other(
                 "this server has not synced with the other servers of its cluster and its zone yet",
             ));
-        }
+        };
+        let is_unconfirmed = backup.manifest().is_unconfirmed;
 
         let config = self.config.clone();
         let series =

@@ -80,7 +80,7 @@ fn a_member_with_a_full_disk_is_stalled_for_the_others() {
     servers[1].kill();
 }
 
-/// A running server on a disk of its own.
+/// Starts a server on a small tmpfs. Reports the test `what` as skipped if the mount fails.
 fn on_small_disk(what: &str) -> Option<(Server, Disk)> {
     let mut server = Server::prepare(Setup::new("n1", "au"));
     let disk = Disk::mount(&server.data_dir()).inspect_err(|why| skip(what, &["tmpfs"], why)).ok()?;

@@ -1,4 +1,4 @@
-//! Tells a new node of the members that its cluster expects, and that gossip no longer names.
+//! Tells a new node about the expected members that gossip omits.
 //!
 //! Gossip omits a member that a node knows only from its previous run, or that has been down for too long. A node that
 //! joins then would never hear of that member, and would take itself for [complete](super::completeness).

@@ -170,7 +170,7 @@ pub struct StalledMember {
     pub name: String,
     /// When the stall began.
     pub since: String,
-    /// `no_progress`, `disk_full` or `backlog`. Releases may add others.
+    /// The cause: `no_progress`, `disk_full` or `backlog`. Later releases may add causes.
     pub reason: StallCause,
 }
 

@@ -71,6 +71,12 @@ impl Backup {
     pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
         Self::take(accounts.handle(), accounts.now()).await
     }
+
+    /// Like [`Backup::begin`], but returns `None` if the server knows that its cluster holds more.
+    #[doc(hidden)]
+    pub async fn begin_unless_partial(accounts: &Accounts) -> Result<Option<Self>, BackupError> {
+        Self::take_unless_partial(accounts.handle(), accounts.now()).await
+    }
 }
 
 /// Switches `accounts` to leaf mode before it returns. Spawn the returned task.

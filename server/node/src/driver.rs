@@ -175,7 +175,7 @@ pub(crate) struct Driver {
     committer: Committer,
     workers: Box<dyn Workers>,
     observers: Observers,
-    /// Is told of sent frames. Only the simulator sets it.
+    /// The driver shows each frame that it sends to this observer. Only the simulator sets it.
     tap: Option<Box<dyn FrameTap>>,
     resolver: Resolver<BoxedNetwork>,
     datagrams: Option<Arc<BoxedDatagrams>>,

@@ -16,10 +16,14 @@ use tokio::sync::watch;
 const PER_MEMBER_MAX: usize = 64;
 const TOTAL_MAX: usize = 1_024;
 
-/// A status change.
+/// What a retiring server tells the clients and leaves that it turns away.
+#[doc(hidden)]
+pub const LEAVING: &str = "the server is leaving the cluster";
+
+/// A change of one member's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transition {
-    /// The member whose status changed.
+    /// The member's id.
     pub node: NodeId,
     /// Its server name at that time.
     pub name: String,
@@ -128,14 +132,13 @@ pub enum Retirement {
 
 /// How far a retiring server has turned its clients away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
-pub enum DrainPhase {
+pub(crate) enum DrainPhase {
     /// The server is not retiring.
     #[default]
     Serving,
     /// Readiness checks fail, so that a load balancer sends no more requests.
     Unready,
-    /// Writes fail too, because the handover cannot end while they go on.
+    /// The server also refuses writes, because each one would restart its handover.
     RefusingWrites,
 }
 
@@ -180,10 +183,20 @@ impl Transitions {
         retirement
     }
 
+    /// Whether this server is handing its data over in order to retire.
     #[doc(hidden)]
     #[must_use]
-    pub fn drain_phase(&self) -> DrainPhase {
-        *self.0.drain_phase.borrow()
+    pub fn is_leaving(&self) -> bool {
+        *self.0.drain_phase.borrow() != DrainPhase::Serving
+    }
+
+    /// Fails with the reason once a retiring server takes no further writes.
+    #[doc(hidden)]
+    pub fn ensure_takes_writes(&self) -> Result<(), &'static str> {
+        match *self.0.drain_phase.borrow() {
+            DrainPhase::Serving | DrainPhase::Unready => Ok(()),
+            DrainPhase::RefusingWrites => Err(LEAVING),
+        }
     }
 
     pub(crate) fn set_drain_phase(&self, phase: DrainPhase) {

@@ -58,7 +58,7 @@ kinds![
     CertificateExpiring "certificate_expiring",
 ];
 
-/// The findings so far.
+/// Collects the findings in the order of the checks, which is their order of severity.
 #[derive(Default)]
 struct Findings(Vec<Finding>);
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use knot_domain::accounts::{SignOnSettings, UserLimits};
 use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
-use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
 
 use super::log::{self, LogLimits};
 use super::nomad::{self, NomadSettings};
 use super::raw::RawSettings;
 use super::{
     Config, ConfigError, HostDefaults, HostPort, build, candidates, cors, host_name, oidc, parse_duration, source,
+    zone_name,
 };
 
 const PASSWORDS: &str = "server.accounts.passwords";
@@ -235,14 +235,6 @@ fn find_file(variables: &BTreeMap<String, String>) -> Option<PathBuf> {
 
     let home = variables.get("HOME").map(Path::new);
     candidates(home).into_iter().find(|path| path.is_file())
-}
-
-fn zone_name(text: &str) -> Result<String, String> {
-    let zone = text.trim();
-    if !is_label(zone, ZONE_BYTES_MAX) {
-        return Err(format!("`{text}` is not the name of a zone"));
-    }
-    Ok(zone.to_owned())
 }
 
 fn certificate_name(text: &str) -> Result<String, String> {

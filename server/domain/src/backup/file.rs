@@ -23,7 +23,7 @@ const BLOCK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 const COMPRESSION: Compression = Compression::new(2);
 const DAMAGED_NAMES_MAX: usize = 20;
 
-// The first byte of a frame says what it holds.
+// The kinds of frame. Each frame begins with one of these bytes.
 const MANIFEST: u8 = 0;
 const BLOCK: u8 = 1;
 const END: u8 = 2;
@@ -66,7 +66,7 @@ pub struct Contents {
     pub deleted: u64,
     /// The number of documents that were left out because they were damaged on the server.
     pub damaged: u64,
-    /// The first 20 damaged documents whose names are known.
+    /// The names of up to 20 damaged documents. Damage can also destroy a name.
     pub damaged_names: Vec<String>,
 }
 
@@ -82,12 +82,25 @@ pub struct Backup {
 impl Backup {
     /// Takes a snapshot of the storage. `now` is in Unix milliseconds.
     pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
-        let (manifest, cluster) = handle
-            .query(move |engine, at| {
-                let manifest = Manifest::from_engine(engine, now, at);
-                (manifest, engine.cluster_identity())
-            })
-            .await?;
+        let (manifest, cluster) = Self::describe(handle, now).await?;
+        Self::take_snapshot(handle, manifest, cluster).await
+    }
+
+    /// Like [`Backup::take`], but takes no snapshot if the backup [would be partial](Manifest::is_partial).
+    pub(crate) async fn take_unless_partial(handle: &Handle, now: i64) -> Result<Option<Self>, BackupError> {
+        let (manifest, cluster) = Self::describe(handle, now).await?;
+        if manifest.is_partial {
+            return Ok(None);
+        }
+        Self::take_snapshot(handle, manifest, cluster).await.map(Some)
+    }
+
+    /// Call it before the snapshot, so that the manifest claims no data that arrives in between.
+    async fn describe(handle: &Handle, now: i64) -> Result<(Manifest, ClusterIdentity), BackupError> {
+        Ok(handle.query(move |engine, at| (Manifest::from_engine(engine, now, at), engine.cluster_identity())).await?)
+    }
+
+    async fn take_snapshot(handle: &Handle, manifest: Manifest, cluster: ClusterIdentity) -> Result<Self, BackupError> {
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
         Ok(Self { manifest, snapshot, cluster: Some(cluster) })
     }

@@ -6,6 +6,7 @@ use knot_api::ExactValue;
 use knot_engine::documents::Horizon;
 use knot_engine::transfer::Additions;
 use knot_node::handle::Stopped;
+use knot_node::transitions::LEAVING;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -15,8 +16,6 @@ use crate::accounts::authentication::leaf_tokens::NoAccess;
 
 /// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
 pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";
-/// The detail from a server that hands its data over, and so takes no changes.
-pub(super) const LEAVING: &str = "the server is leaving the cluster";
 /// Sent as [`Problem::Unreachable`] too, so that the leaf keeps its data and retries.
 const SIGN_ON_LAPSED: &str = "your last single sign-on is too long ago";
 
@@ -331,7 +330,7 @@ pub enum LoginError {
     /// The leaf is offline, or the cluster gave no verdict in time.
     #[error("the cluster is unreachable")]
     Offline,
-    /// The name and password are not those of the token's user.
+    /// The name or the password does not match the owner of the leaf's token.
     #[error("wrong name or password")]
     WrongPassword,
     /// The cluster is throttling logins after repeated failures.

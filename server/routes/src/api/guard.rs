@@ -19,7 +19,6 @@ use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
 use knot_engine::documents::Scope;
 use knot_node::handle::CausalContext;
-use knot_node::transitions::DrainPhase;
 use tokio::time::Instant;
 
 use super::cors::AllowedOrigin;
@@ -35,8 +34,6 @@ pub(super) const SESSION_COOKIE: &str = "__Host-knot";
 /// Fallback for plain HTTP on loopback, where Safari drops `Secure` cookies. The prefix of the regular cookie name
 /// requires `Secure`.
 pub const LOOPBACK_COOKIE: &str = "knot-loopback";
-
-pub(super) const LEAVING: &str = "the server is leaving the cluster";
 
 /// After a longer wait for its permit, a request is authenticated again.
 const RIGHTS_AGE_MAX: Duration = Duration::from_millis(250);
@@ -144,10 +141,10 @@ async fn authorize(
 /// operator may still have to resolve what keeps the server from leaving.
 #[doc(hidden)]
 pub fn refuse_write_while_leaving(api: &Api, method: &Method) -> Result<(), ApiError> {
-    if !is_safe(method) && api.handle.transitions().drain_phase() == DrainPhase::RefusingWrites {
-        return Err(ApiError::NotReady(LEAVING));
+    if is_safe(method) {
+        return Ok(());
     }
-    Ok(())
+    api.handle.transitions().ensure_takes_writes().map_err(ApiError::NotReady)
 }
 
 /// Whether the caller may learn the addresses of other servers.

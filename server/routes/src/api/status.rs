@@ -19,12 +19,11 @@ use knot_engine::{Instant, ScopeStatus, Wall};
 use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
 use knot_node::tls::{Certificate, Identity, WARNED_BEFORE};
-use knot_node::transitions::DrainPhase;
+use knot_node::transitions::LEAVING;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
-use super::guard::LEAVING;
 use super::member_status::{EVICTED, status_name};
 use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
@@ -104,7 +103,7 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     if api.handle.is_draining() {
         return Err(ApiError::NotReady("the server is draining before it stops"));
     }
-    if api.handle.transitions().drain_phase() != DrainPhase::Serving {
+    if api.handle.transitions().is_leaving() {
         return Err(ApiError::NotReady(LEAVING));
     }
 

@@ -37,7 +37,6 @@ use knot_engine::documents::{Actor, Scope};
 use knot_engine::membership::Status;
 use knot_engine::{Boot, ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
-use knot_node::transitions::DrainPhase;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -55,7 +54,7 @@ use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, RosterEntry};
-use crate::leaves::status::{LEAVING, NOT_SYNCED, Problem};
+use crate::leaves::status::{NOT_SYNCED, Problem};
 use crate::leaves::wire::{Addendum, FromHub, Grant, Greeting, Hello, VERSION};
 
 /// The child modules log under this module's path, by which released log filters select their lines.
@@ -83,7 +82,7 @@ pub(super) struct Services {
     leaf_tokens: Arc<LeafTokens>,
     documents: Documents,
     records: Records,
-    /// Counts all connections so far.
+    /// The number of connections since the start. A handshake watches it, and ends once newer ones displace it.
     connections: watch::Sender<u64>,
     allows_leaves: bool,
 }
@@ -193,10 +192,7 @@ impl Services {
     /// Turns a leaf away if this server is leaving the cluster, because each push would restart its handover. The leaf
     /// keeps its changes, and tries another server.
     fn ensure_staying(&self) -> Result<(), Problem> {
-        if self.store.handle().transitions().drain_phase() == DrainPhase::RefusingWrites {
-            return Err(Problem::Unreachable(LEAVING.to_owned()));
-        }
-        Ok(())
+        self.store.handle().transitions().ensure_takes_writes().map_err(|why| Problem::Unreachable(why.to_owned()))
     }
 
     /// Opens a session for a leaf. Fails if the token is invalid, or if a limit on sessions is reached.

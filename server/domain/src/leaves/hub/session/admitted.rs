@@ -242,7 +242,7 @@ impl HubSession<'_> {
         }
     }
 
-    /// Tells the leaf how its records, whose digests are `held`, differ from those that its user may see.
+    /// Updates the leaf's records to what its user may see. `held` has a digest of each record on the leaf.
     fn on_records(&self, held: Vec<u64>, conversation: &mut Conversation) -> Served {
         let began = Instant::now();
         let visible = self.hub.records.visible_to(&self.hub.store.directory(), &self.roster_entry.leaf.user_id);

@@ -416,8 +416,10 @@ impl<D: Document> Engine<D> {
 
         let overdue = absences.handle_timeout(&context!(self), is_joining, now);
         for node in overdue {
-            // It fails only for a member that is no longer down.
-            let _ = self.force_leave(&node, false, now);
+            if self.zone_at_stake(&node).is_none() {
+                // It fails only for a member that is no longer down.
+                let _ = self.force_leave(&node, false, now);
+            }
         }
     }
 

@@ -5,14 +5,14 @@
 //! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
 //! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it, and only one
-//!    that holds its [last writes](super::last_writes). No server retires a member with an open [move](super::moves).
+//!    that holds its [last writes](super::last_writes). The engine also keeps a member with a
+//!    [zone at stake](super::Engine::zone_at_stake), for which a force-leave would ask the operator.
 //! 3. The count starts again whenever the member has been back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
-use super::moves;
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::faults::Faults;
@@ -43,7 +43,7 @@ impl Absences {
         self.check_at
     }
 
-    /// Returns the members to retire. A node that is still joining does not know the members.
+    /// Returns the members that are overdue. A node that is still joining does not know the members.
     pub(super) fn handle_timeout(
         &mut self,
         cx: &Context<'_, impl Document>,
@@ -69,8 +69,7 @@ impl Absences {
             let record = &missing.record;
             let holds_its_documents = record.zone == cx.config.zone
                 && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, MemberRun::from(&**record)));
-            let has_open_move = moves::open(cx.membership, cx.replica).any(|(member, _)| member == record.node);
-            if holds_its_documents && !has_open_move {
+            if holds_its_documents {
                 let key = (record.node, record.incarnation);
                 let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);
                 self.down_for.insert(key, down_for);

@@ -190,28 +190,20 @@ impl<D: Document> Engine<D> {
         self.scopes.iter().any(|scope| self.gap_to_down_member(&missing.record, scope).is_some())
     }
 
-    /// The zone that may lose documents if that server is removed: its own if it [is the last](Engine::is_last_of_zone),
-    /// or else [one that it has left](Engine::zone_left_behind).
+    /// The zone that may lose documents if a member is removed: its present zone, or else a former one. The member may
+    /// be this node. A leave, a force-leave and automatic retirement all ask this.
     #[doc(hidden)]
     #[must_use]
-    pub fn zone_at_stake(&self, server: &Record) -> Option<String> {
-        if self.is_last_of_zone(server) { Some(server.zone.clone()) } else { self.zone_left_behind(&server.node) }
-    }
+    pub fn zone_at_stake(&self, member: &NodeId) -> Option<String> {
+        let record = self.membership.expected_record(member)?;
 
-    /// A zone whose servers may lack the writes that a member took before it moved to another zone.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn zone_left_behind(&self, member: &NodeId) -> Option<String> {
-        let open_moves = moves::open(&self.membership, &self.replica).filter(|(moved, _)| moved == member);
-        let left: Vec<ZoneHash> = open_moves.map(|(_, zone)| zone).collect();
-        if left.is_empty() {
-            return None;
-        }
-
-        // A zone without servers was renamed or closed, and no server waits for its documents.
-        let listed = self.membership.members().filter(Member::is_expected).map(|member| member.record);
-        let missing = self.departures().missing().map(|missing| missing.record.clone());
-        listed.chain(missing).map(|record| record.zone.clone()).find(|zone| left.contains(&ZoneHash::new(zone)))
+        // This node can count its own documents, and hands them over if its zone has another server.
+        let may_have_only_copy = if *member == self.node {
+            self.documents_only_here().is_some_and(|documents| documents > 0)
+        } else {
+            self.is_last_of_zone(record)
+        };
+        if may_have_only_copy { Some(record.zone.clone()) } else { self.zone_left_behind(member) }
     }
 
     /// Whether no other live member is known to hold the documents of that server's zone. A member does not hold them if
@@ -330,6 +322,17 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// A zone whose servers may lack the writes that a member took before it moved to another zone.
+    fn zone_left_behind(&self, member: &NodeId) -> Option<String> {
+        let mut open_moves = moves::open(&self.membership, &self.replica).filter(|(moved, _)| moved == member);
+
+        // A zone without servers was renamed or closed, and no server waits for its documents.
+        open_moves.find_map(|(_, left)| {
+            let mut zones = self.membership.expected_peers().map(|record| &record.zone).chain([&self.config.zone]);
+            zones.find(|zone| ZoneHash::new(zone) == left).cloned()
+        })
+    }
+
     /// Whether this node is behind a member of its zone that is down.
     fn lacks_zone(&self) -> bool {
         self.gaps_to_down_members(&self.scopes[ZONE_SCOPE]).any(|gap| gap.cause == Cause::Behind)
@@ -383,8 +386,7 @@ impl<D: Document> Engine<D> {
         }
 
         // A full disk refuses the peer's changes, so this lag does not end by itself.
-        let has_reported = self.repair.catch_up(node, scope) != CatchUp::Unreported;
-        if self.replica.is_full() && has_reported && !self.repair.has_nothing_new(node, scope) {
+        if self.replica.is_full() && self.repair.may_have_more(node, scope) {
             return Some(Cause::Behind);
         }
 

@@ -16,8 +16,6 @@
 //!
 //! A failure closes no move, because the member may have gone on behind a partition.
 
-use std::sync::Arc;
-
 use super::claims::{Claim, Mention};
 use super::context::Context;
 use crate::documents::{Document, Scope};
@@ -76,9 +74,14 @@ pub(super) fn claims<'a>(
 
 /// Takes a peer's global report. Returns whether the peers need a report in turn: it had news, or it was outdated.
 pub(super) fn handle_report(cx: &mut Context<'_, impl Document>, report: &RoundList) -> bool {
+    let mentions = Claim::HasMoved.mentions(report);
+    if mentions.is_empty() {
+        return false;
+    }
+
     let mut moves = cx.replica.moves().clone();
     let mut is_outdated = false;
-    for Mention { member, zone, number } in Claim::HasMoved.mentions(report).into_iter().take(MOVES_MAX) {
+    for Mention { member, zone, number } in mentions.into_iter().take(MOVES_MAX) {
         let Ok(last_start) = u32::try_from(number >> 1) else { continue };
         let told = Move { last_start, is_closed: number & 1 == 1 };
         is_outdated |= moves.known.get(&(member, zone)) > Some(&told);
@@ -94,7 +97,8 @@ pub(super) fn open<'a>(
     membership: &'a Membership,
     replica: &'a Replica<impl Document>,
 ) -> impl Iterator<Item = (NodeId, ZoneHash)> {
-    counting(membership, &replica.moves().known).filter(|(_, known)| !known.is_closed).map(|(key, _)| key)
+    let unclosed = replica.moves().known.iter().filter(|(_, known)| !known.is_closed).map(|(key, _)| *key);
+    unclosed.filter(|(member, zone)| counts(membership, member, *zone))
 }
 
 /// Adds a move, unless a later version is known or there is no room.
@@ -113,18 +117,12 @@ fn merge(membership: &Membership, moves: &mut MoveMap, key: (NodeId, ZoneHash), 
     }
 }
 
-/// The moves of the members that are still expected, and still in another zone.
+/// The moves that [count](counts).
 fn counting<'a>(membership: &'a Membership, moves: &'a MoveMap) -> impl Iterator<Item = ((NodeId, ZoneHash), Move)> {
-    moves.iter().map(|(key, known)| (*key, *known)).filter(|((member, zone), _)| {
-        expected_record(membership, member).is_some_and(|record| ZoneHash::new(&record.zone) != *zone)
-    })
+    moves.iter().map(|(key, known)| (*key, *known)).filter(|((member, zone), _)| counts(membership, member, *zone))
 }
 
-/// The record of a member, unless it is unknown or retired.
-fn expected_record(membership: &Membership, node: &NodeId) -> Option<Arc<Record>> {
-    match membership.member(node) {
-        Some(member) if member.is_expected() => Some(member.record),
-        Some(_) => None,
-        None => membership.departures().get(node).map(|missing| Arc::clone(&missing.record)),
-    }
+/// A move counts while its member is still expected, and still in another zone.
+fn counts(membership: &Membership, member: &NodeId, left: ZoneHash) -> bool {
+    membership.expected_record(member).is_some_and(|record| ZoneHash::new(&record.zone) != left)
 }

@@ -342,6 +342,11 @@ impl Repair {
         self.peers.get(peer, scope).is_some_and(|state| state.has_nothing_new)
     }
 
+    /// Whether the peer has reported a root that this node has not held.
+    pub(super) fn may_have_more(&self, peer: NodeId, scope: &Scope) -> bool {
+        self.peers.get(peer, scope).is_some_and(PeerScope::may_have_more)
+    }
+
     pub(super) fn catch_up(&self, peer: NodeId, scope: &Scope) -> CatchUp {
         match self.peers.get(peer, scope).filter(|state| state.theirs.is_some()) {
             None => CatchUp::Unreported,

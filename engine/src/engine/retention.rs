@@ -70,7 +70,7 @@ use crate::api::MemberChange;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
-use crate::membership::{Membership, Status};
+use crate::membership::Membership;
 use crate::replication::{ActorRange, DocKey, MemberRun, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, schedule_by, take_due};
@@ -938,16 +938,10 @@ fn pending_sync_request(cx: &Context<'_, impl Document>, scope: &Scope) -> Optio
 
 /// The other replicas of a scope, including failed members.
 pub(super) fn expected_members(membership: &Membership, faults: Faults, scope: &Scope) -> BTreeSet<NodeId> {
-    let mut records = Vec::new();
-    for member in membership.members().filter(|member| member.is_expected()) {
-        planted!(faults, DownMemberForgotten if member.status != Status::Alive, continue);
-        records.push(member.record);
+    let mut members = BTreeSet::new();
+    for record in membership.expected_peers().filter(|record| scope.is_held_in(&record.zone)) {
+        planted!(faults, DownMemberForgotten if !membership.is_alive(&record.node), continue);
+        members.insert(record.node);
     }
-    for missing in membership.departures().missing() {
-        planted!(faults, DownMemberForgotten, continue);
-        records.push(missing.record.clone());
-    }
-
-    let holders = records.iter().filter(|record| scope.is_held_in(&record.zone)).map(|record| record.node);
-    holders.filter(|node| *node != membership.me().record.node && !membership.evicted().contains(node)).collect()
+    members
 }

@@ -302,12 +302,13 @@ impl<D: Document> Engine<D> {
             return true;
         }
 
-        if self.zone_left_behind(&self.node).is_some() && !self.retainer.gives_up_zone() {
+        if self.zone_at_stake(&self.node).is_some() && !self.retainer.gives_up_zone() {
             return false;
         }
 
         let [global, zone] = &self.scopes;
-        self.is_handed_over(global) && (self.is_handed_over(zone) || self.may_close_zone())
+        let closes_zone = self.documents_only_here().is_some();
+        self.is_handed_over(global) && (closes_zone || self.is_handed_over(zone))
     }
 
     /// Whether the scope is empty, or a peer that stays has reported an equal root or has fetched the scope.
@@ -322,11 +323,6 @@ impl<D: Document> Engine<D> {
         self.repair.in_sync(scope, root).chain(fetchers).any(|peer| self.retainer.relies_on(peer))
     }
 
-    /// Whether this is the last server of its zone, and the zone has no documents that are still wanted.
-    fn may_close_zone(&self) -> bool {
-        self.documents_only_here().is_some_and(|documents| documents == 0 || self.retainer.gives_up_zone())
-    }
-
     /// The live documents of this node's zone, if it is the zone's last server.
     #[doc(hidden)]
     #[must_use]
@@ -338,8 +334,9 @@ impl<D: Document> Engine<D> {
             return None;
         }
 
-        let zones = self.scopes().into_iter().filter(|status| status.scope != Scope::Global);
-        Some(zones.map(|status| status.documents).sum())
+        // The index also has the documents of this node's former zones.
+        let [_, scope] = &self.scopes;
+        Some(self.scopes().iter().find(|status| status.scope == *scope).map_or(0, |status| status.documents))
     }
 
     /// Whether the cluster has no other member. A member that is expected to return counts.

@@ -628,12 +628,29 @@ impl Membership {
         &self.departures
     }
 
+    /// The record of a member that is live or expected to return, even if it has been reaped. It may be this node.
+    pub(crate) fn expected_record(&self, node: &NodeId) -> Option<&Record> {
+        match self.core.table.get(node) {
+            Some(entry) if !entry.is_expected => None,
+            Some(_) | None => self.record(node).or_else(|| Some(&*self.departures.get(node)?.record)),
+        }
+    }
+
+    /// The records of the other members that are live or expected to return, without the evicted ones.
+    pub(crate) fn expected_peers(&self) -> impl Iterator<Item = &Arc<Record>> {
+        let listed = self.core.table.iter().filter(|entry| entry.is_expected).map(Entry::record);
+        listed.chain(self.reaped_missing()).filter(|record| !self.core.evicted().contains(&record.node))
+    }
+
     /// The expected members of which this node tells no other: those that are restored, and the reaped missing ones.
     pub(crate) fn ungossiped(&self) -> impl Iterator<Item = &Arc<Record>> {
         let restored = self.restored.iter().filter_map(|node| self.core.table.get(node)).map(Entry::record);
+        self.reaped_missing().chain(restored).filter(|record| !self.core.evicted().contains(&record.node))
+    }
+
+    fn reaped_missing(&self) -> impl Iterator<Item = &Arc<Record>> {
         let missing = self.departures.missing().map(|missing| &missing.record);
-        let reaped = missing.filter(|record| self.core.table.get(&record.node).is_none());
-        reaped.chain(restored).filter(|record| !self.core.evicted().contains(&record.node))
+        missing.filter(|record| self.core.table.get(&record.node).is_none())
     }
 
     /// Restores the previous run's departures. Call once, after [`Self::restore`].

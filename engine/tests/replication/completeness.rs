@@ -248,7 +248,7 @@ fn a_member_that_has_moved_with_the_only_copy_retires_only_by_an_operators_decis
     cluster.partition(&[1]);
     cluster.run(2 * u64::try_from(RETIRE_AFTER.as_millis()).unwrap());
     assert_eq!(answers(&cluster, 0), ["complete", "behind"]);
-    let moved = cluster.nodes[1].engine.me().record.clone();
+    let moved = cluster.nodes[1].engine.me().record.node;
     assert_eq!(cluster.nodes[2].engine.zone_at_stake(&moved).as_deref(), Some("au"));
 
     cluster.force_leave(2, 1);
@@ -312,6 +312,18 @@ fn a_move_leaves_no_gap_if_a_server_of_the_zone_has_seen_it() {
     cluster.start(4, Disk::new());
     cluster.run(DETECTION_MS);
     assert_eq!([3, 4].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+}
+
+#[test]
+fn the_documents_of_a_former_zone_do_not_count_for_the_present_one() {
+    let mut cluster = cluster(2);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    cluster.run(5_000);
+    stop_and_move(&mut cluster, 1, &[]);
+
+    let moved = &cluster.nodes[1].engine;
+    assert_eq!(moved.documents_only_here(), Some(0));
+    assert_eq!(moved.zone_at_stake(&moved.me().record.node), None);
 }
 
 /// Which servers run, and what they have acknowledged.

@@ -132,17 +132,17 @@ pub struct MissingMember {
     /// No live server is known to hold the documents of its zone, so it may have the only copy. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub last_of_zone: bool,
-    /// A zone that it has moved out of, and whose servers may lack its last writes. Omitted if there is none.
+    /// The zone that may lose documents if it is removed: its own, or a former one. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub zone_left_behind: Option<String>,
+    pub zone_at_stake: Option<String>,
 }
 
 impl MissingMember {
-    /// The zone that may lose documents if this member is removed.
+    /// The zone that may lose documents if this member is removed. Earlier releases send only `last_of_zone`.
     #[doc(hidden)]
     #[must_use]
     pub fn zone_at_stake(&self) -> Option<&str> {
-        if self.last_of_zone { Some(&self.zone) } else { self.zone_left_behind.as_deref() }
+        self.zone_at_stake.as_deref().or(self.last_of_zone.then_some(self.zone.as_str()))
     }
 }
 

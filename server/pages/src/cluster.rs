@@ -247,7 +247,7 @@ impl MissingServer {
             name: record.name.clone(),
             state: if *stopped { "stopped" } else { "failed" },
             since: since.map(|since| Moment::new(since.0, now)),
-            last_of: engine.zone_at_stake(record),
+            last_of: engine.zone_at_stake(&record.node),
         }
     }
 }

@@ -111,7 +111,7 @@ impl Awaited {
         let remedy = if state == "alive" {
             format!("upgrade {name}; if it runs this version already, run `knot status` there")
         } else if let Some(missing) = missing
-            && let Some(zone) = engine.zone_at_stake(&missing.record)
+            && let Some(zone) = engine.zone_at_stake(&missing.record.node)
         {
             format!(
                 "start or reconnect {name}; to give up the documents of zone {zone}: knot cluster force-leave --id {node} --close-zone"

@@ -69,7 +69,7 @@ impl HeldLastWrites {
 
     pub(crate) fn contains(&self, scope: &Scope, run: MemberRun) -> bool {
         let held = self.held.get(scope).and_then(|members| members.get(&run.node));
-        held.is_some_and(|held| *held >= run.incarnation)
+        held == Some(&run.incarnation)
     }
 
     pub(crate) fn insert(&mut self, store: &mut Store, scope: &Scope, run: MemberRun) {

@@ -51,7 +51,7 @@ impl ServerDetails {
             path: path_to(engine, &member, links),
             last_seen: member.last_seen.map(|seen| now.since(seen)),
             is_expected: member.is_expected(),
-            zone_at_stake: engine.zone_at_stake(&member.record),
+            zone_at_stake: engine.zone_at_stake(&member.record.node),
         })
     }
 }

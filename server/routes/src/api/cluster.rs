@@ -19,8 +19,8 @@ use knot_api::cluster::{
 };
 use knot_api::quarantine::ReviewRequest;
 use knot_domain::accounts::Permission;
+use knot_engine::Instant;
 use knot_engine::membership::{ForceLeaveError, Status};
-use knot_engine::{Instant, NodeId};
 use knot_node::handle::ServerEngine;
 use knot_node::transitions::Retirement;
 use knot_node::websocket;
@@ -102,7 +102,7 @@ pub fn force_leave_member(
     now: Instant,
 ) -> Result<MemberOutcome, MemberError> {
     let (node, name) = find_gone(engine, selector)?;
-    let closed_zone = zone_closed_by_removal(engine, &node);
+    let closed_zone = engine.zone_at_stake(&node);
     let unconfirmed = engine.may_lack_last_writes(&node);
     engine.force_leave(&node, force, now).map_err(|error| match error {
         ForceLeaveError::Unknown => MemberError::Unknown,
@@ -112,15 +112,6 @@ pub fn force_leave_member(
 
     let status = status_name(Status::Left).to_owned();
     Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone, unconfirmed }))
-}
-
-/// The zone of which `node` may have the only copy.
-fn zone_closed_by_removal(engine: &ServerEngine, node: &NodeId) -> Option<String> {
-    let record = match engine.member(node) {
-        Some(member) if member.is_expected() => member.record,
-        _ => engine.departures().get(node)?.record.clone(),
-    };
-    engine.zone_at_stake(&record)
 }
 
 async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
@@ -178,13 +169,11 @@ async fn leave_refusal(api: &Shared, close_zone: bool) -> Result<MemberError, Ap
 async fn zone_refusal(api: &Shared) -> Result<Option<MemberError>, ApiError> {
     let refusal = |engine: &ServerEngine, _| {
         let me = &engine.me().record;
-        if let Some(zone) = engine.zone_left_behind(&me.node) {
-            return Some(MemberError::ZoneLeftBehind(zone));
-        }
-
-        match engine.documents_only_here() {
-            Some(documents @ 1..) => Some(MemberError::LastOfZone { zone: me.zone.clone(), documents }),
-            Some(0) | None => None,
+        let zone = engine.zone_at_stake(&me.node)?;
+        if zone == me.zone {
+            Some(MemberError::LastOfZone { zone, documents: engine.documents_only_here()? })
+        } else {
+            Some(MemberError::ZoneLeftBehind(zone))
         }
     };
     Ok(api.handle.query(refusal).await?)

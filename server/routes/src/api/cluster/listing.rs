@@ -153,7 +153,7 @@ pub(in crate::api) fn missing(engine: &ServerEngine) -> Vec<MissingMember> {
             state: if *stopped { MemberStatus::Stopped } else { MemberStatus::Failed },
             since: since.map(timestamp::rfc3339),
             last_of_zone: engine.is_last_of_zone(record),
-            zone_left_behind: engine.zone_left_behind(&record.node),
+            zone_at_stake: engine.zone_at_stake(&record.node),
         })
     };
     engine.departures().missing().map(row).collect()

@@ -2,11 +2,12 @@
 
 mod mixed;
 
+use serde_json::json;
 use steps::upgrade::{assert_nothing_is_quarantined, check, write};
 use support::accounts::create_administrator;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal};
 use support::releases::{self, Commit, Release};
-use support::{Server, Setup};
+use support::{Server, Setup, wait_until};
 
 #[test]
 fn a_cluster_is_upgraded_one_server_after_another() {
@@ -50,4 +51,47 @@ fn releases_of_format_4_take_turns_on_one_folder() {
         }
         assert_nothing_is_quarantined(&server);
     });
+}
+
+#[test]
+fn a_zone_is_behind_an_old_server_that_has_moved_away_with_a_write() {
+    releases::with_each(.., "a zone change under an earlier release", |old| {
+        let mut setups = Setup::cluster(&["au", "au"]);
+        setups[1].binary = Some(old.binary.clone());
+        let mut servers = cluster::start(setups);
+        wait_for_zone_state(&servers[0], "complete");
+
+        // A server of the zone hears the goodbye, so this move leaves no gap.
+        servers[1].client().put("/api/zones/au/documents/orders/6", &json!({})).expect(201);
+        for zone in ["gb", "au"] {
+            wait_until_equal(&servers, SPREAD_TIMEOUT);
+            restart_in_zone(&mut servers[1], zone);
+            wait_until_alive(&servers);
+            wait_for_zone_state(&servers[0], "complete");
+        }
+
+        assert!(servers[0].stop().success());
+        servers[1].client().put("/api/zones/au/documents/orders/7", &json!({})).expect(201);
+        restart_in_zone(&mut servers[1], "gb");
+        servers[0].restart();
+        let findings = || cluster::status(&servers[0])["findings"].to_string();
+        wait_until("it names the remedy", || findings().contains("abandoned_zones"));
+        wait_for_zone_state(&servers[0], "behind");
+
+        servers[1].setup.binary = None;
+        servers[1].setup.variables.push(("KNOT_ABANDONED_ZONES", "au".to_owned()));
+        restart_in_zone(&mut servers[1], "gb");
+        wait_for_zone_state(&servers[0], "complete");
+    });
+}
+
+fn restart_in_zone(server: &mut Server, zone: &str) {
+    assert!(server.stop().success());
+    server.configure(|setup| setup.zone = zone.to_owned());
+    server.restart();
+}
+
+#[track_caller]
+fn wait_for_zone_state(server: &Server, state: &str) {
+    wait_until(&format!("the zone is {state}"), || cluster::status(server)["completeness"][1]["state"] == state);
 }

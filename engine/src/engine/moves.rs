@@ -4,13 +4,15 @@
 //! only copy of its [last writes](super::last_writes) there. Its *move* is then *open*: the zone's servers are not
 //! [complete](super::completeness), and the member retires only if an operator confirms that.
 //!
-//! Only the member knows of its move, so it names the move in its global [reports](super::retention). Every node stores
-//! the moves that it hears of, and names them in turn. A move is open until one of these happens:
+//! The member opens its move when it starts. An earlier release does not, so every node that sees a member's zone change
+//! opens the move too. Nodes store the moves that they know, and name them in their global [reports](super::retention).
+//! A move is open until one of these happens:
 //!
 //! | Event | Effect |
 //! |---|---|
 //! | A server of the zone was in sync with the member, and has heard its goodbye. | It closes the move in advance. |
 //! | An operator *abandons* the zone's documents on the member. | The member closes the move. |
+//! | The member hears of the move, and has no documents of the zone. | The same. |
 //! | The member is back in the zone. | The move no longer counts, and ordinary repair fetches the writes. |
 //! | The member is retired. | The move no longer counts. |
 //!
@@ -18,7 +20,7 @@
 
 use super::claims::{Claim, Mention};
 use super::context::Context;
-use crate::documents::{Document, Scope};
+use crate::documents::Document;
 use crate::identity::NodeId;
 use crate::membership::{Membership, Record};
 use crate::replication::{Move, MoveMap, Replica, RoundList, ZoneHash};
@@ -35,30 +37,33 @@ pub(super) fn note_own_zone(cx: &mut Context<'_, impl Document>) {
     if let Some((node, zone)) = previous
         && node == cx.node
         && zone != cx.config.zone
-        && cx.replica.index().root(&Scope::Zone(zone.as_str().into())).count > 0
     {
-        let last_start = cx.membership.me().record.incarnation.starts.saturating_sub(1);
-        moves.known.insert((node, ZoneHash::new(&zone)), Move { last_start, is_closed: false });
+        let zone = ZoneHash::new(&zone);
+        moves.known.insert((node, zone), Move { last_start: previous_start(cx), is_closed: !has_documents(cx, zone) });
     }
     cx.replica.set_moves(moves);
 }
 
+/// Opens the move of a member that has appeared in another zone than that of its `previous` record.
+///
+/// The move names the last run that this node has seen there, so it yields to any node that knows of a later one.
+pub(super) fn note_zone_change(cx: &mut Context<'_, impl Document>, previous: &Record) {
+    let open = Move { last_start: previous.incarnation.starts, is_closed: false };
+    store(cx, previous.node, &previous.zone, open);
+}
+
 /// Gives up the writes to a former zone of this node that no other server holds. Returns whether that is news.
 pub(super) fn abandon(cx: &mut Context<'_, impl Document>, zone: &str) -> bool {
-    let mut moves = cx.replica.moves().clone();
-    if let Some(own) = moves.known.get_mut(&(cx.node, ZoneHash::new(zone))) {
-        own.is_closed = true;
-    }
-    cx.replica.set_moves(moves)
+    // This covers all earlier runs, because only the peers know of a move under an earlier release.
+    let closed = Move { last_start: previous_start(cx), is_closed: true };
+    store(cx, cx.node, zone, closed)
 }
 
 /// Notes that this node holds all that a member of its zone has written up to its goodbye. If the member then starts in
 /// another zone, that move is closed.
 pub(super) fn close_in_advance(cx: &mut Context<'_, impl Document>, member: &Record) {
-    let mut moves = cx.replica.moves().clone();
     let closed = Move { last_start: member.incarnation.starts, is_closed: true };
-    merge(cx.membership, &mut moves.known, (member.node, ZoneHash::new(&member.zone)), closed);
-    cx.replica.set_moves(moves);
+    store(cx, member.node, &member.zone, closed);
 }
 
 /// The claims that this node adds to its global report.
@@ -85,7 +90,9 @@ pub(super) fn handle_report(cx: &mut Context<'_, impl Document>, report: &RoundL
         let Ok(last_start) = u32::try_from(number >> 1) else { continue };
         let told = Move { last_start, is_closed: number & 1 == 1 };
         is_outdated |= moves.known.get(&(member, zone)) > Some(&told);
-        merge(cx.membership, &mut moves.known, (member, zone), told);
+
+        let is_closed = told.is_closed || (member == cx.node && !has_documents(cx, zone));
+        merge(cx.membership, &mut moves.known, (member, zone), Move { last_start, is_closed });
     }
 
     let has_news = cx.replica.set_moves(moves);
@@ -99,6 +106,24 @@ pub(super) fn open<'a>(
 ) -> impl Iterator<Item = (NodeId, ZoneHash)> {
     let unclosed = replica.moves().known.iter().filter(|(_, known)| !known.is_closed).map(|(key, _)| *key);
     unclosed.filter(|(member, zone)| counts(membership, member, *zone))
+}
+
+/// This node's count of starts in its previous run.
+fn previous_start(cx: &Context<'_, impl Document>) -> u32 {
+    cx.membership.me().record.incarnation.starts.saturating_sub(1)
+}
+
+/// Whether this node has documents of a zone on disk. Deleted ones count, because the zone may lack the delete.
+fn has_documents(cx: &Context<'_, impl Document>, zone: ZoneHash) -> bool {
+    let scopes = cx.replica.index().scopes();
+    scopes.iter().any(|status| zone.is_zone_of(&status.scope) && status.documents + status.deleted > 0)
+}
+
+/// Merges one move into the stored ones. Returns whether it was news.
+fn store(cx: &mut Context<'_, impl Document>, member: NodeId, zone: &str, new: Move) -> bool {
+    let mut moves = cx.replica.moves().clone();
+    merge(cx.membership, &mut moves.known, (member, ZoneHash::new(zone)), new);
+    cx.replica.set_moves(moves)
 }
 
 /// Adds a move, unless a later version is known or there is no room.

@@ -70,7 +70,7 @@ use crate::api::MemberChange;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
-use crate::membership::Membership;
+use crate::membership::{Membership, Record};
 use crate::replication::{ActorRange, DocKey, MemberRun, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, schedule_by, take_due};
@@ -120,6 +120,8 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
     },
     MemberChanged(&'a MemberChange),
+    /// A member has appeared in another zone than that of this record.
+    ZoneChanged(&'a Record),
     /// This node has refuted an accusation.
     Refuted,
     /// Roots from the peer's stream, which are therefore no older than its last report.
@@ -273,6 +275,7 @@ impl Retainer {
                 self.trees.schedule_update(now);
             }
             InEvent::MemberChanged(change) => self.last_writes.handle_member_change(cx, repair, change),
+            InEvent::ZoneChanged(previous) => self.on_zone_changed(cx, previous, now),
             InEvent::Refuted => self.last_writes.handle_refutation(cx, now),
             InEvent::Roots { peer, roots } => self.on_roots(peer, roots, now),
             InEvent::Message { peer, session, scope, message } => {
@@ -580,6 +583,17 @@ impl Retainer {
             self.expire_orphans_after = now + ORPHAN_LIFETIME;
             cx.replica.expire_orphans();
         }
+    }
+
+    fn on_zone_changed(&mut self, cx: &mut Context<'_, impl Document>, previous: &Record, now: Instant) {
+        if !self.is_enabled() || cx.has_left {
+            return;
+        }
+
+        moves::note_zone_change(cx, previous);
+        self.last_writes.mark_stale();
+        // Even a move that was closed in advance is news, because the peers have just opened it.
+        self.report_to_all_at(now + DEPARTURES_BATCH);
     }
 
     /// Forgets what the peer has said in earlier sessions, and sends the first report, which precedes all changes.

@@ -109,6 +109,8 @@ impl<D: Document> Engine<D> {
                 && let Some(action) = self.membership.poll_action()
             {
                 self.on_action(action, now);
+            } else if let Some(previous) = self.membership.poll_zone_change() {
+                self.run_retention(retention::InEvent::ZoneChanged(&previous), now);
             } else {
                 break;
             }

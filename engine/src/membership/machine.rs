@@ -73,6 +73,8 @@ pub struct Membership {
     reaped: Reaped,
     /// The members that are restored, so that listing them does not go through the table.
     restored: BTreeSet<NodeId>,
+    /// For each member that has appeared in another zone, its last record in the former one, until the engine polls it.
+    zone_changes: BTreeMap<NodeId, Record>,
     /// Whether [`Self::persistent`] has changed since [`Self::take_dirty`].
     dirty: bool,
     /// [`Departures::changes`] at the last [`Self::take_dirty`].
@@ -100,6 +102,7 @@ impl Membership {
             suspicions: BTreeMap::new(),
             reaped: Reaped::default(),
             restored: BTreeSet::new(),
+            zone_changes: BTreeMap::new(),
             dirty: true,
             departures_taken: 0,
             declared_down_at: None,
@@ -626,6 +629,11 @@ impl Membership {
     #[must_use]
     pub const fn departures(&self) -> &Departures {
         &self.departures
+    }
+
+    /// Returns the previous record of a member that has appeared in another zone.
+    pub(crate) fn poll_zone_change(&mut self) -> Option<Record> {
+        self.zone_changes.pop_first().map(|(_, record)| record)
     }
 
     /// The record of a member that is live or expected to return, even if it has been reaped. It may be this node.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use knot_engine::Table;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_measure::sampled;
 use knot_testkit::draw::Draw;
@@ -312,6 +313,41 @@ fn a_move_leaves_no_gap_if_a_server_of_the_zone_has_seen_it() {
     cluster.start(4, Disk::new());
     cluster.run(DETECTION_MS);
     assert_eq!([3, 4].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+}
+
+/// Changes a server's zone as an earlier release does, which has not stored its former one.
+fn change_zone_unawares(cluster: &mut Cluster, node: usize) {
+    cluster.nodes[node].disk.retain(|(table, key), _| *table != Table::Meta || key[..] != *b"moves");
+    change_zone(cluster, node);
+}
+
+#[test]
+fn the_peers_open_a_move_of_which_the_member_knows_nothing() {
+    for (is_reaped, has_written) in [(false, true), (true, true), (false, false)] {
+        let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
+        cluster.failed_retention = Some(Duration::from_secs(300));
+        (0..3).for_each(|node| cluster.start(node, Disk::new()));
+        cluster.run(10_000);
+
+        cluster.partition(&[1]);
+        if has_written {
+            cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+        }
+        cluster.run(if is_reaped { 600_000 } else { DETECTION_MS });
+        change_zone_unawares(&mut cluster, 1);
+        cluster.heal();
+        cluster.run(DETECTION_MS);
+
+        cluster.restart(0);
+        cluster.start(3, Disk::new());
+        cluster.run(DETECTION_MS);
+        let expected = if has_written { "behind" } else { "complete" };
+        assert_eq!([0, 2, 3].map(|node| answers(&cluster, node)[1]), [expected; 3], "reaped: {is_reaped}");
+
+        cluster.nodes[1].engine.abandon_zone("au", cluster.now);
+        cluster.run(5_000);
+        assert_eq!([0, 2, 3].map(|node| answers(&cluster, node)[1]), ["complete"; 3], "reaped: {is_reaped}");
+    }
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn remedy_for_gap(status: &ServerStatus, members: &MemberList, scope: &str, name
 
     if has_moved {
         format!(
-            "run {name} in zone {zone} again until this server is in sync; to give those documents up, set `abandoned_zones = [\"{zone}\"]` in [server] on {name}, and restart it"
+            "run {name} in zone {zone} again until this server is in sync; to give those documents up, set `abandoned_zones = [\"{zone}\"]` in [server] on {name}, and restart it with this release"
         )
     } else if status.missing.iter().any(|missing| missing.name == name) {
         format!("restart {name}; to give those documents up: knot cluster force-leave {name} --close-zone")

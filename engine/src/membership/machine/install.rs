@@ -61,6 +61,12 @@ impl Membership {
     /// member, whether that node's connection was refused, and how old the status is.
     pub(super) fn install(&mut self, state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
+        if let Some(previous) = self.expected_record(&node)
+            && previous.zone != state.record.zone
+        {
+            self.zone_changes.insert(node, previous.clone());
+        }
+
         let old = self.core.table.remove(&node);
         if old.is_none() && self.core.table.len() >= MEMBERS_MAX && !self.make_room(&node) {
             self.core.stats.table_full += 1;

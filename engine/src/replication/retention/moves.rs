@@ -28,7 +28,7 @@ pub(crate) struct Moves {
 pub(crate) struct Move {
     /// The member's count of starts in its last run there.
     pub(crate) last_start: u32,
-    /// A server of the zone has held the member's writes at its goodbye, or an operator has given them up.
+    /// A server of the zone has held the member's writes at its goodbye, there are none, or an operator has given them up.
     pub(crate) is_closed: bool,
 }
 

@@ -77,6 +77,8 @@ pub struct HistoryStatus {
     pub unmet_seeds: Option<Vec<Address>>,
     /// The changes that this node has trimmed, without those of purged documents.
     pub trimmed_changes: u64,
+    /// Up to 10 documents whose last trim has failed.
+    pub failed_trims: Vec<DocumentId>,
     /// Tombstones that this node has removed.
     pub purged_documents: u64,
     /// Damaged documents that this node has rebuilt.

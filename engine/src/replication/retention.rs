@@ -88,6 +88,8 @@ pub(crate) struct Retained<D> {
     is_marking: bool,
     /// The running trim. One document is trimmed at a time.
     trim: Option<Trim<D>>,
+    /// The documents whose last trim in this run has failed. All of them have `marks`.
+    failed_trims: BTreeSet<DocKey>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
     /// The last number of an unplaced edit or damage report. It is stored with the rounds.
@@ -206,6 +208,7 @@ impl StoredRetained {
             marked: 0,
             is_marking: false,
             trim: None,
+            failed_trims: BTreeSet::new(),
             announced: VecDeque::new(),
             last_problem_number: self.last_problem_number.max(last_problem_number.unwrap_or(0)),
             renewed_at: None,
@@ -414,6 +417,7 @@ impl<D: Document> Retained<D> {
             store.write(meta_removal(MARKS, &key.0));
         }
         self.trim.take_if(|trim| trim.key == key);
+        self.failed_trims.remove(&key);
     }
 
     /// The first document in the range that is long enough to trim.
@@ -464,9 +468,10 @@ impl<D: Document> Retained<D> {
     }
 
     /// The figures of this part. The recovery part adds its own.
-    pub(crate) fn status(&self, now: Instant) -> HistoryStatus {
+    pub(crate) fn status(&self, store: &Store, now: Instant) -> HistoryStatus {
         let Self { trimmed_changes, purged_documents, .. } = *self;
-        let mut status = HistoryStatus { trimmed_changes, purged_documents, ..HistoryStatus::default() };
+        let failed_trims = self.failed_trims(store);
+        let mut status = HistoryStatus { trimmed_changes, purged_documents, failed_trims, ..HistoryStatus::default() };
         let Some(retention) = &self.retention else { return status };
 
         for ScopeState { rounds, .. } in self.scopes.values() {

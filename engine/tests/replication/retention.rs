@@ -400,3 +400,22 @@ fn a_late_edit_that_has_lost_a_conflict_stays_in_it() {
     assert_eq!(cluster.contested(0, &ann), ["Annie", "Anna"]);
     assert_eq!(unplaced(&cluster, 2), []);
 }
+
+#[test]
+fn the_status_names_a_failed_trim_until_another_succeeds() {
+    let mut cluster = Cluster::new(1);
+    let ann = named("ann");
+    let failed_trims = |cluster: &Cluster| cluster.nodes[0].engine.history_status(cluster.now).failed_trims;
+    cluster.count_to(0, &ann, 50);
+
+    // The disk withholds the changes for a while.
+    let withheld: Disk = cluster.nodes[0].disk.extract_if(.., |(table, _), _| *table == Table::Changes).collect();
+    cluster.run_until(EXPIRY_MS, |cluster| !failed_trims(cluster).is_empty());
+    assert_eq!(failed_trims(&cluster), [named("ann")]);
+
+    cluster.nodes[0].disk.extend(withheld);
+    cluster.count_to(0, &ann, 10);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(failed_trims(&cluster), []);
+    assert!(cluster.rows(0, Table::Changes) < 50);
+}

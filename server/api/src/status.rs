@@ -291,6 +291,9 @@ pub struct TrimmingStatus {
     pub joining: Option<JoiningStatus>,
     /// Changes dropped from histories.
     pub trimmed_changes: u64,
+    /// Up to 10 documents whose last trim has failed. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_trims: Vec<String>,
     /// Deleted documents that were removed completely.
     pub purged_documents: u64,
     /// Damaged documents that were restored from peers.

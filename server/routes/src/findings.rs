@@ -52,6 +52,7 @@ kinds![
     DamagedDocuments "damaged_documents",
     UnplacedEdits "unplaced_edits",
     TrimmingBlocked "trimming_blocked",
+    TrimFailing "trim_failing",
     TaskFailing "task_failing",
     ZoneWithoutBackup "zone_without_backup",
     IndexDropped "index_dropped",
@@ -242,6 +243,13 @@ fn check_history(history: &TrimmingStatus, found: &mut Findings) {
             found.add(Kind::TrimmingBlocked, message, &server.remedy);
         }
     }
+    if !history.failed_trims.is_empty() {
+        found.add(
+            Kind::TrimFailing,
+            format!("history grows: this server has failed to trim {}", history.failed_trims.join(", ")),
+            "restart the server to retry; if the trim fails again, copy the value to a new key and delete the document",
+        );
+    }
 }
 
 fn check_tasks(coordinator: &CoordinatorStatus, found: &mut Findings) {
@@ -323,6 +331,7 @@ mod tests {
     fn work_that_the_server_has_given_up_is_a_finding() {
         let status = json!({"store": {"compaction_failing": true}, "dropped_indexes": ["global/orders"]});
         assert_eq!(kinds(status), ["compaction_failing", "index_dropped"]);
+        assert_eq!(kinds(json!({"history": {"failed_trims": ["global/orders/7"]}})), ["trim_failing"]);
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub struct Trimming {
     /// Present until a new or restored server has met its cluster.
     pub joining: Option<Joining>,
     pub trimmed_changes: u64,
+    /// The first documents whose last trim has failed.
+    pub failed_trims: Vec<String>,
     pub purged_documents: u64,
     pub healed_documents: u64,
     pub unplaced: usize,
@@ -72,6 +74,7 @@ impl Trimming {
             held_back_by,
             joining: status.unmet_seeds.as_deref().map(Joining::new),
             trimmed_changes: status.trimmed_changes,
+            failed_trims: status.failed_trims.iter().map(ToString::to_string).collect(),
             purged_documents: status.purged_documents,
             healed_documents: status.healed_documents,
             unplaced: status.unplaced,

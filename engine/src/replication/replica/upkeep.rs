@@ -191,7 +191,7 @@ impl<D: Document> Replica<D> {
     }
 
     pub(crate) fn history_status(&self, now: Instant) -> HistoryStatus {
-        self.recovery.add_status(self.retained.status(now))
+        self.recovery.add_status(self.retained.status(&self.store, now))
     }
 }
 

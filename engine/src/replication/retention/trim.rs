@@ -41,6 +41,8 @@ use crate::stats::Stats;
 const PAGE_BYTES: usize = 128 << 10;
 /// A large base is followed by the next one only after this many times its bytes in pages.
 const PAGE_BYTES_PER_BASE_BYTE: usize = 8;
+/// The status names no more documents whose trim has failed.
+const FAILURES_NAMED_MAX: usize = 10;
 
 /// The running trim.
 #[derive(Debug)]
@@ -227,6 +229,11 @@ impl<D: Document> Retained<D> {
         self.trim.as_ref().map(|trim| trim.key)
     }
 
+    /// Names the first documents whose last trim has failed. The sweep retries once more of their changes have expired.
+    pub(super) fn failed_trims(&self, store: &Store) -> Vec<DocumentId> {
+        self.failed_trims.iter().filter_map(|key| store.index().id(key)).take(FAILURES_NAMED_MAX).collect()
+    }
+
     /// Notes a change that arrives during the trim. A base must keep the values that it refers to.
     pub(crate) fn on_appended(&mut self, key: DocKey, header: &ChangeHeader) {
         if let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) {
@@ -252,6 +259,7 @@ impl<D: Document> Retained<D> {
         let Some(trim) = self.trim.take_if(|trim| trim.number == number) else { return };
         let (Some(trimmer), Some(id)) = (trimmer, store.index().id(&trim.key)) else {
             stats.dropped("history not trimmed");
+            self.failed_trims.insert(trim.key);
             return;
         };
 
@@ -293,6 +301,7 @@ impl<D: Document> Retained<D> {
     pub(crate) fn on_trimmed(&mut self, store: &mut Store, key: DocKey, base: Rank) {
         self.trimmed_changes += u64::from(store.set_base(&key, base));
         self.marks.entry(key).and_modify(|marks| marks.attempts = 0);
+        self.failed_trims.remove(&key);
         if self.trim.as_ref().is_some_and(|trim| trim.key == key) {
             self.load_next_page(store);
         }

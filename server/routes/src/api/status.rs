@@ -217,6 +217,7 @@ fn describe_trimming(trimming: Trimming) -> TrimmingStatus {
         held_back_by: trimming.held_back_by.into_iter().map(describe_awaited).collect(),
         joining: trimming.joining.map(joining),
         trimmed_changes: trimming.trimmed_changes,
+        failed_trims: trimming.failed_trims,
         purged_documents: trimming.purged_documents,
         healed_documents: trimming.healed_documents,
         unplaced: trimming.unplaced,

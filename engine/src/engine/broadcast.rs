@@ -142,8 +142,11 @@ impl BroadcastTree {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),
             InEvent::Forward { from, span, changes, seq, ack } => {
+                let is_closing_probe = ack && changes.is_empty();
                 let changes = forwardable(cx, from, changes);
-                self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes }, now);
+                if is_closing_probe || !changes.is_empty() {
+                    self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes }, now);
+                }
             }
             InEvent::Held { peer, seq } => {
                 if self.heads.on_held(peer, seq, now) {
@@ -165,7 +168,7 @@ impl BroadcastTree {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let dials = self.queued.values().flatten().map(|send| send.deadline);
-        let probes = self.unconfirmed.heads().filter_map(|head| self.heads.overdue_at(head));
+        let probes = self.unconfirmed.heads().filter_map(|head| self.heads.due_at(head));
         dials.chain(probes).min()
     }
 
@@ -216,7 +219,7 @@ impl BroadcastTree {
     /// Passes a peer's changes on to the rest of `span`, whose head this node is.
     fn forward(&mut self, cx: &mut Context<'_, impl Document>, span: Span, push: SharedContent, now: Instant) {
         planted!(cx.faults, RelayNotTaken, return);
-        if push.changes.is_empty() || cx.has_left {
+        if cx.has_left {
             return;
         }
 
@@ -346,10 +349,16 @@ impl BroadcastTree {
             return;
         }
 
-        let is_overdue = |head: &NodeId| self.heads.overdue_at(*head).is_some_and(|at| at <= now);
-        let failed: Vec<NodeId> = self.unconfirmed.heads().filter(is_overdue).collect();
-        for head in failed {
-            self.take_over_from(cx, head, now);
+        let is_due = |head: &NodeId| self.heads.due_at(*head).is_some_and(|at| at <= now);
+        let due: Vec<NodeId> = self.unconfirmed.heads().filter(is_due).collect();
+        for head in due {
+            if self.heads.failed_at(head, now).is_none()
+                && let Some(session) = cx.sessions.of(head)
+            {
+                self.send_closing_probe(cx, head, session, now);
+            } else {
+                self.take_over_from(cx, head, now);
+            }
         }
 
         for send in self.take_expired_sends(now) {
@@ -363,6 +372,22 @@ impl BroadcastTree {
             } else {
                 self.send_to_span(cx, send, now);
             }
+        }
+    }
+
+    /// Asks a head to acknowledge an empty relay, which confirms the relays before it.
+    fn send_closing_probe(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        head: NodeId,
+        session: SessionId,
+        now: Instant,
+    ) {
+        let Some(span) = self.unconfirmed.last_span(head) else { return };
+        let seq = cx.ids.next_seq();
+        let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
+        if self.heads.probe(head, seq, round_trip, now) {
+            cx.send(session, &Frame::Relay { seq, ack: true, span, changes: Vec::new() });
         }
     }
 

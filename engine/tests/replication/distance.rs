@@ -99,6 +99,30 @@ fn a_silent_gateway_is_replaced() {
 }
 
 #[test]
+fn the_last_write_of_a_burst_bypasses_a_gateway_that_has_just_fallen_silent() {
+    let mut cluster = zones(1, 3);
+    fill(&mut cluster, 1, 0);
+    write(&mut cluster, 0, 1..2, 0);
+    let (_, gateway, ..) = link(&mut cluster).carried.iter().copied().find(|it| PUSHES.contains(&it.2)).unwrap();
+
+    // The gateway has just acknowledged a probe, so the next relay is none.
+    cluster.run(3 * DELAY_MS);
+    link(&mut cluster).stalled.insert((0, gateway));
+    write(&mut cluster, 0, 2..3, 0);
+    let took = run_until_equal(&mut cluster);
+    assert!(took < Duration::from_millis(1_750 + 7 * DELAY_MS), "{took:?}");
+}
+
+#[test]
+fn a_burst_costs_a_healthy_gateway_one_empty_relay() {
+    let mut cluster = zones(1, 8);
+    fill(&mut cluster, 1, 0);
+    (1..4).for_each(|number| write(&mut cluster, 0, number..number + 1, 0));
+    cluster.run(10_000);
+    assert_eq!(link(&mut cluster).count(&PUSHES).0, 4);
+}
+
+#[test]
 fn a_new_server_fetches_from_its_own_zone() {
     let mut cluster = zones(3, 2);
     fill(&mut cluster, 600, 0);

@@ -12,6 +12,8 @@
 //! |---|---|---|
 //! | no | the sender waits | the head has failed, and the sender avoids it for `AVOIDED_FOR` |
 //! | yes | the sender trusts the head | the next relay is a probe |
+//!
+//! The last relays of a burst have no next one. In a full mesh, an empty relay follows them as the *closing probe*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +26,8 @@ const ACK_WAIT_MIN: Duration = Duration::from_secs(1);
 const ACK_WAIT_ROUND_TRIPS: u32 = 3;
 /// The pause between an acknowledgement and the next probe.
 const TRUSTED_FOR: Duration = Duration::from_millis(500);
+/// After that pause, the closing probe waits this long for a relay that makes it needless.
+const NEXT_RELAY_AWAITED_FOR: Duration = Duration::from_millis(250);
 /// How long a missed acknowledgement counts. It is long, because each new try of the head may delay its whole span.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
 /// Beyond this many heads, the probe with the earliest `until` is forgotten.
@@ -73,10 +77,11 @@ impl Heads {
         is_in_time
     }
 
-    /// The first moment at which the head has missed the acknowledgement that it owes, if it owes one.
-    pub(super) fn overdue_at(&self, head: NodeId) -> Option<Instant> {
-        let probe = self.0.get(&head).filter(|probe| probe.awaited.is_some())?;
-        Some(probe.until + Duration::from_micros(1))
+    /// When the sender must act on the head's unconfirmed relays: the head has then failed, or is due a closing probe.
+    pub(super) fn due_at(&self, head: NodeId) -> Option<Instant> {
+        let probe = self.0.get(&head)?;
+        let wait = if probe.awaited.is_some() { Duration::from_micros(1) } else { NEXT_RELAY_AWAITED_FOR };
+        Some(probe.until + wait)
     }
 
     /// When the member last missed an acknowledgement, if that still counts against it.

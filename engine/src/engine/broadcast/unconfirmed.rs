@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::SpanSend;
-use crate::identity::NodeId;
+use crate::identity::{NodeId, Span};
 
 /// Beyond these limits for all heads together, further relays are left to repair.
 const RELAYS_MAX: usize = 1_024;
@@ -31,6 +31,11 @@ impl Unconfirmed {
 
     pub(super) fn heads(&self) -> impl Iterator<Item = NodeId> {
         self.by_head.keys().copied()
+    }
+
+    /// The span of the latest relay to the head.
+    pub(super) fn last_span(&self, head: NodeId) -> Option<Span> {
+        Some(self.by_head.get(&head)?.back()?.to.span)
     }
 
     /// The head has acknowledged the relay `seq`, and so has passed on the earlier ones too.

@@ -504,6 +504,7 @@ impl Repair {
         self.announcer.end_tick(&announcements);
 
         self.start_pulls(cx, Trigger::Tick, now);
+        self.refresh_deferred_roots(cx, previous_tick, now);
 
         if has_mismatch {
             self.schedule_tick(now);
@@ -601,9 +602,28 @@ impl Repair {
         }
     }
 
+    /// Asks for the present roots of the far peers whose first pull is deferred, unless they have reported `since`.
+    ///
+    /// The zone's head may have supplied all that such a peer has, but only a root that this node has held proves that.
+    /// Under steady writes, the peer's next announcement can be seconds away, and a first sync would wait for it.
+    fn refresh_deferred_roots(&self, cx: &mut Context<'_, impl Document>, since: Instant, now: Instant) {
+        if self.zone_head.is_fetching(now) {
+            return;
+        }
+
+        for (peer, scope, state) in self.peers.range(..) {
+            if state.is_first_pull_deferred()
+                && state.reported_at < since
+                && let Some(session) = cx.sessions.of(peer)
+            {
+                ask_for_root(cx, session, scope, now);
+            }
+        }
+    }
+
     /// Whether the first pull from some peer is deferred to the head of this zone.
     fn awaits_zone_head(&self) -> bool {
-        self.peers.range(..).any(|(.., state)| state.deferred_since.is_some() && !state.is_fetched)
+        self.peers.range(..).any(|(.., state)| state.is_first_pull_deferred())
     }
 
     /// Starts a pull unless it must wait. A scope is compared with one peer at a time, to avoid duplicate transfers.
@@ -770,7 +790,7 @@ impl Repair {
         cx.send_hint(session, scope, &reply);
     }
 
-    /// Handles the answer to [`Repair::ask_for_roots`]. The peer echoes the time of the question.
+    /// Handles the answer to [`ask_for_root`]. The peer echoes the time of the question.
     fn on_root_answer(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -835,15 +855,20 @@ impl Repair {
 
         for scope in cx.scopes {
             for (_, session) in cx.holders(scope) {
-                if cx.sessions.takes_hints(session) && !cx.is_congested(session) {
-                    cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
-                }
+                ask_for_root(cx, session, scope, now);
             }
         }
     }
 
     fn schedule_tick(&mut self, now: Instant) {
         schedule_by(&mut self.tick, now + ROOT_TICK);
+    }
+}
+
+/// Asks a peer for its present root, if its release can answer and its session has room.
+fn ask_for_root(cx: &mut Context<'_, impl Document>, session: SessionId, scope: &Scope, now: Instant) {
+    if cx.sessions.takes_hints(session) && !cx.is_congested(session) {
+        cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
     }
 }
 

@@ -155,6 +155,10 @@ impl PeerScope {
         self.theirs.is_some() && !self.has_nothing_new
     }
 
+    pub(super) const fn is_first_pull_deferred(&self) -> bool {
+        self.deferred_since.is_some() && !self.is_fetched
+    }
+
     fn set_nothing_new(&mut self, has_nothing_new: bool) {
         self.has_nothing_new = has_nothing_new;
         if has_nothing_new {

@@ -68,6 +68,8 @@ fn a_replaced_server_is_retired_after_the_set_time_and_the_last_of_a_zone_can_cl
     let mut setups = Setup::cluster(&["au", "au", "lima"]);
     setups.iter_mut().for_each(|setup| setup.extra = "retire_after = \"2s\"\ncatch_up_kbps = 8000\n".to_owned());
     let mut servers = cluster::start(setups);
+    // A server retires only a member whose last writes it holds.
+    assert!(knot(&servers[0], &["wait", "--in-sync", "--servers", "3"]).status.success());
     servers[1].kill();
     replace(&mut servers[1]);
     wait_for("the old member is retired", 2 * FAILED_TIMEOUT, || {

@@ -16,6 +16,7 @@ import { causalHeader, type Dependency, type Holder, Ledger, NO_DEPENDENCY } fro
 import { KnotError, refusal } from "./error.js";
 import { Exchange, NoResponse } from "./exchange.js";
 import type { BigInts } from "./json.js";
+import { Limiter } from "./pacing.js";
 import { type ApiRequest, target } from "./request.js";
 import { parseResponse } from "./shape.js";
 
@@ -59,8 +60,7 @@ export class Cluster {
   readonly ledger = new Ledger();
   /** The servers that have sent this client any response. */
   readonly reached = new Set<string>();
-  #calls = 0;
-  readonly #waiting = new Set<() => void>();
+  readonly calls = new Limiter(CALLS_MAX);
 
   constructor(
     readonly servers: readonly string[],
@@ -69,33 +69,6 @@ export class Cluster {
     readonly onFailover: ((failover: Failover) => void) | undefined,
     readonly bigints: BigInts,
   ) {}
-
-  /** Runs `call` once fewer than {@link CALLS_MAX} others run. */
-  async admit<T>(signal: AbortSignal | undefined, call: () => Promise<T>): Promise<T> {
-    signal?.throwIfAborted();
-    if (this.#calls < CALLS_MAX) this.#calls++;
-    else await this.#turn(signal);
-    try {
-      return await call();
-    } finally {
-      const [next] = this.#waiting;
-      if (next) next();
-      else this.#calls--;
-    }
-  }
-
-  #turn(signal: AbortSignal | undefined): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const wake = () => {
-        this.#waiting.delete(wake);
-        signal?.removeEventListener("abort", wake);
-        if (signal?.aborted) reject(signal.reason);
-        else resolve();
-      };
-      this.#waiting.add(wake);
-      signal?.addEventListener("abort", wake);
-    });
-  }
 }
 
 /** Credentials, and the server that gets the next request. That is only a preference, so races do no harm. */
@@ -144,7 +117,7 @@ export class Route {
   send<T>(request: ApiRequest, finish: (exchange: Exchange) => T | Promise<T>): Promise<T> {
     // A login during the call must not change its user.
     const call = new Call(this.cluster, this.token, request);
-    return this.cluster.admit(request.signal, async () => {
+    return this.cluster.calls.admit(request.signal, async () => {
       try {
         return await this.#run(call, finish);
       } catch (error) {

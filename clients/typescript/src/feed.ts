@@ -4,6 +4,7 @@ import { KnotError, positive } from "./error.js";
 import { EventParser, type ServerEvent } from "./events.js";
 import { type Exchange, NoResponse } from "./exchange.js";
 import type { CallOptions, Route } from "./failover.js";
+import { backOff } from "./pacing.js";
 import type { ApiRequest } from "./request.js";
 import { optional, parseResponse, type Shape } from "./shape.js";
 
@@ -11,9 +12,6 @@ import { optional, parseResponse, type Shape } from "./shape.js";
 const SILENCE_MS = 45_000;
 /** The pauses add up to at most 36 s. */
 const RECONNECTS_MAX = 12;
-/** Doubles after each attempt. */
-const PAUSE_MIN_MS = 100;
-const PAUSE_MAX_MS = 5000;
 const CHANGE: Shape = { scope: "string", key: "string", etag: "string", deleted: "boolean", value: optional({}) };
 
 /** Which documents a feed reports. */
@@ -222,7 +220,7 @@ export class Follower<T> {
   async #advance(): Promise<void> {
     try {
       if (!this.#connection) {
-        await this.#pause();
+        await backOff(this.#reconnects++, this.#closed.signal);
         await this.#connect();
       }
       await this.#receive();
@@ -291,20 +289,5 @@ export class Follower<T> {
 
   #parse(data: string, shape: Shape): EventData<T> {
     return parseResponse(this.server, data, this.#route.cluster.bigints, shape) as EventData<T>;
-  }
-
-  /** The random part keeps the readers of a lost server from arriving at the next one together. */
-  #pause(): Promise<void> {
-    const { signal } = this.#closed;
-    const pauseMs = Math.min(PAUSE_MAX_MS, PAUSE_MIN_MS * 2 ** this.#reconnects++) * (1 - Math.random() / 4);
-    return new Promise((resolve) => {
-      const wake = () => {
-        clearTimeout(timer);
-        signal.removeEventListener("abort", wake);
-        resolve();
-      };
-      const timer = setTimeout(wake, pauseMs);
-      signal.addEventListener("abort", wake);
-    });
   }
 }

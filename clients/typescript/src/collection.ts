@@ -99,6 +99,18 @@ export interface WriteOptions extends CallOptions {
   replicas?: number;
   /** How long to wait for `replicas`; 5,000 by default, and at most 60,000. */
   replicasTimeoutMs?: number;
+  /**
+   * The version that you have edited: an etag, the {@link Written.base} of your previous edit, or `none` if you had no
+   * such document. The write applies to that version, and merges with everything since.
+   */
+  base?: string;
+  /** Names this write, so that repeating the call counts once. By default, the client picks a random key. */
+  idempotencyKey?: string;
+  /**
+   * Whether the client repeats a write that may have been applied. It is true by default, except for a delete without
+   * `base`, because servers before 0.1.3 ignore the key of a delete.
+   */
+  retry?: boolean;
 }
 
 export interface EditOptions extends WriteOptions {
@@ -110,10 +122,6 @@ export interface EditOptions extends WriteOptions {
   initialTtl?: string;
   /** Lets a merge or an increment create a deleted or expired document again. */
   recreate?: boolean;
-  /** Names this write, so that repeating the call counts once. By default, the client picks a random key. */
-  idempotencyKey?: string;
-  /** With `false`, the client never repeats a write that may have been applied. */
-  retry?: boolean;
 }
 
 /** A write that is durable on the server that took it. */
@@ -130,9 +138,14 @@ export interface Written {
   replicated: boolean;
   /** For an increment, the counter's value on that server right after it. */
   total?: number;
+  /**
+   * After a write with `base`, that version with only this write: the `base` of an edit that builds on it. It is
+   * missing if the server has trimmed the history of an earlier attempt.
+   */
+  base?: string;
 }
 
-interface WriteResult extends Pick<Written, "etag" | "created" | "changed"> {
+interface WriteResult extends Pick<Written, "etag" | "created" | "changed" | "base"> {
   held_by: number;
   /** An increment can reach 2^53, which is no safe integer, but fits a `number`. */
   total?: number | bigint;
@@ -189,12 +202,11 @@ export class Collection<T extends object> {
     return this.#edit("PATCH", key, "application/vnd.knot.increment+json", { pointer, by }, options);
   }
 
-  /**
-   * Fails with `not-found` or `deleted` if there is no such document. Servers ignore the idempotency key of a delete,
-   * so the client never repeats one that may have been applied.
-   */
+  /** Fails with `not-found` or `deleted` if there is no such document. */
   async delete(key: string, options: WriteOptions = {}): Promise<Written> {
-    return this.#write({ method: "DELETE", path: this.#path(key) }, options);
+    const { idempotencyKey = randomKey(), retry = options.base !== undefined } = options;
+    const request = { method: "DELETE", path: this.#path(key), isRepeatable: retry };
+    return this.#write(request, { ...options, idempotencyKey });
   }
 
   /** The JSON Schema of the collection, which holds in every zone. */
@@ -285,30 +297,41 @@ export class Collection<T extends object> {
   }
 
   async #edit(method: string, key: string, type: string, value: unknown, options: EditOptions): Promise<Written> {
-    const { ifAbsent, ifMatch, ttl, initialTtl, recreate, retry = true } = options;
+    const { ifAbsent, ifMatch, base, ttl, initialTtl, recreate, retry = true } = options;
+    const isPlain = !ifAbsent && ifMatch === undefined && base === undefined;
     // A document remembers 10,000 keys, so frequent renewals would grow it. Repeating a plain one does no harm.
-    const isRenewal = ttl !== undefined && [PUT_TYPE, MERGE_TYPE].includes(type) && !ifAbsent && ifMatch === undefined;
+    const isRenewal = ttl !== undefined && [PUT_TYPE, MERGE_TYPE].includes(type) && isPlain;
     const idempotencyKey = options.idempotencyKey ?? (isRenewal ? undefined : randomKey());
     const headers: Record<string, string> = { "content-type": type };
     if (ifAbsent) headers["if-none-match"] = "*";
-    if (idempotencyKey !== undefined) headers["idempotency-key"] = headerValue("the idempotency key", idempotencyKey);
     const body = encodeJson(value);
     const query = { ttl, initial_ttl: initialTtl, recreate };
-    return this.#write({ method, path: this.#path(key), query, headers, body, isRepeatable: retry }, options);
+    const request = { method, path: this.#path(key), query, headers, body, isRepeatable: retry };
+    return this.#write(request, { ...options, idempotencyKey });
   }
 
   async #write(request: ApiRequest, options: WriteOptions): Promise<Written> {
-    const { ifMatch, replicas, replicasTimeoutMs = REPLICAS_TIMEOUT_MS, signal } = options;
+    const { ifMatch, base, idempotencyKey, replicas, replicasTimeoutMs = REPLICAS_TIMEOUT_MS, signal } = options;
     const headers = { ...request.headers };
     if (ifMatch !== undefined) {
       headers["if-match"] = ifMatch === "*" ? "*" : `"${headerValue("the etag", bareEtag(ifMatch))}"`;
     }
+    if (base !== undefined) {
+      headers["knot-base"] = base === "none" ? base : `"${headerValue("the base", bareEtag(base))}"`;
+    }
+    if (idempotencyKey !== undefined) headers["idempotency-key"] = headerValue("the idempotency key", idempotencyKey);
+
     const extraWaitMs = replicas === undefined ? undefined : replicasTimeoutMs;
-    const query = { ...request.query, w: replicas, timeout: extraWaitMs };
+    // An earlier release would ignore the header, but it refuses this parameter.
+    const requireBase = base === undefined ? undefined : true;
+    const query = { ...request.query, w: replicas, timeout: extraWaitMs, require_base: requireBase };
     const answer = await this.#route.json({ ...request, headers, query, shape: WRITTEN, extraWaitMs, signal });
-    const { etag, created, changed, held_by, total } = answer.body as WriteResult;
-    const written = { etag, created, changed, heldBy: held_by, replicated: answer.status !== 202 };
-    return total === undefined ? written : { ...written, total: Number(total) };
+
+    const { etag, created, changed, held_by, total, base: nextBase } = answer.body as WriteResult;
+    const written: Written = { etag, created, changed, heldBy: held_by, replicated: answer.status !== 202 };
+    if (total !== undefined) written.total = Number(total);
+    if (typeof nextBase === "string") written.base = nextBase;
+    return written;
   }
 
   #settingsPath(): string {

@@ -47,6 +47,8 @@ export interface ErrorBody {
   auth?: string;
   /** The request was refused for its causal token: `behind`, `busy` or `invalid`. */
   causal?: string;
+  /** The write was refused for its base: `behind` (503), `gone` (409), or for a delete `edited` (409). */
+  base?: string;
   /** With 410 and 412: the document's current etag. */
   etag?: string | null;
   /** With 422: the JSON Pointer of the field that breaks the collection's schema. */
@@ -99,6 +101,7 @@ export function refusal(server: string, status: number, text: string): KnotError
   let kind = KIND_OF_STATUS[status] ?? (status >= 500 ? "unavailable" : "invalid");
   if (body?.causal === "behind") kind = "behind";
   if (body?.causal === "invalid") kind = "invalid-causal-token";
+  if (lacksBase({ status, body })) kind = "unavailable";
   // A browser hides the status of a redirect.
   const answer = status === 0 ? "with a redirect" : status;
   return new KnotError(kind, `${server} answered ${answer}${body ? `: ${body.error}` : ""}`, { server, status, body });
@@ -107,6 +110,12 @@ export function refusal(server: string, status: number, text: string): KnotError
 /** Whether a knot server has refused the request. The JSON of many gateways also has `error`, but no `hint`. */
 export function isFromKnot(error: unknown): error is KnotError & { body: ErrorBody } {
   return error instanceof KnotError && error.body?.hint !== undefined;
+}
+
+/** Whether the server does not hold the write's base yet, or is too old to know of bases. It has written nothing. */
+export function lacksBase({ status, body }: Pick<KnotError, "status" | "body">): boolean {
+  if (!body) return false;
+  return body.base === "behind" || (status === 400 && /unknown (field|parameter) .?require_base/.test(body.error));
 }
 
 function errorBody(text: string): ErrorBody | undefined {

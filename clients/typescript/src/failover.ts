@@ -5,6 +5,7 @@
  * |-------------------------------------------------------|-------------|--------------------|-----------------|
  * | no connection, or the request was not sent            | next server | next server        | next server     |
  * | 421, or the server is behind or has too many waiters  | next server | next server        | next server     |
+ * | the server lacks the write's base                     |             | next server        | next server     |
  * | no response, half a response, or 5xx                  | next server | next server        | outcome unknown |
  * | 507                                                   | next server | the error          | the error       |
  * | any other error                                       | the error   | the error          | the error       |
@@ -13,7 +14,7 @@
  */
 
 import { causalHeader, type Dependency, type Holder, Ledger, NO_DEPENDENCY } from "./causal.js";
-import { KnotError, refusal } from "./error.js";
+import { KnotError, lacksBase, refusal } from "./error.js";
 import { Exchange, NoResponse } from "./exchange.js";
 import type { BigInts } from "./json.js";
 import { Limiter } from "./pacing.js";
@@ -151,7 +152,7 @@ export class Route {
         throw lost ? call.outcomeUnknown(lost, error) : error;
       }
       if (setback === "uncertain" && !call.isRead) lost ??= error;
-      if (error.kind === "behind") behind = error;
+      if (error.kind === "behind" || lacksBase(error)) behind = error;
       if (queue.length < ATTEMPTS_MIN && isBrokenLink(error)) queue.push(server);
       const next = queue[attempt + 1];
       if (next === undefined || (lost && !call.isRepeatable)) {
@@ -267,7 +268,7 @@ class Call {
   classify(error: KnotError): "final" | "no-effect" | "uncertain" {
     const { status, body } = error;
     if (error.kind === "invalid-causal-token") return "final";
-    if (body?.causal !== undefined || body?.auth === "joining" || status === 421) return "no-effect";
+    if (body?.causal !== undefined || body?.auth === "joining" || status === 421 || lacksBase(error)) return "no-effect";
     if (status !== undefined && (status < 500 || (status === 507 && !this.isRead))) return "final";
     const isUnsent = !this.#wasSent || (error instanceof NoResponse && error.reason === "not-connected");
     return isUnsent ? "no-effect" : "uncertain";

@@ -47,6 +47,50 @@ export const failover: Scenarios = {
     );
   },
 
+  "a repeated delete does not undo a later write": async ({ control, docs, urls }) => {
+    const [things, proxy] = [docs(urls[0]), await control.proxy(urls[0])];
+    await things.put("a", { n: 1 });
+    await control.fault(proxy, { writes: "halve-response" });
+    const { idempotencyKey } = await fails("outcome-unknown", () => docs(proxy).delete("a"));
+    const { etag } = await things.put("a", { n: 2 });
+    equal((await things.delete("a", { idempotencyKey })).changed, false);
+    equal((await things.get("a"))?.value, { n: 2 });
+
+    await docs(proxy, urls[0]).delete("a", { base: etag });
+    equal(await things.get("a"), undefined);
+  },
+
+  "writes with a base build on each other, and merge with the rest": async ({ docs, urls }) => {
+    const things = docs(urls[0]);
+    const created = await things.put("a", { list: ["x", "y"] }, { base: "none" });
+    await things.put("a", { list: ["new", "x", "y"], theirs: 1 });
+
+    let { base } = await things.patch("a", [{ op: "remove", path: "/list/0" }], { base: created.base });
+    ({ base } = await things.put("a", { list: ["y"], mine: 1 }, { base }));
+    ({ base } = await things.merge("a", { mine: 2 }, { base }));
+    ({ base } = await things.increment("a", "/mine", 1, { base }));
+    equal((await fails("conflict", () => things.delete("a", { base }))).body?.base, "edited");
+    equal((await things.get("a"))?.value, { list: ["new", "y"], theirs: 1, mine: 3 });
+    equal(await things.count({ conflicts: true }), 0);
+  },
+
+  "a write passes over a server that lacks its base, or is too old for one": async ({ control, docs, urls }) => {
+    const proxy = await control.proxy(urls[0]);
+    for (const [status, body] of [
+      [503, { error: "the version has not arrived", base: "behind" }],
+      [400, { error: "invalid query: unknown field `require_base`" }],
+    ] as const) {
+      await control.fault(proxy, { answer: { status, body: JSON.stringify(body) } });
+      await fails("unavailable", () => docs(proxy).put("a", {}, { base: "none" }));
+
+      await control.fault(proxy, {});
+      const things = docs(proxy, urls[1]);
+      await things.get("a");
+      await control.fault(proxy, { answer: { status, body: JSON.stringify(body) } });
+      equal((await things.put(String(status), {}, { base: "none" })).created, true);
+    }
+  },
+
   "a refusal after a lost attempt leaves the outcome unknown": async ({ control, client, docs, urls, name }) => {
     const [first, second] = [await control.proxy(urls[0]), await control.proxy(urls[1])];
     await control.fault(first, { writes: "lose-response" });

@@ -38,8 +38,10 @@ export class Exchange {
 
   /** Resolves when the head of the response has arrived. */
   async send(target: string, init: RequestInit, limitMs: number): Promise<void> {
+    // No cache keeps a write, and with `no-store` Chromium would repeat the preflight request for each.
+    const cache = init.method === "GET" ? "no-store" : "default";
     // A redirect could repeat a write elsewhere, and the cookie of the pages must not stand in for a token.
-    const fixed = { signal: this.#abort.signal, redirect: "manual", credentials: "omit", cache: "no-store" } as const;
+    const fixed = { signal: this.#abort.signal, redirect: "manual", credentials: "omit", cache } as const;
     this.response = await this.#within(limitMs, () => fetch(this.server + target, { ...init, ...fixed }));
     this.#reader = this.response.body?.getReader();
   }

@@ -104,8 +104,13 @@ export class Ledger {
     this.#writes = [];
   }
 
+  /** The token of the last write to this path. */
+  tokenOf(path: string): string | undefined {
+    return this.#writes.filter((write) => write.origin?.path === path).at(-1)?.token;
+  }
+
   dependency(path: string): Dependency {
-    const same = this.#writes.filter((write) => write.origin?.path === path).at(-1)?.token;
+    const same = this.tokenOf(path);
     const carried = [...new Set(this.#latest(TOKENS_PER_REQUEST - (same === undefined ? 0 : 1)))];
     return { upTo: this.#last, carried, awaited: same === undefined || carried.includes(same) ? undefined : same };
   }

@@ -31,7 +31,13 @@ export interface Entry<T> extends Versioned<T> {
   /** In RFC 3339. */
   modified: string;
   /** With `conflicts: true`, the places that concurrent writes have set to different values, each winner first. */
-  conflicts?: { pointer: string; values: { node: string; value: unknown }[] }[];
+  conflicts?: Conflict[];
+}
+
+/** A place that concurrent writes have set to different values. The winner comes first. */
+export interface Conflict {
+  pointer: string;
+  values: { node: string; value: unknown }[];
 }
 
 /** Which documents to list or count. */
@@ -160,6 +166,11 @@ export class Collection<T extends object> {
     const base = zone === undefined ? "/api" : `/api/zones/${segment("the zone", zone)}`;
     this.#route = route;
     this.#subject = { collection, zone, path: `${base}/documents/${segment("the collection", collection)}` };
+  }
+
+  /** For the offline mirror. Applications cannot call it, because the package exports only the type of this class. */
+  static parts<T extends object>(collection: Collection<T>): { route: Route; subject: Subject } {
+    return { route: collection.#route, subject: collection.#subject };
   }
 
   /** The collection of this name that only the servers of `zone` hold. The client's list must include one of them. */
@@ -357,6 +368,6 @@ function bareEtag(etag: string): string {
 }
 
 /** `crypto.randomUUID` is missing on pages without HTTPS. */
-function randomKey(): string {
+export function randomKey(): string {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -34,6 +34,8 @@ export type ErrorKind =
   | "too-large"
   /** The server has left damaged documents out of a list. */
   | "damaged"
+  /** The browser's store is full or missing, so the offline mirror has not taken the write. */
+  | "storage"
   /** The application has closed the mirror. */
   | "closed";
 

@@ -1,5 +1,6 @@
 /** The change feed, across lost connections. */
 
+import type { Conflict } from "./collection.js";
 import { KnotError, positive } from "./error.js";
 import { EventParser, type ServerEvent } from "./events.js";
 import { type Exchange, NoResponse } from "./exchange.js";
@@ -41,9 +42,9 @@ export interface FeedOptions extends CallOptions {
 export type FeedEvent<T> =
   /**
    * The document matches the query. `value` is missing only if the document is damaged on this server. With `limit`,
-   * ranks compare like their documents do in the order.
+   * ranks compare like their documents do in the order. With `conflicts: true`, the event lists the conflicts.
    */
-  | { type: "change"; key: string; etag: string; value?: T; rank?: string }
+  | { type: "change"; key: string; etag: string; value?: T; rank?: string; conflicts?: Conflict[] }
   /**
    * The document is deleted, or no longer matches. It may be one that the reader does not hold. With `expired`, its
    * deadline has deleted it.
@@ -84,6 +85,7 @@ interface EventData<T> {
   expired?: true;
   value?: T;
   rank?: string;
+  conflicts?: Conflict[];
   reason: string;
   incomplete?: boolean;
   zone_only?: boolean;
@@ -150,6 +152,7 @@ export class Follower<T> {
   #steps: Step<T>[] = [];
   /** Since the last event. */
   #reconnects = 0;
+  #wasInterrupted = false;
 
   /** With `needsAll`, an incomplete snapshot counts as a broken connection. */
   constructor(
@@ -189,7 +192,7 @@ export class Follower<T> {
     return this.#closed.signal.aborted;
   }
 
-  /** Fails unless some server accepts the feed now. */
+  /** Fails unless some server accepts the feed now. Without this call, {@link next} connects and retries. */
   async open(): Promise<this> {
     this.#signal?.throwIfAborted();
     this.#signal?.addEventListener("abort", this.close);
@@ -220,7 +223,7 @@ export class Follower<T> {
   async #advance(): Promise<void> {
     try {
       if (!this.#connection) {
-        await backOff(this.#reconnects++, this.#closed.signal);
+        if (this.#wasInterrupted) await backOff(this.#reconnects++, this.#closed.signal);
         await this.#connect();
       }
       await this.#receive();
@@ -233,6 +236,7 @@ export class Follower<T> {
       }
       this.#connection?.exchange.close();
       this.#connection = undefined;
+      this.#wasInterrupted = true;
       this.#route.doubt();
       this.#steps.push({ event: { type: "interrupted", error }, position: this.#position, length: 0 });
     }
@@ -280,11 +284,11 @@ export class Follower<T> {
       if (id === undefined) throw new NoResponse(this.server, "broken", `has ended the feed: ${reason}`);
       return { type: name, reason };
     }
-    const { scope, key, etag, deleted, expired, value, rank } = this.#parse(data, CHANGE);
+    const { scope, key, etag, deleted, expired, value, rank, conflicts } = this.#parse(data, CHANGE);
     if (scope !== this.#scope) return undefined;
     if (deleted) return { type: "delete", key, etag, ...(expired && { expired }) };
     if (name === "leave") return { type: name, key, etag };
-    return { type: name, key, etag, value, ...(rank !== undefined && { rank }) };
+    return { type: name, key, etag, value, ...(rank !== undefined && { rank }), ...(conflicts && { conflicts }) };
   }
 
   #parse(data: string, shape: Shape): EventData<T> {

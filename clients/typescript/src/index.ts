@@ -8,6 +8,7 @@
 export { Client, type ClientOptions } from "./client.js";
 export type {
   Collection,
+  Conflict,
   Entry,
   ListQuery,
   Page,

@@ -10,7 +10,7 @@
  * replaces the visible one at `snapshot-end`. Readers therefore never see part of a snapshot.
  */
 
-import type { Versioned } from "./collection.js";
+import type { Conflict, Versioned } from "./collection.js";
 import { KnotError, positive } from "./error.js";
 import type { Step } from "./feed.js";
 
@@ -29,6 +29,7 @@ export interface Reported<T> extends Versioned<T> {
   /** Of its event, in UTF-16 code units. */
   length: number;
   rank?: string;
+  conflicts?: Conflict[];
 }
 
 interface DocumentSet<T> {
@@ -100,7 +101,8 @@ export class QueryResult<T> {
         }
         // The feed sends a damaged document again once it is healed.
         if (event.value === undefined) return false;
-        result.documents.set(event.key, { value: event.value, etag: event.etag, length, rank: event.rank });
+        const { value, etag, rank, conflicts } = event;
+        result.documents.set(event.key, { value, etag, length, rank, conflicts });
         result.length += length - (held?.length ?? 0);
         this.#checkLimits(result);
         return this.#isLive;

@@ -6,7 +6,10 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 
 const PAGE = `<!doctype html><title>scenarios</title>
-  <script type="importmap">{"imports": {"knot-client": "/node_modules/knot-client/dist/index.js"}}</script>`;
+  <script type="importmap">{"imports": {
+    "knot-client": "/node_modules/knot-client/dist/index.js",
+    "knot-client/offline": "/node_modules/knot-client/dist/offline/index.js"
+  }}</script>`;
 
 export const site = createServer((request, response) => {
   const path = new URL(request.url ?? "", "http://site").pathname;

@@ -1,0 +1,180 @@
+/**
+ * Copies one feed into the store.
+ *
+ * It also finds out when the server's version of a document includes the user's accepted writes. Usually, the feed
+ * reports the etag of the write's response. But it skips that etag if another write follows at once, or if the document
+ * is outside the query. The download then reconnects. The request carries the causal tokens of the accepted writes, so
+ * its `snapshot-end` proves that the result has them.
+ */
+
+import { isFromKnot, type KnotError } from "../error.js";
+import { Follower } from "../feed.js";
+import { backOff, pause } from "../pacing.js";
+import { QueryResult, type Reported } from "../result.js";
+import { awaitedReceipt, catchUp, type Row } from "./row.js";
+import { asKnotError, type Session } from "./session.js";
+import { type FeedName, isSameQuery, type OfflineQuery } from "./store.js";
+
+/** How long an accepted write waits for its etag before the feed reconnects. */
+const ETAG_WAIT_MS = 250;
+/** How long a merged branch stays, for the tabs that have not heard of the merge. */
+const MERGED_KEPT_MS = 10_000;
+/** How often to ask whether a user has regained access. */
+const FORBIDDEN_RETRY_MS = 30_000;
+
+export interface FeedStatus {
+  state: "live" | "stale" | "paused";
+  error?: KnotError;
+}
+
+/** What the feed has changed since the last commit. */
+interface Progress {
+  keys: Set<string>;
+  /** The result replaces all stored documents. */
+  isReset: boolean;
+  position?: string;
+}
+
+export class Download {
+  readonly #query: OfflineQuery;
+  /** The edits that were accepted before the current connection began. */
+  #coveredIds = new Set<string>();
+  #isConnecting = true;
+  #retries = 0;
+
+  constructor(
+    readonly session: Session,
+    readonly feed: FeedName,
+    readonly onStatus?: (status: FeedStatus) => void,
+  ) {
+    this.#query = session.store.header.query;
+  }
+
+  /** Runs until the session ends. Fails only if the login has expired. */
+  async run(): Promise<void> {
+    while (!this.session.signal.aborted) {
+      const connection = new AbortController();
+      const signal = AbortSignal.any([this.session.signal, connection.signal]);
+      this.#isConnecting = true;
+      if (this.feed === "remote") {
+        this.#coveredIds = this.#awaitedIds();
+        void this.#untilWriteIsOverdue(signal).then(() => connection.abort());
+      }
+
+      try {
+        await this.#follow(signal);
+      } catch (error) {
+        await this.#onFailure(asKnotError(error), signal);
+      } finally {
+        connection.abort();
+      }
+    }
+  }
+
+  async #follow(signal: AbortSignal): Promise<void> {
+    const { store, route, options } = this.session;
+    const since = store.header.positions[this.feed];
+    const result = new QueryResult(options, since === undefined ? undefined : this.#storedDocuments());
+    const query = { ...this.#query, since, ...(this.feed === "conflicted" && { conflicts: true }) };
+    const patience = { silenceMs: options.silenceMs, reconnectsMax: Infinity, needsAll: true };
+    const follower = new Follower<object>(route, store.header.subject, query, patience);
+    signal.addEventListener("abort", follower.close);
+
+    let progress: Progress = { keys: new Set(), isReset: since === undefined };
+    for (let steps; (steps = await follower.next());) {
+      for (const step of steps) {
+        result.apply(step);
+        progress.position = step.position;
+        if (step.event?.type === "reset") progress.isReset = true;
+        if (step.event && "key" in step.event) progress.keys.add(step.event.key);
+      }
+
+      // The store never holds part of a snapshot.
+      if (result.isLive) {
+        await this.#save(result.documents, progress);
+        progress = { keys: new Set(), isReset: false };
+        this.#retries = 0;
+        // The position is valid only on this server, so the next connection should go there too.
+        if (this.#isConnecting && this.feed === "remote") route.current = follower.server;
+      }
+      this.#isConnecting = !result.isLive;
+      this.onStatus?.({ state: result.isLive ? "live" : "stale", error: result.interruption });
+    }
+  }
+
+  async #onFailure(error: KnotError, signal: AbortSignal): Promise<void> {
+    if (error.kind === "unauthenticated") throw error;
+    // The 403 of a proxy says nothing about the user's rights.
+    const isRevoked = isFromKnot(error) && error.kind === "forbidden";
+    if (!isRevoked && error.kind !== "too-large") {
+      this.onStatus?.({ state: "stale", error });
+      return backOff(this.#retries++, signal);
+    }
+
+    // Without a complete result, any stored document may be one that the user has lost.
+    try {
+      await this.#save(new Map(), { keys: new Set(), isReset: true });
+    } catch (failure) {
+      return this.#onFailure(asKnotError(failure), signal);
+    }
+    this.#isConnecting = false;
+    this.onStatus?.({ state: "paused", error });
+    await pause(isRevoked ? FORBIDDEN_RETRY_MS : Infinity, signal);
+  }
+
+  /** Commits the documents together with their position. */
+  #save(documents: ReadonlyMap<string, Reported<object>>, { keys, isReset, position }: Progress): Promise<void> {
+    const { feed } = this;
+    const { store, route } = this.session;
+    return store.update((draft) => {
+      if (!isSameQuery(draft.header.query, this.#query)) return;
+
+      for (const key of isReset ? [...draft.committed.keys(), ...keys] : keys) {
+        const document = documents.get(key);
+        draft.update(key, (row) => (row[feed]?.etag === document?.etag ? row : { ...row, [feed]: document }));
+      }
+      if (feed === "remote") {
+        for (const { key } of store.editedRows()) {
+          draft.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds), isReset));
+        }
+      }
+
+      draft.clearsLog ||= isReset;
+      if (position !== draft.header.positions[feed]) {
+        const positions = { ...draft.header.positions, [feed]: position };
+        draft.header = { ...draft.header, positions, causalToken: route.cluster.ledger.exportLatest() };
+      }
+    });
+  }
+
+  /** Resolves once an accepted write has waited in vain for its etag, or the signal has aborted. */
+  async #untilWriteIsOverdue(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      // This fails only if the signal aborts.
+      await this.session.store.observers.until(() => this.#awaitedIds().size > 0, signal).catch(() => undefined);
+      const earlier = this.#awaitedIds();
+      await pause(ETAG_WAIT_MS, signal);
+      if (!this.#isConnecting && [...this.#awaitedIds()].some((id) => earlier.has(id))) return;
+    }
+  }
+
+  #awaitedIds(): Set<string> {
+    return new Set(this.session.store.editedRows().flatMap((row) => awaitedReceipt(row)?.editId ?? []));
+  }
+
+  #storedDocuments(): Map<string, Reported<object>> {
+    const documents = new Map<string, Reported<object>>();
+    for (const [key, row] of this.session.store.rows) {
+      const document = row[this.feed];
+      if (document) documents.set(key, document);
+    }
+    return documents;
+  }
+}
+
+function dropMergedBranch(row: Row, isReset: boolean): Row {
+  if (row.branch?.mergedAtMs === undefined) return row;
+  const mayBeRevoked = isReset && !row.remote;
+  const isOld = Math.abs(Date.now() - row.branch.mergedAtMs) > MERGED_KEPT_MS;
+  return mayBeRevoked || isOld ? { ...row, branch: undefined } : row;
+}

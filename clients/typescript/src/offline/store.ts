@@ -1,0 +1,338 @@
+/**
+ * The rows of one collection, in IndexedDB and in the memory of each tab. Each user has a database.
+ *
+ * Every commit has a *revision* number, and a log names the keys that the latest revisions have changed. A transaction
+ * first rereads what other tabs have changed, so updates are plain functions of current rows. Memory changes only after
+ * the commit. A message between tabs merely starts a transaction, so losing one loses no data.
+ */
+
+import { KnotError } from "../error.js";
+import type { FeedQuery, Subject } from "../feed.js";
+import { type DBSchema, deleteDB, type IDBPDatabase, type IDBPTransaction, openDB } from "../idb/index.js";
+import { Observers } from "../observers.js";
+import { type Row, type Unsent, unsentOf } from "./row.js";
+
+/** A tab that is further behind reads all rows again. */
+const LOGGED_REVISIONS = 128;
+const TABLES = ["headers", "rows", "log"] as const;
+
+/** Which documents of the collection the mirror holds. */
+export type OfflineQuery = Pick<FeedQuery, "prefix" | "where">;
+
+/** A feed, named after the field of the rows that it fills. */
+export type FeedName = "remote" | "conflicted";
+
+/** What the store keeps of a collection besides its rows. */
+export interface Header {
+  readonly subject: Subject;
+  readonly revision: number;
+  readonly query: OfflineQuery;
+  readonly positions: Partial<Record<FeedName, string>>;
+  /** Of the latest accepted writes. */
+  readonly causalToken: string;
+}
+
+/** Each key begins with the collection's path. */
+interface Schema extends DBSchema {
+  headers: { key: string; value: Header };
+  rows: { key: [string, string]; value: Row };
+  log: { key: [string, number]; value: string[] };
+}
+
+type Transaction = IDBPTransaction<Schema, typeof TABLES, "readwrite">;
+
+interface Update {
+  change: (draft: Draft) => void;
+  resolve: () => void;
+  reject: (error: unknown) => void;
+}
+
+/** The changes of one transaction. */
+export class Draft {
+  readonly changed = new Map<string, Row>();
+  /** Also erases the log, which may name documents that the user has lost. */
+  clearsLog = false;
+
+  constructor(
+    readonly committed: ReadonlyMap<string, Row>,
+    public header: Header,
+  ) {}
+
+  update(key: string, change: (row: Row) => Row): void {
+    const before = this.changed.get(key) ?? this.committed.get(key) ?? { key };
+    const after = change(before);
+    if (after !== before) this.changed.set(key, after);
+  }
+}
+
+export class Store {
+  /** Equal in all tabs that share the store. */
+  readonly name: string;
+  readonly observers = new Observers();
+  readonly #database: IDBPDatabase<Schema>;
+  readonly #path: string;
+  readonly #channel: BroadcastChannel;
+  readonly #closed = new AbortController();
+  readonly #rows = new Map<string, Row>();
+  readonly #edited = new Map<string, Row>();
+  #header: Header;
+  readonly #updates: Update[] = [];
+  #isCommitting = false;
+
+  private constructor(database: IDBPDatabase<Schema>, subject: Subject) {
+    this.name = database.name + subject.path;
+    this.#database = database;
+    this.#path = subject.path;
+    this.#header = { subject, revision: 0, query: {}, positions: {}, causalToken: "" };
+
+    this.#channel = new BroadcastChannel(this.name);
+    // If this fails, the next transaction reads the same changes.
+    this.#channel.onmessage = () => void this.refresh().catch(() => undefined);
+    database.addEventListener("versionchange", () => this.close(erased()));
+    database.addEventListener("close", () => this.close(new KnotError("storage", "the browser has removed the store")));
+  }
+
+  static async open(userId: string, subject: Subject, query: OfflineQuery): Promise<Store> {
+    const store = new Store(await openDatabase(userId), subject);
+    try {
+      await store.select(query);
+      return store;
+    } catch (error) {
+      store.close(storageError(error));
+      throw error;
+    }
+  }
+
+  /** Aborts when the store closes, with a {@link KnotError} as its reason. */
+  get closed(): AbortSignal {
+    return this.#closed.signal;
+  }
+
+  get header(): Header {
+    return this.#header;
+  }
+
+  get rows(): ReadonlyMap<string, Row> {
+    return this.#rows;
+  }
+
+  /** The rows that have a branch or refused writes. */
+  editedRows(): Row[] {
+    return [...this.#edited.values()];
+  }
+
+  /** Resolves once the change is on disk. If `change` throws, it must not have touched the draft. */
+  update(change: (draft: Draft) => void): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#updates.push({ change, resolve, reject });
+      if (!this.#isCommitting) void this.#commitAll();
+    });
+  }
+
+  /** Reads the changes of other tabs. */
+  refresh(): Promise<void> {
+    return this.update(() => undefined);
+  }
+
+  /** Sets the query. The positions of the feeds are not valid for another one. */
+  select({ prefix, where }: OfflineQuery): Promise<void> {
+    const query = { prefix, where };
+    return this.update((draft) => {
+      if (draft.header.revision > 0 && isSameQuery(query, draft.header.query)) return;
+      draft.header = { ...draft.header, query, positions: {} };
+    });
+  }
+
+  close(reason: KnotError): void {
+    if (this.closed.aborted) return;
+    this.#closed.abort(reason);
+    this.#database.close();
+    if (!this.#isCommitting) this.#release();
+    this.observers.notify();
+    this.observers.unsubscribeAll();
+  }
+
+  #release(): void {
+    this.#channel.close();
+    this.#rows.clear();
+    this.#edited.clear();
+  }
+
+  /** The updates that arrive during one commit share the next. */
+  async #commitAll(): Promise<void> {
+    this.#isCommitting = true;
+    while (this.#updates.length > 0) {
+      const updates = this.#updates.splice(0);
+      try {
+        await this.#commit(updates);
+        for (const { resolve } of updates) resolve();
+      } catch (error) {
+        for (const { reject } of updates) reject(storageError(error));
+      }
+    }
+
+    this.#isCommitting = false;
+    if (this.closed.aborted) this.#release();
+  }
+
+  async #commit(updates: Update[]): Promise<void> {
+    this.closed.throwIfAborted();
+    const draft = await transact(this.#database, async (transaction) => {
+      if (await this.#readChanges(transaction)) this.observers.notify();
+
+      const draft = new Draft(this.#rows, this.#header);
+      for (const { change, reject } of updates) {
+        try {
+          change(draft);
+        } catch (error) {
+          reject(error);
+        }
+      }
+      if (draft.changed.size === 0 && draft.header === this.#header) return undefined;
+
+      draft.header = { ...draft.header, revision: draft.header.revision + 1 };
+      await this.#write(transaction, draft);
+      return draft;
+    });
+    if (!draft) return;
+
+    this.#header = draft.header;
+    for (const row of draft.changed.values()) this.#remember(row);
+    this.#channel.postMessage(null);
+    this.observers.notify();
+  }
+
+  /** Returns whether another tab has committed anything. */
+  async #readChanges(transaction: Transaction): Promise<boolean> {
+    const known = this.#header.revision;
+    const header = await transaction.objectStore("headers").get(this.#path);
+    if (!header && known > 0) throw erased();
+    if (!header || header.revision === known) return false;
+
+    const table = transaction.objectStore("rows");
+    const log = known === 0 ? [] : await transaction.objectStore("log").getAll(rangeOf(this.#path, known + 1));
+    let rows: Row[];
+    if (log.length === header.revision - known) {
+      const keys = [...new Set(log.flat())];
+      rows = await Promise.all(keys.map(async (key) => (await table.get([this.#path, key])) ?? { key }));
+    } else {
+      rows = await table.getAll(rangeOf(this.#path));
+      this.#rows.clear();
+      this.#edited.clear();
+    }
+
+    this.#header = header;
+    for (const row of rows) this.#remember(row);
+    return true;
+  }
+
+  async #write(transaction: Transaction, { header, changed, clearsLog }: Draft): Promise<void> {
+    const path = this.#path;
+    const requests: Promise<unknown>[] = [transaction.objectStore("headers").put(header, path)];
+
+    const rows = transaction.objectStore("rows");
+    for (const [key, row] of changed)
+      requests.push(isEmpty(row) ? rows.delete([path, key]) : rows.put(row, [path, key]));
+
+    const log = transaction.objectStore("log");
+    if (clearsLog) {
+      requests.push(log.delete(rangeOf(path)));
+    } else {
+      requests.push(log.put([...changed.keys()], [path, header.revision]));
+      requests.push(log.delete([path, header.revision - LOGGED_REVISIONS]));
+    }
+    await Promise.all(requests);
+  }
+
+  #remember(row: Row): void {
+    if (isEmpty(row)) this.#rows.delete(row.key);
+    else this.#rows.set(row.key, row);
+
+    if (isEdited(row)) this.#edited.set(row.key, row);
+    else this.#edited.delete(row.key);
+  }
+}
+
+/** Unsent writes, and the collection that they belong to. */
+export type UnsentInCollection = Unsent & Pick<Subject, "collection" | "zone">;
+
+/** Deletes the user's database, or returns the writes that prevent it. */
+export async function erase(userId: string, discardsUnsent: boolean): Promise<UnsentInCollection[]> {
+  const database = await openDatabase(userId);
+  // One transaction checks and clears, so that no tab can write in between.
+  const unsent = await transact(database, async (transaction) => {
+    const unsent = discardsUnsent ? [] : await readUnsent(transaction);
+    if (unsent.length === 0) await Promise.all(TABLES.map((table) => transaction.objectStore(table).clear()));
+    return unsent;
+  }).finally(() => database.close());
+
+  if (unsent.length === 0) await deleteDB(database.name);
+  return unsent;
+}
+
+export function isSameQuery(one: OfflineQuery, other: OfflineQuery): boolean {
+  return JSON.stringify(one) === JSON.stringify(other);
+}
+
+async function readUnsent(transaction: Transaction): Promise<UnsentInCollection[]> {
+  const found = [];
+  for (const { subject } of await transaction.objectStore("headers").getAll()) {
+    const { collection, zone, path } = subject;
+    const rows = await transaction.objectStore("rows").getAll(rangeOf(path));
+    for (const unsent of rows.flatMap(unsentOf)) found.push({ ...unsent, collection, zone });
+  }
+  return found;
+}
+
+async function openDatabase(userId: string): Promise<IDBPDatabase<Schema>> {
+  // All users with the id `undefined` would share one database.
+  if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
+  try {
+    if (!("locks" in navigator)) throw new Error("the page has no Web Locks; serve it over HTTPS");
+    return await openDB<Schema>(`knot/${userId}`, 1, {
+      upgrade(database) {
+        for (const table of TABLES) database.createObjectStore(table);
+      },
+    });
+  } catch (error) {
+    throw storageError(error);
+  }
+}
+
+/** Commits all requests of `work` to disk, or none. */
+async function transact<T>(database: IDBPDatabase<Schema>, work: (transaction: Transaction) => Promise<T>): Promise<T> {
+  const transaction = database.transaction(TABLES, "readwrite", { durability: "strict" });
+  try {
+    const [result] = await Promise.all([work(transaction), transaction.done]);
+    return result;
+  } catch (error) {
+    try {
+      transaction.abort();
+    } catch {
+      // The browser has aborted it already.
+    }
+    throw storageError(transaction.error ?? error);
+  }
+}
+
+/** IndexedDB sorts numbers before strings, and strings before arrays. */
+function rangeOf(path: string, firstRevision = 0): IDBKeyRange {
+  return IDBKeyRange.bound([path, firstRevision], [path, []]);
+}
+
+function isEdited(row: Row): boolean {
+  return row.branch !== undefined || Boolean(row.refused?.length);
+}
+
+function isEmpty(row: Row): boolean {
+  return !row.remote && !row.conflicted && !isEdited(row);
+}
+
+function erased(): KnotError {
+  return new KnotError("closed", "the user has logged out, or another tab has replaced the store");
+}
+
+function storageError(cause: unknown): KnotError {
+  if (cause instanceof KnotError) return cause;
+  return new KnotError("storage", `the browser's store has failed: ${String(cause)}`, { cause });
+}

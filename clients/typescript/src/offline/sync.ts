@@ -1,0 +1,171 @@
+/**
+ * Chooses the tab that talks to the servers, and tells the others how that goes.
+ *
+ * Every tab asks for one Web Lock, and its holder *leads*. The browser releases the lock when that tab closes or
+ * crashes. A leader whose login has expired releases it too, because another tab may have a newer login.
+ */
+
+import { KnotError } from "../error.js";
+import type { Route } from "../failover.js";
+import { backOff, pause } from "../pacing.js";
+import { Download, type FeedStatus } from "./download.js";
+import { type Reason, shownBranch, toReason } from "./row.js";
+import { asKnotError, type Session, type SyncOptions } from "./session.js";
+import { isSameQuery, type Store } from "./store.js";
+import { Upload } from "./upload.js";
+
+/** A lagging server can refuse a valid login, so a paused tab tries again. */
+const PAUSED_RETRY_MS = 30_000;
+
+/** The leader's status, as it travels between tabs. */
+interface Announcement {
+  state: FeedStatus["state"];
+  server: string;
+  reason?: Reason;
+}
+
+export class Sync {
+  readonly #channel: BroadcastChannel;
+  #status: Announcement;
+  #error: KnotError | undefined;
+  #isLeading = false;
+
+  /** Runs until the store closes. */
+  constructor(
+    readonly store: Store,
+    readonly route: Route,
+    readonly options: SyncOptions,
+  ) {
+    this.#status = { state: "stale", server: route.current };
+    this.#channel = new BroadcastChannel(`${store.name}/status`);
+    this.#channel.onmessage = ({ data }: MessageEvent<Announcement | "ask">) => {
+      if (data === "ask" && this.#isLeading) this.#channel.postMessage(this.#status);
+      if (data !== "ask" && !this.#isLeading) this.#show(data);
+    };
+    this.#channel.postMessage("ask");
+    void this.#run();
+  }
+
+  get status(): FeedStatus & { server: string } {
+    return { state: this.#status.state, server: this.#status.server, error: this.#error };
+  }
+
+  async #run(): Promise<void> {
+    const signal = this.store.closed;
+    try {
+      while (!signal.aborted) {
+        await navigator.locks.request(this.store.name, { signal }, () => this.#lead());
+        await pause(PAUSED_RETRY_MS, signal);
+      }
+    } catch (error) {
+      this.store.close(asKnotError(error));
+    }
+    this.#channel.close();
+  }
+
+  /** Returns when the login has expired, or the store has closed. */
+  async #lead(): Promise<void> {
+    const { store, route } = this;
+    await store.refresh();
+    // The feed must come from a server that holds what earlier leaders have written.
+    const awaited = store.editedRows().map((row) => shownBranch(row)?.receipt?.causalToken ?? "");
+    for (const token of [...awaited, store.header.causalToken]) route.cluster.ledger.import(token);
+
+    this.#isLeading = true;
+    try {
+      while (!store.closed.aborted) await this.#runSession();
+    } catch (error) {
+      if (!(error instanceof KnotError) || error.kind !== "unauthenticated") throw error;
+      // Only this tab pauses. The next one takes the lock, and tries its own login.
+      this.#show({ state: "paused", server: route.current, reason: toReason(error) });
+    } finally {
+      this.#isLeading = false;
+    }
+  }
+
+  async #runSession(): Promise<void> {
+    const { store, options } = this;
+    const ended = new AbortController();
+    const signal = AbortSignal.any([store.closed, ended.signal]);
+    const session = { store, options, signal, route: this.route.fork() };
+
+    // Starting over spares the wait for a timeout, or for the next retry.
+    const end = () => ended.abort();
+    addEventListener("online", end, { signal });
+    addEventListener("offline", end, { signal });
+    const { query } = store.header;
+    store.observers.until(() => !isSameQuery(query, store.header.query), signal).then(end, end);
+
+    try {
+      if (this.#status.state !== "paused" || this.#error?.kind !== "unauthenticated") {
+        this.#announce(session, { state: "stale" });
+      }
+      await this.#checkUser(session);
+      if (!signal.aborted) await this.#transfer(session);
+    } finally {
+      end();
+    }
+  }
+
+  /** Waits until a server confirms that the token belongs to the user of the store. */
+  async #checkUser(session: Session): Promise<void> {
+    const { route, signal } = session;
+    const request = { method: "GET", path: "/api/users/whoami", shape: { permissions: [] }, signal };
+    for (let retries = 0; !signal.aborted; retries++) {
+      try {
+        const { user } = (await route.json(request)).body as { user?: { user_id: string } | null };
+        if (user?.user_id !== this.options.login.userId) {
+          this.store.close(new KnotError("forbidden", "the token does not belong to the user of this mirror"));
+        }
+        return;
+      } catch (thrown) {
+        const error = asKnotError(thrown);
+        if (error.kind === "unauthenticated") throw error;
+        this.#announce(session, { state: "stale", error });
+        await backOff(retries, signal);
+      }
+    }
+  }
+
+  async #transfer(session: Session): Promise<void> {
+    let feed: FeedStatus = { state: "stale" };
+    let uploadError: KnotError | undefined;
+    const announce = () => this.#announce(session, { state: feed.state, error: feed.error ?? uploadError });
+
+    const documents = new Download(session, "remote", (status) => {
+      feed = status;
+      announce();
+    });
+    const upload = new Upload(session, (error) => {
+      uploadError = error;
+      announce();
+    });
+    const conflicts = this.options.trackConflicts === false ? undefined : new Download(session, "conflicted");
+    await Promise.all([documents.run(), conflicts?.run() ?? this.#forgetConflicts(), upload.run()]);
+  }
+
+  /** No feed would update the conflicts that a tab with other options has stored. */
+  #forgetConflicts(): Promise<void> {
+    return this.store.update((draft) => {
+      const { conflicted, ...positions } = draft.header.positions;
+      if (conflicted !== undefined) draft.header = { ...draft.header, positions };
+      for (const key of draft.committed.keys()) {
+        draft.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
+      }
+    });
+  }
+
+  #announce({ route, signal }: Session, { state, error }: FeedStatus): void {
+    const status = { state, server: route.current, reason: error && toReason(error) };
+    if (signal.aborted || JSON.stringify(status) === JSON.stringify(this.#status)) return;
+    this.#channel.postMessage(status);
+    this.#show(status);
+  }
+
+  #show(status: Announcement): void {
+    const { reason } = status;
+    this.#status = status;
+    this.#error = reason && new KnotError(reason.kind, reason.message, reason);
+    this.store.observers.notify();
+  }
+}

@@ -1,0 +1,531 @@
+/** The laws of docs/develop/offline.md, in Chromium. `KNOT_TEST_SEEDS=7,8` chooses the seeds of the random tests. */
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { mkdtempSync, readlinkSync } from "node:fs";
+import { after, test } from "node:test";
+import { Client, type Collection, type Login } from "knot-client";
+import type { Edit } from "knot-client/offline";
+import type { BrowserContext, Page } from "playwright-core";
+import { type Doc, EVERYWHERE, type Fault, PASSWORD } from "./scenarios/rig.js";
+import { launch, launchWithProfile } from "./support/chromium.js";
+import { DEADLINE_MS, Servers } from "./support/cluster.js";
+import { Device, stored, synced, write } from "./support/device.js";
+import { snippets } from "./support/markdown.js";
+import { origin, site } from "./support/site.js";
+
+const SEEDS = (process.env.KNOT_TEST_SEEDS ?? (process.env.KNOT_TEST_CASES === "all" ? "1,2,3,4,5,6" : "1")).split(",");
+
+const [browser, servers] = await Promise.all([launch(), Servers.start({ origins: [origin], withLinks: true })]);
+const admin = new Client({ servers: servers.urls, token: servers.token });
+after(async () => {
+  site.close().closeAllConnections();
+  await Promise.all([browser.close(), servers.stop()]);
+});
+
+/** Without a grant, the user has only what others share. Returns the id of the user's role. */
+async function createUser(name: string, ...collections: string[]): Promise<string> {
+  const grants = collections.map((collection) => ({ collection, access: "write", share: true }));
+  const { role_id } = await admin.call<{ role_id: string }>("POST", "/api/roles", { name, grants });
+  await admin.call("POST", "/api/users", { username: name, password: PASSWORD, roles: [role_id] });
+  return role_id;
+}
+
+/** Returns once every server knows the session. */
+async function logIn(name: string): Promise<Login> {
+  const client = new Client({ servers: servers.urls, causalToken: admin.shortCausalToken() });
+  const login = await client.login(name, PASSWORD);
+  for (const url of servers.urls) {
+    await new Client({ servers: [url], token: login.token, causalToken: client.causalToken() }).shares();
+  }
+  return login;
+}
+
+await Promise.all([createUser("ann", "c*", "todos"), createUser("bob")]);
+const [ann, bob] = await Promise.all([logIn("ann"), logIn("bob")]);
+const clientOf = ({ token }: Login) => new Client({ servers: servers.urls, token });
+
+interface Fixture {
+  /** The test's collection, for the administrator. */
+  docs: Collection<Doc>;
+  device: Device;
+  addDevice: (urls?: string[], context?: BrowserContext) => Promise<Device>;
+}
+
+let collections = 0;
+
+function check(name: string, body: (fixture: Fixture) => Promise<void>): void {
+  test(name, { timeout: DEADLINE_MS }, async (t) => {
+    const collection = `c${++collections}`;
+    const devices: Device[] = [];
+    t.after(() => Promise.all(devices.map((device) => device.close())));
+    const addDevice = async (urls = servers.urls, context?: BrowserContext) => {
+      const device = new Device(context ?? (await browser.newContext()), collection);
+      devices.push(device);
+      for (const url of urls) await device.link(url);
+      return device;
+    };
+
+    servers.links.delayMs = 0;
+    await body({ docs: admin.collection(collection), device: await addDevice(), addDevice });
+    for (const { uncaught } of devices) assert.deepEqual(uncaught, []);
+  });
+}
+
+/** Loads the mirror, and then disconnects the device. */
+async function openOffline(device: Device, login = ann): Promise<Page> {
+  const page = await device.open(login);
+  await synced(page);
+  device.disconnect();
+  return page;
+}
+
+const shown = (page: Page) => page.evaluate(() => Object.fromEntries(mirror));
+const reaches = (page: Page, state: string) =>
+  page.evaluate(
+    (state) =>
+      mirror
+        .until(() => mirror.state === state)
+        .catch(() => 0)
+        .then(() => mirror.error?.kind),
+    state,
+  );
+
+check("the examples of the manual print what their comments say", async ({ device }) => {
+  const blocks = snippets("develop/offline.md").map(({ code }) => code);
+  const code = blocks.join("").replace(/^import (.*) from (.*);/gm, "const $1 = await import($2);");
+  const page = await device.open(ann);
+  const printed = await page.evaluate(`(async (servers, lines) => {
+    const console = { log: (...values) => lines.push(values.join(" ")) };
+    ${code}
+    return lines;
+  })(${JSON.stringify(servers.urls)}, [])`);
+  assert.deepEqual(printed, code.match(/(?<=\); \/\/ ).*/g));
+});
+
+check("laws 1, 2: writes survive a killed browser, and count once", async ({ docs, addDevice }) => {
+  await docs.put("a", { n: 0, list: [] }, EVERYWHERE);
+  const profile = mkdtempSync("profile-");
+  const device = await addDevice(servers.urls, await launchWithProfile(profile));
+  let page = await openOffline(device);
+
+  // All three servers apply the first write, and the browser hears of none.
+  await device.connect(...servers.urls.map((): Fault => ({ writes: "lose-response" })));
+  await page.evaluate(async () => {
+    await mirror.until(() => mirror.state === "live");
+    await mirror.increment("a", "/n", 1);
+    await mirror.until(() => mirror.error !== undefined);
+    await mirror.increment("a", "/n", 2);
+    await mirror.patch("a", [{ op: "add", path: "/list/-", value: 9007199254740993n }]);
+  });
+  // The lock names the browser's process, which leads a process group.
+  const closed = device.context.waitForEvent("close");
+  process.kill(-Number(readlinkSync(`${profile}/SingletonLock`).split("-").at(-1)), "SIGKILL");
+  await closed;
+
+  device.disconnect();
+  device.context = await launchWithProfile(profile);
+  page = await device.open(ann);
+  const expected = { a: { n: 3, list: [9007199254740993n] } };
+  assert.deepEqual(await shown(page), expected);
+  await device.connect();
+  assert.deepEqual(await synced(page), expected);
+  assert.deepEqual((await docs.get("a"))?.value, expected.a);
+});
+
+check("law 1: a full, removed or missing store fails the write", async ({ docs, device }) => {
+  const page = await device.context.newPage();
+  const tools = await device.context.newCDPSession(page);
+  await page.goto(origin);
+  await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize: 200_000 });
+  await synced(await device.open(ann, page));
+
+  const text = createHash("shake128", { outputLength: 400_000 }).digest("base64");
+  assert.equal(await write(page, "large", { type: "put", value: { text } }), "storage");
+  assert.deepEqual(await shown(page), {});
+
+  // The feed does not skip a document that it could not store.
+  await docs.put("theirs", { text });
+  assert.equal(await reaches(page, "stale"), "storage");
+  await tools.send("Storage.overrideQuotaForOrigin", { origin });
+  assert.equal(await write(page, "small", { type: "put", value: {} }), "ok");
+  assert.deepEqual(await synced(page), { small: {}, theirs: { text } });
+
+  await tools.send("Storage.clearDataForOrigin", { origin, storageTypes: "indexeddb" });
+  assert.equal(await write(page, "late", { type: "put", value: {} }), "storage");
+  await page.addInitScript("delete globalThis.indexedDB");
+  await assert.rejects(device.open(ann, page), /store has failed/);
+});
+
+check("laws 3, 4: offline edits build on each other, and clash only with others", async ({ docs, device }) => {
+  await docs.put("a", { title: "old", list: ["x", "y"], theirs: 0 });
+  await docs.put("b", { old: true });
+  const page = await openOffline(device);
+  await docs.put("a", { title: "theirs", list: ["new", "x", "y"], theirs: 1 });
+  await page.evaluate(async () => {
+    await mirror.patch("a", [{ op: "remove", path: "/list/0" }]);
+    await mirror.put("a", { ...mirror.get("a"), title: "draft", mine: 0 });
+    for (let mine = 1; mine <= 20; mine++) await mirror.merge("a", { title: "mine", mine });
+    await Promise.all([mirror.delete("b"), mirror.put("b", { n: 1 }), mirror.increment("b", "/n", 1)]);
+    await Promise.all([mirror.put("c", {}), mirror.delete("c")]);
+  });
+
+  await device.open(ann, page);
+  assert.deepEqual(await shown(page), { a: { title: "mine", list: ["y"], theirs: 0, mine: 20 }, b: { n: 2 } });
+  const attempts = device.writes;
+  await device.connect();
+  const all = await synced(page);
+  assert.deepEqual(all, { a: { title: all.a?.title, list: ["new", "y"], theirs: 1, mine: 20 }, b: { n: 2 } });
+  assert.ok(device.writes - attempts < 20, "the merges are combined");
+
+  const pointers = await page.evaluate(async () => {
+    const titles = () => mirror.conflicts("a").flatMap(({ values }) => values.map(({ value }) => value));
+    await mirror.until(() => titles().sort().join() === "mine,theirs");
+    return [mirror.status("a"), ...mirror.conflicts("a").map(({ pointer }) => pointer)];
+  });
+  assert.deepEqual(pointers, ["conflict", "/title"]);
+  await page.evaluate(() => mirror.merge("a", { title: "ours" }));
+  await page.evaluate(() => mirror.until(() => mirror.status("a") === "synced"));
+});
+
+check("law 3: a write reverts no change that its tab has not shown yet", async ({ docs, device }) => {
+  await docs.put("a", { mine: 0, theirs: 0 });
+  const leader = await device.open(ann);
+  await synced(leader);
+  await device.context.addInitScript('Object.defineProperty(BroadcastChannel.prototype, "onmessage", { set() {} })');
+  const deaf = await device.open(ann);
+
+  // The tab first shows an old version of the server, and then its own pending one.
+  for (const n of [1, 2]) {
+    await docs.merge("a", { theirs: n });
+    await leader.evaluate((n) => mirror.until(() => mirror.get("a")?.theirs === n), n);
+    await deaf.evaluate((mine) => mirror.put("a", { ...mirror.get("a"), mine }), n);
+    await leader.evaluate((n) => mirror.until(() => mirror.get("a")?.mine === n), n);
+    assert.deepEqual(await synced(leader), { a: { mine: n, theirs: n } });
+  }
+  assert.equal(await docs.count({ conflicts: true }), 0);
+
+  device.disconnect();
+  await leader.evaluate(() => mirror.merge("a", { mine: 3 }));
+  assert.equal(await write(deaf, "a", { type: "put", value: { mine: 4, theirs: 0 } }), "precondition-failed");
+});
+
+check("a write can leave the query, and the query can change", async ({ docs, device }) => {
+  await docs.put("a", { done: false });
+  const page = await device.open(ann, undefined, { query: { where: "done.eq.false" }, trackConflicts: false });
+  await synced(page);
+  await page.evaluate(() => Promise.all([mirror.merge("a", { done: true }), mirror.put("b", { done: true })]));
+  assert.deepEqual(await synced(page), {});
+  await page.evaluate(() => mirror.select({ prefix: "b" }).then(() => mirror.until(() => mirror.isLoaded)));
+  assert.deepEqual(await shown(page), { b: { done: true } });
+});
+
+check("law 5: a refused write stays with its reason, and blocks no other", async ({ docs, device }) => {
+  await docs.setSchema({ properties: { n: { type: "integer" } } });
+  for (const key of ["edited", "gone"]) await docs.put(key, { n: 1 }, EVERYWHERE);
+  const page = await openOffline(device);
+  await docs.put("edited", { n: 2 }, EVERYWHERE);
+  await docs.delete("gone", EVERYWHERE);
+  await page.evaluate(async () => {
+    await mirror.put("bad", { n: 1 });
+    await mirror.merge("bad", { n: "one" });
+    await mirror.increment("bad", "/more", 1);
+    await mirror.delete("edited");
+    await mirror.delete("gone");
+    await mirror.put("good", { n: 3 });
+  });
+  await device.connect();
+  assert.deepEqual(await synced(page), { bad: { n: 1 }, edited: { n: 2 }, good: { n: 3 } });
+
+  await device.open(ann, page);
+  const unsent = await page.evaluate(() =>
+    mirror.unsent().map((each) => ({ ...each, status: mirror.status(each.key) })),
+  );
+  assert.deepEqual(
+    unsent.map(({ key, status, value, reason }) => [key, status, value, reason?.body?.field ?? reason?.body?.base]),
+    [
+      ["bad", "refused", { n: "one", more: 1 }, "/n"],
+      ["edited", "refused", undefined, "edited"],
+    ],
+  );
+  for (const { id } of unsent) await page.evaluate((id) => mirror.discard(id), id);
+  assert.deepEqual(await page.evaluate(() => [mirror.unsent(), mirror.status("bad")]), [[], "synced"]);
+});
+
+check("law 5: a portal or an old server refuses nothing, but a lost base does", async ({ addDevice }) => {
+  const device = await addDevice(servers.urls.slice(0, 1));
+  const page = await device.open(ann);
+  await synced(page);
+  const answer = (status: number, body: object) => {
+    for (const proxy of device.proxies) proxy.fault = { answer: { status, body: JSON.stringify(body) } };
+  };
+
+  answer(403, { error: "accept our terms" });
+  await page.evaluate(() => Promise.all([mirror.put("a", { n: 1 }), mirror.merge("a", { n: 2 })]));
+  await page.evaluate(() => mirror.until(() => mirror.error?.status === 403));
+  answer(400, { error: "unknown field `require_base`", hint: "" });
+  await page.evaluate(() => mirror.until(() => mirror.error?.status === 400));
+
+  answer(200, { etag: "e", created: false, changed: false, held_by: 0 });
+  await page.evaluate(() => mirror.until(() => mirror.unsent()[0]?.reason?.body?.base === "gone"));
+});
+
+check("law 5: a write that is too large for the server is refused", async ({ device }) => {
+  const page = await device.open(ann);
+  await page.evaluate(() => mirror.put("a", { text: "x".repeat(1_100_000) }));
+  assert.deepEqual(await synced(page), {});
+  assert.equal(await page.evaluate(() => mirror.unsent()[0]?.reason?.status), 413);
+});
+
+check("a write waits for the only server with its base, and blocks no other", async ({ device }) => {
+  const page = await device.open(ann);
+  await synced(page);
+  await Promise.all([servers.kill(1), servers.kill(2)]);
+  await clientOf(ann).collection(device.collection).put("a", { n: 1 });
+  await page.evaluate(() => mirror.until(() => mirror.size === 1));
+  await servers.kill(0);
+  await page.evaluate(() => Promise.all([mirror.increment("a", "/n", 1), mirror.put("b", {})]));
+
+  await servers.revive([1, 2]);
+  await device.connect();
+  await page.evaluate(() => mirror.until(() => mirror.unsent().every(({ key }) => key === "a")));
+  await page.evaluate(() =>
+    mirror.until(() => mirror.error?.body?.base === "behind" || mirror.status("a") !== "pending"),
+  );
+  await servers.revive([0, 1, 2]);
+  assert.deepEqual(await synced(page), { a: { n: 2 }, b: {} });
+});
+
+check("law 9: the 403 of a portal erases nothing", async ({ docs, addDevice }) => {
+  await docs.put("a", {});
+  const device = await addDevice(servers.urls.slice(0, 1));
+  const page = await openOffline(device);
+  for (const proxy of device.proxies) proxy.fault = { answer: { status: 403, body: "accept our terms" } };
+  await page.evaluate(() => mirror.until(() => mirror.error?.status === 403));
+  assert.deepEqual(await shown(page), { a: {} });
+});
+
+check("law 6: tabs share the outbox, and one takes over from another", async ({ docs, device }) => {
+  await docs.put("a", { n: 0 });
+  const tabs = [await openOffline(device), await device.open(ann), await device.open(ann)] as const;
+  const count = async (total: number) => {
+    for (let times = 0; times < 10; times++) await mirror.increment("a", "/n", 1);
+    await mirror.until(() => mirror.get("a")?.n === total);
+  };
+  await Promise.all(tabs.map((tab) => tab.evaluate(count, 30)));
+
+  await device.connect();
+  await Promise.all([tabs[0].close(), tabs[1].evaluate(count, 50), tabs[2].evaluate(count, 50)]);
+  for (const tab of tabs.slice(1)) assert.deepEqual(await synced(tab), { a: { n: 50 } });
+});
+
+check("law 7: an expired login pauses the mirror until any tab has a new one", async ({ docs, device }) => {
+  await docs.put("a", {});
+  const login = await logIn("ann");
+  const page = await device.open(login);
+  await synced(page);
+  await clientOf(login).logout();
+  assert.equal(await reaches(page, "paused"), "unauthenticated");
+  await page.evaluate(() => mirror.increment("a", "/n", 1));
+
+  await device.open(ann);
+  assert.deepEqual(await synced(page), { a: { n: 1 } });
+});
+
+check("law 8: users stay apart, and a logout says what is unsent", async ({ docs, device }) => {
+  await docs.put("a", { secret: 1 });
+  const page = await openOffline(device);
+  await page.evaluate(() => mirror.put("b", { secret: 2 }));
+  const unsent = await page.evaluate((id) => offline.logout(knot, id), ann.userId);
+  assert.deepEqual(
+    unsent.map(({ collection, key, value }) => [collection, key, value]),
+    [[device.collection, "b", { secret: 2 }]],
+  );
+
+  await device.open(bob, page);
+  assert.deepEqual(await page.evaluate(() => [mirror.size, mirror.unsent()]), [0, []]);
+  const attempts = device.writes;
+  await device.connect();
+  assert.deepEqual(await synced(page), {});
+  await device.open({ userId: ann.userId, token: bob.token }, page);
+  assert.deepEqual([await reaches(page, "ended"), device.writes], ["forbidden", attempts]);
+
+  device.disconnect();
+  const [, other] = [await device.open(ann, page), await device.open(ann)];
+  assert.match(await stored(page), /secret/);
+  await assert.rejects(page.evaluate((id) => offline.logout(knot, id, { discardUnsent: true }), ann.userId));
+  assert.equal(await write(other, "c", { type: "put", value: { secret: 3 } }), "closed");
+  assert.doesNotMatch(await stored(page), /secret/);
+});
+
+check("law 9: a revoked share leaves the store, except for a refused write", async ({ docs, device }) => {
+  const giver = clientOf(ann);
+  const share = await giver.share({ user: "bob", collection: device.collection, prefix: "s", access: "write" });
+  const page = await device.open(bob);
+  await synced(page);
+  for (const text of ["secret 1", "secret 2"]) await docs.put("secret", { text }, { base: "none" });
+  await page.evaluate(() => mirror.until(() => mirror.status("secret") === "conflict"));
+  await page.evaluate(() => mirror.merge("secret", { seen: true }));
+  await synced(page);
+
+  device.disconnect();
+  await page.evaluate(() => mirror.put("s2", { mine: true }));
+  await giver.revokeShare(share);
+  await device.connect();
+  assert.deepEqual(await synced(page), {});
+  // The feed of conflicts erases its part in a commit of its own.
+  for (let reads = 0; (await stored(page)).includes("secret"); reads++) assert.ok(reads < 5000, "the secret stays");
+  const [refused] = await page.evaluate(() => mirror.unsent());
+  assert.deepEqual([refused?.value, refused?.reason?.kind], [{ mine: true }, "forbidden"]);
+});
+
+check("law 9: the documents leave the store if the feed is forbidden", async ({ device }) => {
+  // If any role could share in the collection, its feed would be empty instead.
+  device.collection = "private";
+  await admin.collection("private").put("secret", {});
+  const role = await createUser("cat", device.collection);
+  const page = await openOffline(device, await logIn("cat"));
+  await admin.call("PUT", `/api/roles/${role}`, { name: "cat", grants: [] });
+  await device.connect();
+  assert.equal(await reaches(page, "paused"), "forbidden");
+  assert.doesNotMatch(await stored(page), /secret/);
+});
+
+/** Returns a function that picks one of its arguments, as the seed determines. */
+function picker(seed: string): <T>(...choices: T[]) => T {
+  let draws = 0;
+  return <T>(...choices: T[]) =>
+    choices[createHash("sha256").update(`${seed}/${draws++}`).digest().readUInt32BE() % choices.length] as T;
+}
+
+for (const seed of SEEDS) {
+  // The checker is the server, which gets each edit at once, without a base, for a second document.
+  check(`seed ${seed}: the mirror computes and combines edits as the server does`, async ({ docs, device }) => {
+    const pick = picker(seed);
+    const name = () => pick("a", "a", "b", "0", "__proto__");
+    const value = (): unknown =>
+      pick<() => unknown>(
+        () => pick<unknown>(1, "x", null),
+        () => [value(), 2],
+        object,
+      )();
+    const object = () => ({ [name()]: value() });
+    const path = () => `/${name()}${pick("", "", "/0", "/1", "/-", "/a", "/~1")}`;
+    const op = () => pick(...(["add", "add", "remove", "replace", "move", "copy", "test"] as const));
+    const patch = (): Edit => ({
+      type: "patch",
+      operations: [{ op: op(), path: path(), from: path(), value: value() }],
+    });
+    const kinds: (() => Edit)[] = [
+      () => ({ type: "put", value: { a: [1, object()], b: object() } }),
+      () => ({ type: "merge", patch: object() }),
+      () => ({ type: "increment", pointer: path(), by: pick(1, -2) }),
+      patch,
+      patch,
+    ];
+
+    for (const key of ["queued", "direct"]) await docs.put(key, {}, EVERYWHERE);
+    const page = await openOffline(device);
+    const local = async () => JSON.parse(await page.evaluate(() => JSON.stringify(mirror.get("queued")))) as unknown;
+    const direct = { servers: servers.urls, token: ann.token };
+    await page.evaluate(async (direct) => void (knot = new (await import("knot-client")).Client(direct)), direct);
+    for (let step = 0, draw = patch; step < 90; step++) {
+      if (step % 3 === 0) draw = pick(...kinds);
+      const edit = draw();
+      const story = JSON.stringify([await local(), edit]);
+      const results = await Promise.all([write(page, "queued", edit), write(page, "direct", edit, device.collection)]);
+      assert.equal(results[0] === "ok", results[1] === "ok", `${story}: ${results.join()}`);
+      assert.deepEqual(await local(), (await docs.get("direct"))?.value, story);
+    }
+
+    await docs.merge("queued", { theirs: 1 }, EVERYWHERE);
+    await device.connect();
+    await synced(page);
+    assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
+    assert.deepEqual(await local(), { ...(await docs.get("direct"))?.value, theirs: 1 });
+    assert.deepEqual((await docs.page({ conflicts: true })).data, []);
+  });
+
+  // The checker knows only what the users intended: a set of elements, a sum, and the last value of each own field.
+  check(`seed ${seed}: under faults and reloads, every edit counts once`, async ({ docs, addDevice }) => {
+    const pick = picker(seed);
+    const intended = { elements: new Set<number>(), sum: 0, fields: {} as Doc, documents: new Map<string, Doc>() };
+    await docs.put("shared", { list: [], sum: 0 }, EVERYWHERE);
+    const users: { name: string; device: Device; page: Page }[] = [];
+    for (const [first, name] of ["x", "y", "z"].entries()) {
+      const device = await addDevice([...servers.urls.slice(first), ...servers.urls.slice(0, first)]);
+      users.push({ name, device, page: await device.open(ann) });
+    }
+    for (const { page } of users) await synced(page);
+
+    servers.links.delayMs = 20;
+    const fault = () =>
+      pick<Fault>({}, {}, { isDown: true }, { writes: "lose-response" }, { writes: "halve-response" });
+    for (let step = 0; step < 120; step++) {
+      const { name, device, page } = pick(...users);
+      const edit = async (key: string, edit: Edit) => assert.equal(await write(page, key, edit), "ok");
+      switch (pick("insert", "insert", "remove", "count", "merge", "put", "own", "network", "network", "rare")) {
+        case "insert":
+          await edit("shared", {
+            type: "patch",
+            operations: [{ op: "add", path: pick("/list/0", "/list/-"), value: step }],
+          });
+          intended.elements.add(step);
+          break;
+        case "remove":
+          intended.elements.delete(await page.evaluate(removeElement, step));
+          break;
+        case "count":
+          await edit("shared", { type: "increment", pointer: "/sum", by: step });
+          intended.sum += step;
+          break;
+        case "merge":
+          await edit("shared", { type: "merge", patch: { [name]: step } });
+          intended.fields[name] = step;
+          break;
+        case "put":
+          await page.evaluate((own) => mirror.put("shared", { ...mirror.get("shared"), ...own }), { [name]: step });
+          intended.fields[name] = step;
+          break;
+        case "own":
+          if (intended.documents.delete(name)) {
+            await edit(name, { type: "delete" });
+          } else {
+            await edit(name, { type: "put", value: { step } });
+            intended.documents.set(name, { step });
+          }
+          break;
+        case "network":
+          await device.connect(fault(), fault(), fault());
+          break;
+        default:
+          if (pick(true, false)) device.disconnect();
+          else await device.open(ann, page);
+      }
+      const seen = await shown(page);
+      assert.deepEqual([seen.shared?.[name], seen[name]], [intended.fields[name], intended.documents.get(name)]);
+    }
+
+    for (const { device } of users) await device.connect();
+    for (const { page } of users) await synced(page);
+    await servers.revive([0, 1, 2]);
+    // A feed reports in order, so a mirror that shows this document has all earlier changes.
+    await docs.put("end", {});
+    const list = (await docs.get("shared"))?.value.list as number[];
+    assert.deepEqual(list.toSorted(), [...intended.elements].sort());
+    const shared = { ...intended.fields, sum: intended.sum, list };
+    for (const { page } of users) {
+      await page.evaluate(() => mirror.until(() => mirror.get("end") !== undefined));
+      assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
+      assert.deepEqual(await shown(page), { shared, end: {}, ...Object.fromEntries(intended.documents) });
+    }
+    assert.deepEqual((await docs.page({ conflicts: true })).data, []);
+  });
+}
+
+/** Runs in the page. Removes an element by its index, and returns it, or -1 if there is none. */
+async function removeElement(draw: number): Promise<number> {
+  const list = mirror.get("shared")?.list as number[];
+  if (list.length > 0) await mirror.patch("shared", [{ op: "remove", path: `/list/${draw % list.length}` }]);
+  return list[draw % list.length] ?? -1;
+}

@@ -1,12 +1,10 @@
 // A to-do list for several users, with no backend but knot. docs/develop/tutorial.md explains it.
 
 import { Client, KnotError } from "./dist/index.js";
+import { logout, OfflineMirror } from "./dist/offline/index.js";
 
 /** @typedef {{ title: string, done: boolean }} Todo */
-/** @typedef {import("./dist/index.js").Mirror<Todo>} TodoMirror */
 
-/** A write waits for a second server, so that it survives the loss of the first. */
-const SAFELY = { replicas: 1 };
 /** Any stranger can share a list, so the page limits what it shows. */
 const ITEMS_MAX = 2_000;
 
@@ -18,8 +16,6 @@ const knot = new Client({
   causalToken: sessionStorage.getItem("causal") ?? undefined,
   timeoutMs: 10_000,
 });
-/** @type {import("./dist/index.js").Collection<Todo>} */
-const todos = knot.collection("todos");
 
 const page = {
   login: element("login", HTMLFormElement),
@@ -30,6 +26,7 @@ const page = {
   add: element("add", HTMLFormElement),
   title: element("title", HTMLInputElement),
   items: element("items", HTMLUListElement),
+  refused: element("refused", HTMLUListElement),
   share: element("share", HTMLFormElement),
   friend: element("friend", HTMLInputElement),
   shares: element("shares", HTMLUListElement),
@@ -42,7 +39,7 @@ const page = {
 const rows = /** @type {Map<string, ReturnType<typeof createRow>>} */ (new Map());
 /** The names of the users who share their lists with this one, by id. */
 const givers = /** @type {Map<string, string>} */ (new Map());
-/** @type {TodoMirror | undefined} */
+/** @type {OfflineMirror<Todo> | undefined} */
 let mirror;
 
 page.login.addEventListener("submit", (event) => {
@@ -65,7 +62,7 @@ page.add.addEventListener("submit", (event) => {
   void attempt(async () => {
     // The grant allows only keys that begin with the user's id. The time sorts the list.
     const key = `${sessionStorage.getItem("user") ?? ""}:${Date.now()}-${crypto.randomUUID()}`;
-    await todos.put(key, { title, done: false }, SAFELY).catch((/** @type {unknown} */ error) => {
+    await mirror?.put(key, { title, done: false }).catch((/** @type {unknown} */ error) => {
       page.title.value ||= title;
       throw error;
     });
@@ -82,41 +79,82 @@ page.share.addEventListener("submit", (event) => {
 });
 
 page.logout.addEventListener("click", () => {
-  forgetSession();
-  void attempt(() => knot.logout());
+  void attempt(async () => {
+    const userId = sessionStorage.getItem("user") ?? "";
+    const unsent = await logout(knot, userId);
+    if (unsent.length > 0 && confirm(`Unsent items: ${unsent.length}. Discard their changes, and log out?`)) {
+      await logout(knot, userId, { discardUnsent: true });
+    }
+  });
 });
 
 // After a reload, the page still reads its own writes on any server.
 addEventListener("pagehide", () => sessionStorage.setItem("causal", knot.shortCausalToken()));
 
 await attempt(() => (sessionStorage.getItem("token") === null ? undefined : follow()));
+// Offline, this fails, and the files of the last visit stay.
+await cacheFiles().catch(console.warn);
 
-/** Follows all items. If the shared ones are too many, it follows only the user's own, who can then decline a share. */
-async function follow() {
-  const opened = await todos.mirror({}, { documentsMax: ITEMS_MAX }).catch((/** @type {unknown} */ error) => {
-    if (!isTooLarge(error)) throw error;
-  });
-  page.crowded.hidden = opened !== undefined;
-  show(opened ?? (await todos.mirror({ prefix: `${sessionStorage.getItem("user") ?? ""}:` })));
-  await loadShares();
+/** Lets the page load without a connection. */
+async function cacheFiles() {
+  // The Content-Security-Policy demands that a policy vouches for the worker's URL.
+  const rules = { createScriptURL: (/** @type {string} */ name) => (name === "worker" ? "worker.js" : "") };
+  /** @typedef {{ createPolicy: (name: string, given: typeof rules) => typeof rules }} Policies */
+  const { trustedTypes } = /** @type {{ trustedTypes?: Policies }} */ (globalThis);
+  const policy = trustedTypes?.createPolicy("worker", rules) ?? rules;
+  await navigator.serviceWorker.register(policy.createScriptURL("worker"));
+
+  const loaded = performance.getEntriesByType("resource").map(({ name }) => name);
+  const files = loaded.filter((url) => url.startsWith(`${location.origin}/`) && /\.(js|json|css)$/.test(url));
+  const cache = await caches.open("todo");
+  await cache.addAll([location.href, ...new Set(files)]);
 }
 
-/** @param {TodoMirror} opened */
-function show(opened) {
+/** Shows the stored items at once. The mirror connects in the background. */
+async function follow() {
+  const login = { token: sessionStorage.getItem("token") ?? "", userId: sessionStorage.getItem("user") ?? "" };
+  /** @type {import("./dist/index.js").Collection<Todo>} */
+  const todos = knot.collection("todos");
+  const opened = await OfflineMirror.open(todos, { login, replicas: 1, documentsMax: ITEMS_MAX });
   mirror?.close();
   mirror = opened;
-  mirror.subscribe(() => (isTooLarge(opened.error) ? void attempt(follow) : render()));
+
+  let wasLive = false;
+  opened.subscribe(() => {
+    if (opened.state === "live" && !wasLive) refreshShares();
+    wasLive = opened.state === "live";
+    handleError(opened);
+    render();
+  });
+
+  // Otherwise, a browser that is short of space may evict unsent writes.
+  void navigator.storage.persist();
 }
 
-/** @param {unknown} error */
-function isTooLarge(error) {
-  return error instanceof KnotError && error.kind === "too-large";
+/** @param {OfflineMirror<Todo>} opened */
+function handleError(opened) {
+  const { error, state } = opened;
+  if (state === "ended") forgetSession();
+
+  if (error?.kind === "too-large" && opened.query.prefix === undefined) {
+    // The user keeps their own items, and can decline a share.
+    opened.select({ prefix: `${sessionStorage.getItem("user") ?? ""}:` }).catch(report);
+  } else if (error && !["unavailable", "closed", "too-large"].includes(error.kind)) {
+    report(error);
+  }
 }
 
 /** @param {string} id */
 async function revokeShare(id) {
   await knot.revokeShare(id).finally(loadShares);
-  if (!page.crowded.hidden) await follow();
+  await mirror?.select({});
+}
+
+/** Offline, the page does without the shares. */
+function refreshShares() {
+  loadShares().then(render, (/** @type {unknown} */ error) => {
+    if (!(error instanceof KnotError) || error.kind !== "unavailable") report(error);
+  });
 }
 
 async function loadShares() {
@@ -126,8 +164,10 @@ async function loadShares() {
   if (user !== sessionStorage.getItem("user")) return;
   for (const { giver } of received) givers.set(giver.id, giver.name);
   page.shares.replaceChildren(
-    ...given.map(({ id, user, group }) => createShareRow(id, `Shared with ${(user ?? group)?.name ?? ""}`, "Take back")),
-    ...received.map(({ id, giver }) => createShareRow(id, `Shared by ${giver.name}`, "Decline")),
+    ...given.map(({ id, user, group }) =>
+      createActionRow(`Shared with ${(user ?? group)?.name ?? ""}`, "Take back", () => revokeShare(id)),
+    ),
+    ...received.map(({ id, giver }) => createActionRow(`Shared by ${giver.name}`, "Decline", () => revokeShare(id))),
   );
 }
 
@@ -139,7 +179,7 @@ function friendOf(key) {
   const [owner = ""] = key.split(":");
   if (owner !== sessionStorage.getItem("user") && !givers.has(owner)) {
     givers.set(owner, "a friend");
-    void loadShares().then(render, report);
+    refreshShares();
   }
   return givers.get(owner) ?? "";
 }
@@ -177,14 +217,11 @@ function report(error) {
 }
 
 function render() {
-  const error = mirror?.error;
-  // A smaller mirror is about to replace this one.
-  if (isTooLarge(error)) return;
-  if (mirror?.state === "ended") forgetSession();
-  if (error instanceof KnotError && error.kind !== "unavailable") report(error);
   page.login.hidden = mirror !== undefined;
   page.app.hidden = mirror === undefined;
-  page.status.textContent = mirror?.state === "live" ? `Connected to ${mirror.server}` : "Reconnecting…";
+  page.crowded.hidden = mirror?.query.prefix === undefined;
+  page.status.textContent = mirror?.state === "live" ? `Connected to ${mirror.server}` : "Offline";
+  if (mirror?.error?.kind === "too-large") page.status.textContent = "Too many items";
 
   for (const [key, { item }] of rows) {
     if (mirror?.get(key)) continue;
@@ -195,13 +232,44 @@ function render() {
   for (const [index, [key, todo]] of sorted.entries()) {
     const row = rows.get(key) ?? createRow(key);
     rows.set(key, row);
-    // Never innerHTML: the title is a user's text. A stranger's title need not even be a string.
-    row.title.textContent = typeof todo.title === "string" ? todo.title : "";
+    // Never innerHTML: the title is a user's text.
+    row.title.textContent = textOf(todo.title);
     row.done.checked = todo.done;
     row.friend.textContent = friendOf(key);
+    row.pending.hidden = mirror?.status(key) !== "pending";
+    renderConflict(key, row.conflict);
     const present = page.items.children.item(index);
     if (present !== row.item) page.items.insertBefore(row.item, present);
   }
+
+  page.refused.replaceChildren();
+  for (const { id, value, reason } of mirror?.unsent() ?? []) {
+    if (!reason) continue;
+    const what = value ? `“${textOf(value.title)}”` : "A deletion";
+    const text = `${what} was refused: ${reason.body?.error ?? reason.message}`;
+    page.refused.append(createActionRow(text, "Discard", () => mirror?.discard(id)));
+  }
+}
+
+/**
+ * Offers each title that concurrent renames have set.
+ * @param {string} key
+ * @param {HTMLElement} place
+ */
+function renderConflict(key, place) {
+  const conflict = mirror?.conflicts(key).find(({ pointer }) => pointer === "/title");
+  const titles = conflict?.values.map(({ value }) => textOf(value)) ?? [];
+  const choices = titles.map((title) => createButton(title, () => mirror?.merge(key, { title })));
+  place.hidden = !conflict || mirror?.status(key) === "pending";
+  place.replaceChildren("Conflict. Keep:", ...choices);
+}
+
+/**
+ * A stranger's title need not be a string.
+ * @param {unknown} title
+ */
+function textOf(title) {
+  return typeof title === "string" ? title : "";
 }
 
 /** @param {string} key */
@@ -211,22 +279,39 @@ function createRow(key) {
   const done = label.appendChild(Object.assign(document.createElement("input"), { type: "checkbox" }));
   const title = label.appendChild(document.createElement("span"));
   const friend = item.appendChild(document.createElement("small"));
-  const remove = item.appendChild(Object.assign(document.createElement("button"), { textContent: "Delete" }));
-  done.addEventListener("change", () => void attempt(() => todos.merge(key, { done: done.checked }, SAFELY)));
-  remove.addEventListener("click", () => void attempt(() => todos.delete(key, SAFELY)));
-  return { item, done, title, friend };
+  const pending = item.appendChild(Object.assign(document.createElement("small"), { textContent: "pending" }));
+  item.append(createButton("Rename", () => rename(key)));
+  item.append(createButton("Delete", () => mirror?.delete(key)));
+  const conflict = item.appendChild(Object.assign(document.createElement("div"), { className: "conflict" }));
+  done.addEventListener("change", () => void attempt(() => mirror?.merge(key, { done: done.checked })));
+  return { item, done, title, friend, pending, conflict };
+}
+
+/** @param {string} key */
+async function rename(key) {
+  const title = prompt("New title", textOf(mirror?.get(key)?.title));
+  if (title) await mirror?.merge(key, { title });
 }
 
 /**
- * @param {string} id
  * @param {string} text
- * @param {string} action
+ * @param {string} label
+ * @param {() => Promise<unknown> | undefined} action
  */
-function createShareRow(id, text, action) {
-  const item = Object.assign(document.createElement("li"), { textContent: text });
-  const revoke = item.appendChild(Object.assign(document.createElement("button"), { textContent: action }));
-  revoke.addEventListener("click", () => void attempt(() => revokeShare(id)));
+function createActionRow(text, label, action) {
+  const item = document.createElement("li");
+  item.append(text, createButton(label, action));
   return item;
+}
+
+/**
+ * @param {string} label
+ * @param {() => Promise<unknown> | undefined} action
+ */
+function createButton(label, action) {
+  const button = Object.assign(document.createElement("button"), { textContent: label });
+  button.addEventListener("click", () => void attempt(action));
+  return button;
 }
 
 /**

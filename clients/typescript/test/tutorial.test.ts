@@ -108,6 +108,80 @@ async function shows(page: Page, ...items: string[]): Promise<void> {
   );
 }
 
+async function rename(page: Page, title: string, to: string): Promise<void> {
+  page.once("dialog", (dialog) => void dialog.accept(to));
+  await page.getByRole("listitem").filter({ hasText: title }).getByRole("button", { name: "Rename" }).click();
+  await page.getByLabel(to).waitFor();
+}
+
+async function screenshot(page: Page, name: string): Promise<void> {
+  const folder = process.env.KNOT_SCREENSHOTS;
+  if (folder !== undefined) await page.screenshot({ path: join(folder, `todo-${name}.png`) });
+}
+
+/** Two users edit one list offline, reload, and return through different servers while the first one is dead. */
+async function workOffline(terminal: Terminal, servers: string[], cat: Page, dan: Page): Promise<void> {
+  const pending = (page: Page) => page.getByText("pending").filter({ visible: true });
+  await Promise.all([logIn(cat, "cat", PASSWORDS.ann, "Sign up"), logIn(dan, "dan", PASSWORDS.bob, "Sign up")]);
+  await dan.getByText("Connected to").waitFor();
+  for (const title of ["Bread", "Tea", "Soap"]) await add(cat, title);
+  await share(cat, "dan");
+  await shows(dan, "Bread", "Tea", "Soap");
+  await pending(cat).first().waitFor({ state: "detached" });
+  await terminal.type("knot wait --in-sync --servers 3");
+
+  for (const page of [cat, dan]) {
+    await page.evaluate(async () => {
+      await navigator.serviceWorker.ready;
+      while (!(await caches.match(location.href))) await new Promise(requestAnimationFrame);
+    });
+    await page.context().setOffline(true);
+  }
+  // The emulation may spare the service worker, so the web server really stops. "Clean up" needs some process to kill.
+  await terminal.type("kill $site; sleep 600 & site=$!");
+
+  await rename(cat, "Bread", "Rye bread");
+  await rename(cat, "Tea", "Mint tea");
+  await rename(cat, "Mint tea", "Green tea");
+  await add(cat, "Jam");
+  await cat.getByLabel("Jam").click();
+  await dan.getByLabel("Bread").click();
+  await rename(dan, "Tea", "Black tea");
+  await dan.getByRole("listitem").filter({ hasText: "Soap" }).getByRole("button", { name: "Delete" }).click();
+  await shows(dan, "Bread ✓", "Black tea");
+
+  const question = new Promise((resolve) => {
+    cat.once("dialog", (dialog) => void dialog.dismiss().then(() => resolve(dialog.message())));
+  });
+  await cat.getByRole("button", { name: "Log out" }).click();
+  assert.match(String(await question), /Unsent items: 3/);
+
+  await Promise.all([cat.reload(), dan.reload()]);
+  await Promise.all([shows(cat, "Rye bread", "Green tea", "Soap", "Jam ✓"), shows(dan, "Bread ✓", "Black tea")]);
+  assert.deepEqual([await pending(cat).count(), await pending(dan).count()], [3, 2]);
+  await screenshot(cat, "offline");
+
+  await dan.route(`${String(servers[1])}/**`, (route) => route.abort());
+  await terminal.type("kill -9 $(cat knot-demo/knot1/data/knot.lock)");
+  await Promise.all([cat, dan].map((page) => page.context().setOffline(false)));
+  for (const [index, page] of [cat, dan].entries()) {
+    await page.getByText(`Connected to ${String(servers[index + 1])}`).waitFor();
+    await pending(page).first().waitFor({ state: "detached" });
+    await page.locator(".conflict:visible", { hasText: "Green tea" }).waitFor();
+    const choices = await page.locator(".conflict:visible button").allInnerTexts();
+    assert.deepEqual(choices.toSorted(), ["Black tea", "Green tea"]);
+    await shows(page, "Rye bread ✓", String(choices[0]), "Jam ✓");
+    assert.deepEqual(await page.locator("#problem, #refused").allTextContents(), ["", ""]);
+  }
+  await screenshot(dan, "conflict");
+
+  // Keeping the winner changes no value, and must still resolve the conflict.
+  await dan.locator(".conflict:visible button").first().click();
+  await cat.locator(".conflict:visible").waitFor({ state: "detached" });
+  await terminal.type("knot server --config knot-demo/knot1/knot.toml > knot-demo/knot1/log 2>&1 &");
+  await terminal.type("knot wait --in-sync --servers 3");
+}
+
 test("the excerpts of docs/develop/tutorial.md are lines of the page", () => {
   const trim = (code: string) => code.replace(/^ +/gm, "");
   const app = trim(readFileSync(join(SOURCE, "examples/todo/app.js"), "utf8"));
@@ -116,7 +190,7 @@ test("the excerpts of docs/develop/tutorial.md are lines of the page", () => {
 });
 
 test(
-  "the tutorial leads to a page on which visitors sign up and share, and that survives a killed server",
+  "the tutorial leads to a page on which visitors sign up and share, and that survives a killed server and works offline",
   { timeout: 2 * DEADLINE_MS },
   async (t) => {
     const root = clone();
@@ -176,6 +250,7 @@ test(
     await ann.reload();
     await shows(ann, "Buy milk ✓");
     for (const page of [ann, annToo, bob]) {
+      await page.getByText("Connected to").waitFor();
       assert.ok(servers.slice(1).includes((await page.getByRole("status").innerText()).replace("Connected to ", "")));
       assert.equal(await page.locator("#problem").textContent(), "");
     }
@@ -207,6 +282,9 @@ test(
     await terminal.type("knot user update ann --active false");
     await annToo.getByRole("button", { name: "Log in" }).waitFor();
     await shows(annToo);
+
+    await Promise.all([ann.close(), annToo.close()]);
+    await workOffline(terminal, servers, await tab(), await tab());
 
     await terminal.run("Clean up");
     assert.deepEqual([terminal.remaining, problems], [[], []]);

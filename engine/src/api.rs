@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::circuit::Step;
 use crate::documents::{
-    Conflict, DocumentId, Edit, EditRefused, Editor, Horizon, IdempotencyKey, Quarantine, Scope, Ttl,
+    Branch, Conflict, DocumentId, Edit, EditRefused, Editor, Horizon, IdempotencyKey, Quarantine, Scope, Ttl,
 };
 use crate::identity::{Address, ChangeHash, ClusterId, NodeId, SessionId};
 use crate::membership::{Evidence, Status};
@@ -224,6 +224,39 @@ pub struct EditOptions {
     /// The edit merges with the writes after this horizon as if it were concurrent. A delete fails if there are any.
     #[doc(hidden)]
     pub horizon: Option<Arc<Horizon>>,
+    /// The version that the client has edited.
+    #[doc(hidden)]
+    pub base: Option<EditBase>,
+}
+
+/// A client's name for the version that it has edited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum BaseVersion {
+    /// The client had no such document.
+    Absent,
+    Etag(Etag),
+}
+
+/// How an edit with a base applies to the present document.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub enum EditBase {
+    /// As an ordinary edit, if this is the present version. Otherwise it fails with [`EditError::BaseOutdated`].
+    Present(BaseVersion),
+    /// As a replay; see [`StoredDocument::rebase`](crate::transfer::StoredDocument::rebase).
+    Earlier(Arc<Branch>),
+}
+
+impl BaseVersion {
+    /// Whether it names the document with this etag, which is `None` if the node has no such document.
+    #[must_use]
+    pub fn is_present(self, etag: Option<Etag>, is_live: bool) -> bool {
+        match self {
+            Self::Absent => !is_live,
+            Self::Etag(base) => etag == Some(base),
+        }
+    }
 }
 
 impl EditOptions {
@@ -374,6 +407,10 @@ pub enum EditError {
     /// The node has left the cluster, or a duplicate process has fenced it.
     #[error("this server has left the cluster")]
     Left,
+    /// See [`EditBase::Present`].
+    #[doc(hidden)]
+    #[error("the base is not the present version")]
+    BaseOutdated,
 }
 
 /// What [`Engine::read_with`](crate::Engine::read_with) puts into a [`DocumentView`].

@@ -42,8 +42,10 @@ use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
-pub(crate) use self::automerge::replay;
+#[doc(hidden)]
+pub use self::automerge::replay::branch::Branch;
 pub use self::automerge::{AutomergeDocument, Plan};
+pub(crate) use self::automerge::{KEY_RECORD_OPS, replay};
 pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
@@ -145,6 +147,8 @@ pub struct Signature<'a> {
     pub(crate) plan: Option<&'a Plan>,
     /// The edit overwrites no later writes.
     pub(crate) horizon: Option<&'a Horizon>,
+    /// The client has named the present version as its base.
+    pub(crate) has_base: bool,
     pub(crate) faults: Faults,
 }
 
@@ -163,6 +167,7 @@ impl<'a> Signature<'a> {
             keeps_deadline: false,
             plan: None,
             horizon: None,
+            has_base: false,
             faults: Faults::NONE,
         }
     }
@@ -355,6 +360,22 @@ pub enum Edit {
     Delete,
 }
 
+impl Edit {
+    /// A merge patch without fields.
+    pub(crate) fn empty() -> Self {
+        Self::MergePatch(serde_json::Map::new().into())
+    }
+
+    /// Whether it is a patch that names no value.
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::MergePatch(patch) => patch.as_object().is_some_and(serde_json::Map::is_empty),
+            Self::JsonPatch(patch) => patch.as_array().is_some_and(Vec::is_empty),
+            Self::Put(_) | Self::Increment { .. } | Self::Delete => false,
+        }
+    }
+}
+
 /// Why an edit is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -395,6 +416,10 @@ pub enum EditRefused {
     /// A listed delete would remove writes that came after its listing.
     #[error("the document was edited after this delete was listed")]
     EditedSince,
+    /// The edit names a base, of which the present document has nothing left to merge with.
+    #[doc(hidden)]
+    #[error("the edited document was deleted, and another was created in its place")]
+    BaseReplaced,
 }
 
 /// Writes to one location that cannot all be shown.

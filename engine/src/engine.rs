@@ -96,6 +96,7 @@ use crate::sometimes;
 use crate::stats::Stats;
 use crate::storage::Table;
 use crate::time::{Instant, Wall, take_due};
+use crate::transfer::BasedEdit;
 use crate::wire::Frame;
 
 use self::absences::Absences;
@@ -565,8 +566,9 @@ impl<D: Document> Engine<D> {
         let agreed_wall = if may_expire { self.membership.agreed_wall(now) } else { None };
 
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
-        if keeps_deadline {
-            // Expiry checks whether all members can read a change which says that it keeps the deadline.
+        if keeps_deadline || options.key.is_some() {
+            // Expiry checks whether all members can read a change which says that it keeps the deadline, as the record of
+            // a key does too.
             self.run_expiry(expiry::InEvent::DeadlineKept, now);
         }
 
@@ -579,6 +581,13 @@ impl<D: Document> Engine<D> {
         }
         self.settle(now);
         id
+    }
+
+    /// Prepares an edit for [`StoredDocument::rebase`](crate::transfer::StoredDocument::rebase).
+    #[doc(hidden)]
+    pub fn based_edit(&mut self, document: &DocumentId, edit: Edit, options: &EditOptions) -> BasedEdit {
+        let number = self.next_request();
+        self.replica.based_edit(document, edit, options, number)
     }
 
     /// The counter's value right after an increment with [`EditOptions::reports_total`]. Call it once for each of them,

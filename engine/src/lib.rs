@@ -63,7 +63,9 @@ pub mod wire;
 pub mod transfer {
     pub use crate::documents::replay::Additions;
     #[doc(hidden)]
-    pub use crate::replication::{AutomergeFile, HistoryOmission, SharedHistory, SharedLog};
+    pub use crate::replication::{
+        AutomergeFile, BasedEdit, HistoryOmission, Rebase, Rebased, SharedHistory, SharedLog,
+    };
     pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
 }
 

@@ -51,7 +51,8 @@ mod store;
 
 pub use self::leaf::discard::Discard;
 pub use self::leaf::export::{
-    AutomergeFile, Export, HistoryOmission, Holding, Rejection, Scan, SharedHistory, SharedLog, StoredDocument,
+    AutomergeFile, BasedEdit, Export, HistoryOmission, Holding, Rebase, Rebased, Rejection, Scan, SharedHistory,
+    SharedLog, StoredDocument,
 };
 pub use self::leaf::{Transfer, Unsent};
 pub(crate) use self::open::queue::QueuedEdit;

@@ -18,6 +18,7 @@
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`plan`], [`edit`], [`align`], [`whole_arrays`], [`retries`] | decide what a request means |
 //! | [`repeats`] | finds what two attempts of one request have doubled or revived |
+//! | [`key_records`] | records the key of a delete, or of an edit without effect |
 //! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
 //! | [`write`](mod@write), [`written`], [`note`], [`identity`] | record that decision |
 //! | [`snapshot`], [`image`] | replace old changes |
@@ -66,6 +67,7 @@ mod file;
 mod history;
 mod identity;
 mod image;
+mod key_records;
 mod legacy;
 mod links;
 mod note;
@@ -96,7 +98,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use self::built::Built;
 use self::encode::{Envelope, Operations, SEQ, START_OP};
@@ -110,7 +112,7 @@ use self::rows::Encoded;
 use self::source::{HeldChange, Source};
 use self::state::DocumentState;
 use self::written::Written;
-use super::lineage::OperationId;
+use super::lineage::{OperationId, ReplayRecord};
 use super::{
     Actor, Authored, ChangeHeader, Conflict, Correction, Cut, DeadlineEffect, Document, DocumentId, Edit, EditRefused,
     Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial, lifetime,
@@ -118,6 +120,8 @@ use super::{
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
+/// The operations of a [key record](key_records), which are only those of its note.
+pub(crate) const KEY_RECORD_OPS: u64 = note::OPS as u64;
 /// Marks an empty change as a delete.
 const DELETE_MESSAGE: &str = "delete";
 const GENESIS_ACTOR_BYTES: u8 = 16;
@@ -255,7 +259,10 @@ impl Document for AutomergeDocument {
     }
 
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
-        self.built.state_if_built().map_or(Ok(false), |state| state.receipts.contains(&Receipt::new(key, editor, edit)))
+        let Some(state) = self.built.state_if_built() else { return Ok(false) };
+        let receipt = Receipt::new(key, editor, edit);
+        let is_unfinished = || *edit == Edit::Delete && key_records::lacks_delete(self.built.source(), receipt);
+        Ok(state.receipts.contains(&receipt)? && !is_unfinished())
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
@@ -278,7 +285,7 @@ impl Document for AutomergeDocument {
         }
         let (source, state) = self.built.parts();
 
-        if let Some(delete) = state.revivals.take_undone(&state.history)
+        if let Some(delete) = state.revivals.take_undone(&state.history, &state.doubles)
             && let Some(repeated_delete) = revivals::repetition(&delete, source.changes(), may_correct)
         {
             return Some(repeated_delete);
@@ -413,6 +420,28 @@ impl AutomergeDocument {
         self.built.state().exists()
     }
 
+    /// Whether reads follow the rules of an earlier release. An ordinary edit must then precede a drafted change, to
+    /// preserve the value.
+    pub(crate) const fn is_joined(&self) -> bool {
+        self.joined.is_some()
+    }
+
+    /// The change that lets release 0.1.0 read a replay. `None` if it needs none, or if that would take long. The next
+    /// ordinary edit then does it.
+    pub(crate) fn quick_plain_update(&mut self) -> Option<Plan> {
+        if self.takes_long(Some(&Edit::empty())) {
+            return None;
+        }
+
+        let state = self.built.state();
+        let update = replay::Drafted::plain_update(state, ReplayRecord::default());
+        if update.is_empty() {
+            state.forget_drift();
+            return None;
+        }
+        Some(Plan::from_draft(update))
+    }
+
     const fn from_built(built: Built) -> Self {
         Self { built, joined: None, has_new_image: false }
     }
@@ -539,8 +568,6 @@ impl AutomergeDocument {
             return Ok(None);
         }
 
-        // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
-        let receipt = if written.has_effect { receipt } else { None };
         let ops = written.with_note(recreates, receipt, by.replays);
         self.commit(by, &by.message().unwrap_or_default(), ops).map(Some)
     }
@@ -593,7 +620,7 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
 fn stale_doubles_removal(state: &mut DocumentState, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
     let drafted = doubles::take_correction(state, |value| may_correct(&Actor(value.author.to_vec().into())))?;
     let plan = Some(Plan::from_draft(drafted));
-    Some(Correction { edit: Edit::MergePatch(Map::new().into()), plan, key: None, editor: None, wall: Wall::default() })
+    Some(Correction { edit: Edit::empty(), plan, key: None, editor: None, wall: Wall::default() })
 }
 
 /// Checks pairs of attempts until one has left surplus elements that this server may remove; see [`repeats`].

@@ -166,6 +166,18 @@ impl<D: Document> Engine<D> {
         Completeness { stage: self.stage(now), gaps, holds_last_reports, is_detached_leaf }
     }
 
+    /// Whether this node holds all that the members had at a past time. Call [`Engine::confirm_roots`] after that time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_current_as_of(&self, scope: &Scope, at: Instant, now: Instant) -> bool {
+        let peers = self.expected_peers_of(scope).map(|member| member.record.node);
+        let mut connected = peers.filter(|peer| self.sessions.of(*peer).is_some());
+        let completeness = self.completeness(scope, now);
+        completeness.is_complete()
+            && completeness.is_current()
+            && connected.all(|peer| self.confirmed_with(peer, now) >= Some(at))
+    }
+
     /// Whether this node cannot tell if a backup lacks documents that the cluster holds.
     #[doc(hidden)]
     #[must_use]

@@ -8,6 +8,7 @@
 //! | [`requests`] | what clients and peers ask, to a reader or into a document's queue |
 //! | [`steps`] | what waits in those queues, to the part that serves it |
 //! | [`changes`] | each new change, past every part that must know of it |
+//! | [`drafts`] | the record of a key, and the replay of an edit with a base, into the log |
 //! | [`storage`] | completions, rows and verdicts, back to the part that asked for them |
 //! | [`upkeep`] | the engine's rounds and full syncs, to retention and recovery |
 //! | [`deadlines`] | the questions of expiry, to the index |
@@ -19,6 +20,7 @@ mod causal;
 mod changes;
 mod corrections;
 mod deadlines;
+mod drafts;
 pub(crate) mod job;
 pub(crate) mod recovered;
 mod requests;

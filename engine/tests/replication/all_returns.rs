@@ -2,6 +2,7 @@
 
 use knot_engine::marks;
 
+use super::returns::bases::{self, Route};
 use super::returns::{Return, assert_all_merge};
 
 #[test]
@@ -59,4 +60,14 @@ fn the_histories_reach_the_marks_of_recovery() {
 #[test]
 fn some_histories_of_four_edits_merge_alike_after_a_trim() {
     assert_all_merge(&Return::ALL, 4, 2);
+}
+
+#[test]
+fn all_histories_of_three_edits_merge_alike_with_a_base() {
+    bases::assert_all_merge(&Route::ALL, 3, 1_000);
+}
+
+#[test]
+fn some_histories_of_four_edits_merge_alike_with_a_base() {
+    bases::assert_all_merge(&Route::ALL, 4, 10);
 }

@@ -361,6 +361,8 @@ fn a_returning_node_replays_no_expiry_and_keeps_the_ttl_of_its_creations() {
     write(&mut cluster, 0, &own, Edit::Put(json!({"a": 1})), seconds(5_000));
     cluster.partition(&[1]);
     for count in 0..20 {
+        // Each renewal needs another key, which derives from the time.
+        cluster.run(1);
         register(&mut cluster, 0, seconds(1_000));
         write(&mut cluster, 0, &own, Edit::MergePatch(json!({"n": count})), seconds(1_000));
     }

@@ -4,6 +4,7 @@
 //! of real engines. One keeps all changes and merges them, and is the oracle. The other force-leaves those servers, and
 //! trims, expires and purges before they return. Each history has a document of its own, so one cluster runs many.
 
+pub(super) mod bases;
 mod histories;
 mod readings;
 

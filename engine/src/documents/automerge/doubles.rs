@@ -10,13 +10,15 @@
 //! The rule is that **a change that has seen one replay of a late change *knows* all its replays**. This module records
 //! the replays, and [`search`] finds where the merge has broken that rule.
 
+mod moves;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use self::search::take_correction;
+use super::links;
 use super::op::{Author, Id};
-use crate::documents::lineage::{KeyHash, ReplayRecord};
+use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 
 /// The replays since the snapshot.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +68,12 @@ impl Doubles {
     ) {
         let first = replay.first;
         self.replays.insert((first.author, first.counter), replay);
-        for (actor, progress) in &record.changes {
+
+        // The record of a write with a base leaves out its own original.
+        let (actor, seq) = replay.original;
+        let original = [(actor, Replayed { fields: seq, increments: seq, conflicts: 0 })];
+        let covered = if record.changes.is_empty() { &original[..] } else { &record.changes };
+        for (actor, progress) in covered {
             let coverage = self.coverage.entry(*actor).or_default().entry(first.author).or_default();
             coverage.fields.entry(progress.fields).or_insert(first);
             coverage.increments.entry(progress.increments).or_insert(first);
@@ -104,6 +111,12 @@ impl Doubles {
 
     pub(super) const fn is_unchecked(&self) -> bool {
         self.is_unchecked
+    }
+
+    /// Whether the operation belongs to a write with a base, and `has_seen` selects another attempt of that.
+    pub(super) fn is_known_by_other_attempt(&self, id: Id, has_seen: impl Fn(Id) -> bool) -> bool {
+        let has_base = self.replay_with(id).is_some_and(|replay| links::is_branch_actor(&replay.original.0));
+        has_base && self.is_known_by_other_replay(id, has_seen)
     }
 
     pub(super) fn weight(&self) -> usize {

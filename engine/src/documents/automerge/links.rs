@@ -24,6 +24,9 @@ use crate::documents::lineage::{DERIVED_KEY, KeyHash, derived_key};
 
 type NameHash = [u8; 4];
 
+/// Ends the actor of every [branch change](super::replay::branch).
+const BRANCH_SUFFIX: &[u8; 8] = b"\0branch\0";
+
 #[derive(Clone, Debug)]
 pub(super) struct Link {
     author: [u8; 2],
@@ -42,14 +45,21 @@ impl Original {
     /// `None` unless the change with this note and `first` operation replays exactly one late change.
     pub(super) fn from_note(note: &Note, first: Id) -> Option<Self> {
         let record = note.replays.as_ref()?;
-        let name = record.first_original()?;
-        if let Some(request) = note.receipt {
-            return Some(Self { name, request });
-        }
+        let request =
+            note.receipt.or_else(|| record.keys.first().map(|&(key, edit)| Receipt::from_hashes(key, edit)))?;
 
-        // A change that only marks late changes as covered has a record too. It has no link to its own operations.
-        let &(key, edit) = record.keys.first()?;
-        has_link_to(note, first).then(|| Self { name, request: Receipt::from_hashes(key, edit) })
+        // A document remembers for ever which actors it covers. A write with a base therefore covers none.
+        let covered = record.first_original();
+        let name = covered.unwrap_or_else(|| branch_name(request));
+
+        // A change that only records keys or coverage has no link to its own operations.
+        let is_replay = (covered.is_some() && note.receipt.is_some()) || has_link_to(note, first);
+        is_replay.then_some(Self { name, request })
+    }
+
+    /// Whether it is the change of a client that has named a base.
+    pub(super) fn is_of_branch(&self) -> bool {
+        is_branch_actor(&self.name.0)
     }
 }
 
@@ -57,6 +67,17 @@ impl Link {
     pub(super) fn contains(&self, id: Id) -> bool {
         self.counters.contains(&id.counter) && self.author == author_hash(&id.author)
     }
+}
+
+/// The actor and sequence number of the branch change of a request.
+pub(super) fn branch_name(request: Receipt) -> (Author, u64) {
+    let (key, edit) = request.hashes();
+    let actor = [&key[..], &edit, BRANCH_SUFFIX].concat();
+    (actor.try_into().expect("the parts have the length of an actor"), 1)
+}
+
+pub(super) fn is_branch_actor(actor: &[u8]) -> bool {
+    actor.ends_with(BRANCH_SUFFIX)
 }
 
 /// The keys that link a late change to `count` ids from `first` on.

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use super::identity::Digest;
 use super::op::{Atom, Id, Op, OpAction, Target};
 use super::retries::Receipt;
+use super::rows::Encoded;
 use crate::documents::lineage::ReplayRecord;
 
 /// Starts every note, and is the whole of an empty one. A reader ignores notes of other versions.
@@ -93,6 +94,17 @@ impl Note {
         } else {
             unpack(packed, UNPACKED_BYTES_MAX).ok_or(UnreadableNote)
         })
+    }
+
+    /// Reads the note of a change without decoding its operations.
+    pub(super) fn from_change(change: &Encoded<'_>) -> Option<Self> {
+        Self::read(change.closing_text()?)?.ok()
+    }
+
+    /// Whether the change, which has this many operations, is a [key record](super::key_records).
+    pub(super) fn only_records_key(&self, ops: u64) -> bool {
+        let key_record = Self { receipt: self.receipt, replays: Some(ReplayRecord::default()), ..Self::default() };
+        ops == OPS as u64 && self.receipt.is_some() && *self == key_record
     }
 
     /// The operations that carry this note from `id` on. They also delete the `scratch` operations.

@@ -110,6 +110,10 @@ impl Plan {
         Self { key: None, found: PlannedOperations::Drafted(drafted) }
     }
 
+    pub(super) fn with_key(self, key: IdempotencyKey) -> Self {
+        Self { key: Some(key), ..self }
+    }
+
     pub(super) const fn as_draft(&self) -> Option<&Drafted> {
         if let PlannedOperations::Drafted(drafted) = &self.found { Some(drafted) } else { None }
     }
@@ -138,7 +142,7 @@ impl AutomergeDocument {
         };
 
         Plan {
-            key: receipt.map(Receipt::hashes).map(|(key, edit)| IdempotencyKey::recorded(key, edit)),
+            key: receipt.map(Receipt::key),
             found: PlannedOperations::Operations { heads: self.built.state().history.heads().to_vec(), style, written },
         }
     }
@@ -279,6 +283,7 @@ impl AutomergeDocument {
             style != Style::MergedOnly && (recreates || may_have_room_for_plain(state, &editing.overwritten));
         let mut written = write::document(state, root, &editing.overwritten, first, updates_plain);
         written.has_effect = (editing.is_changed && written.has_effect) || always_has_effect;
+        written.has_base = by.has_base;
         if editing.has_spared_values {
             written.mark_as_late();
         }

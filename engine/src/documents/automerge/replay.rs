@@ -29,12 +29,14 @@
 //! | [`draft`] | turns the result into operations and their note |
 //! | [`receipts`] | decides where that note names the request |
 //! | [`fields`] | describes late changes for a person, if they are only listed |
+//! | [`branch`] | replays a client's edit of an earlier version |
 //!
 //! Each replay records the actor and sequence number of its original. That record survives trimming, so it is all the
 //! state that must be durable: after a crash, a restore, or another node's replay, the recorded changes are skipped.
 
 mod aliases;
 mod attempts;
+pub(crate) mod branch;
 mod counterparts;
 mod draft;
 mod fate;
@@ -46,8 +48,6 @@ mod translation;
 mod unseen;
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use serde_json::Map;
 
 use self::counterparts::{Counterparts, Traces};
 pub(super) use self::draft::{Draft, Drafted};
@@ -404,7 +404,7 @@ impl Slice<'_> {
     }
 
     fn write(&mut self, by: ReplayWrite<'_>) -> bool {
-        let is_written = self.destination.write(&Edit::MergePatch(Map::new().into()), by);
+        let is_written = self.destination.write(&Edit::empty(), by);
         self.cursor.written += u64::from(is_written);
         is_written
     }

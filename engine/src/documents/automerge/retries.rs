@@ -42,6 +42,9 @@ struct Attempt {
     number: u64,
     /// Kept while a concurrent attempt may still arrive.
     increment: Option<Increment>,
+    /// It has only moved the deadline. No snapshot has such an attempt.
+    #[serde(skip)]
+    is_renewal: bool,
 }
 
 /// The operation `id` has added `by` to the value that the operation `counter` created.
@@ -85,6 +88,11 @@ impl Receipt {
 
     pub(super) const fn hashes(self) -> (KeyHash, EditHash) {
         (self.key, self.edit)
+    }
+
+    /// The key that gives this receipt without hashing the edit again.
+    pub(super) const fn key(self) -> IdempotencyKey {
+        IdempotencyKey::recorded(self.key, self.edit)
     }
 
     /// The identity of the element that a JSON Patch inserts with this operation.
@@ -143,6 +151,14 @@ impl Receipts {
         self.record(&Receipt { key, edit }, None, &|_| true);
     }
 
+    /// Records an attempt that has only moved the deadline. The next snapshot forgets it, because a small document that
+    /// is renewed for months would otherwise consist mostly of keys.
+    pub(super) fn remember_renewal(&mut self, receipt: &Receipt) {
+        self.recorded += 1;
+        let attempt = Attempt { edit: receipt.edit, number: self.recorded, increment: None, is_renewal: true };
+        self.attempts.entry(receipt.key).or_default().push(attempt);
+    }
+
     /// Records an attempt. `has_seen` tells whether its author knew an operation.
     ///
     /// Returns a pair for each concurrent increment of the same request: the repeat, and the counter of the original.
@@ -166,7 +182,7 @@ impl Receipts {
         }
 
         self.recorded += 1;
-        attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment });
+        attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment, is_renewal: false });
         repeats
     }
 
@@ -176,14 +192,14 @@ impl Receipts {
     /// would count twice on a server that had forgotten the increment.
     pub(super) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
         // A long replay must not push out the keys of clients.
-        let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed());
+        let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed() && !attempt.is_renewal);
         let last_of_replays = self.last_forgotten(Attempt::is_unkeyed);
 
         self.attempts.retain(|_, attempts| {
             attempts.retain_mut(|attempt| {
                 attempt.increment.take_if(|increment| is_settled(increment.id));
                 let last_forgotten = if attempt.is_unkeyed() { last_of_replays } else { last_of_clients };
-                attempt.number > last_forgotten || attempt.increment.is_some()
+                (attempt.number > last_forgotten && !attempt.is_renewal) || attempt.increment.is_some()
             });
             !attempts.is_empty()
         });

@@ -1,10 +1,12 @@
 //! Finds a delete that only the engine's own changes have undone.
 //!
-//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But two kinds of
+//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But these kinds of
 //! change are *silent*, which means that they add nothing that a client has written:
 //!
 //! - a [correction](super::repeats), which removes what a retried request has written twice;
-//! - a replay that has no operations, and only records that it has happened.
+//! - a replay that has no operations, and only records that it has happened;
+//! - a [key record](super::key_records);
+//! - an attempt of a write with a base, if the delete has seen another attempt.
 //!
 //! If only silent changes keep the document alive, a server deletes it again. A [`Stamp`] identifies a change, and says
 //! which others it has seen.
@@ -13,8 +15,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::AutomergeDocument;
+use super::doubles::Doubles;
 use super::history::{History, Stamp};
-use super::op::Author;
+use super::op::{Author, Id};
 use super::source::HeldChange;
 use crate::documents::{Actor, Correction, Document, Edit, Editor};
 
@@ -23,7 +26,8 @@ use crate::documents::{Actor, Correction, Document, Edit, Editor};
 pub(super) struct Revivals {
     /// The changes that must not revive the document, by author and sequence number.
     silent: BTreeSet<(Author, u64)>,
-    /// A delete or a silent change has arrived since the last [`Self::take_undone`].
+    has_delete: bool,
+    /// A change that may have undone a delete has arrived since the last [`Self::take_undone`].
     is_unchecked: bool,
 }
 
@@ -33,11 +37,15 @@ impl Revivals {
         if is_silent {
             self.silent.insert((stamp.author, stamp.progress.seq));
         }
-        self.is_unchecked |= (is_silent || stamp.is_delete) && !self.silent.is_empty();
+
+        let is_concurrent = !stamp.clock.has_no_exceptions();
+        self.has_delete |= stamp.is_delete;
+        self.is_unchecked |=
+            (is_silent || stamp.is_delete || (is_concurrent && self.has_delete)) && !self.silent.is_empty();
     }
 
     /// A delete that has to be repeated. It is returned once. The document must not be deleted.
-    pub(super) fn take_undone(&mut self, history: &History) -> Option<Arc<Stamp>> {
+    pub(super) fn take_undone(&mut self, history: &History, doubles: &Doubles) -> Option<Arc<Stamp>> {
         if !self.is_unchecked {
             return None;
         }
@@ -45,7 +53,11 @@ impl Revivals {
 
         // Deleting again loses no client's write if all that the deletes have not seen is silent.
         let deletes: Vec<Arc<Stamp>> = history.head_stamps().into_iter().filter(|head| head.is_delete).collect();
-        let is_silent = |stamp: &Stamp| self.silent.contains(&(stamp.author, stamp.progress.seq));
+        let is_seen = |id: Id| deletes.iter().any(|delete| history.sees(&delete.clock, id));
+        let is_silent = |&Stamp { author, progress, .. }: &Stamp| {
+            self.silent.contains(&(author, progress.seq))
+                || doubles.is_known_by_other_attempt(Id { author, counter: progress.last_op }, is_seen)
+        };
         let is_undone = history.unseen_by(&deletes).all(is_silent);
         if is_undone { deletes.into_iter().next() } else { None }
     }

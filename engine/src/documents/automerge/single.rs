@@ -18,8 +18,7 @@ pub(super) fn is_ordinary(chunk: &[u8]) -> bool {
     let Some(change) = Encoded::read(chunk) else { return false };
 
     // A note ends with a delete, which has a predecessor.
-    !change.has_predecessors()
-        || matches!(change.closing_text().and_then(Note::read), Some(Ok(Note { replays: None, .. })))
+    !change.has_predecessors() || Note::from_change(&change).is_some_and(|note| note.replays.is_none())
 }
 
 /// Whether the changes have notes, and take less time to apply than to pass to another thread.

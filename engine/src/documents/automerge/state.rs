@@ -258,8 +258,9 @@ impl DocumentState {
             return false;
         }
 
-        // A replay leaves that to a later change.
-        if change.note.is_some_and(|note| note.replays.is_some()) {
+        // A returning server's replay leaves that to a later change. For a write with a base, the last operation tells.
+        let has_base = change.original.is_some_and(|original| original.is_of_branch());
+        if change.note.is_some_and(|note| note.replays.is_some()) && !has_base {
             return false;
         }
 
@@ -362,11 +363,14 @@ impl DocumentState {
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
         }
 
-        if let Some(receipt) = note.and_then(|note| note.receipt.as_ref()) {
-            // If several attempts increment, the one with the lowest id is the original.
-            for (repeated, original_counter) in receipts.record(receipt, increment, &seen) {
-                trees.merged.repeat(&trees.pool, repeated, original_counter);
-            }
+        let Some(note @ Note { receipt: Some(receipt), .. }) = note else { return };
+        if change.steps.is_empty() && *note == (Note { receipt: note.receipt, ..Note::default() }) {
+            return receipts.remember_renewal(receipt);
+        }
+
+        // If several attempts increment, the one with the lowest id is the original.
+        for (repeated, original_counter) in receipts.record(receipt, increment, &seen) {
+            trees.merged.repeat(&trees.pool, repeated, original_counter);
         }
     }
 

@@ -19,13 +19,15 @@ use serde_json::Value;
 
 use super::encode::Operations;
 use super::identity::Digest;
+use super::links;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id, Op, OpAction, OpKey, Target};
+use super::pool::narrow;
 use super::retries::Receipt;
 use super::rows::Literal;
 use super::view::ElementOrigin;
 use crate::documents::json;
-use crate::documents::lineage::ReplayRecord;
+use crate::documents::lineage::{DERIVED_KEY, ReplayRecord};
 
 /// With more operations than this, their order matters for the size of the change.
 const DEPTH_FIRST_OPS_MAX: usize = 200;
@@ -41,11 +43,14 @@ pub(super) struct Written {
     scratch: Vec<Id>,
     /// False if the operations only concern the plain tree.
     pub(super) has_effect: bool,
+    /// The client has named the present version as its base. On a server with more changes, another attempt would
+    /// replay a [branch change](super::replay::branch), so this one counts as a replay of that too.
+    pub(super) has_base: bool,
 }
 
 impl Written {
     pub(super) fn new(first: Id) -> Self {
-        Self { first, ops: Vec::new(), note: Note::default(), scratch: Vec::new(), has_effect: false }
+        Self { first, ops: Vec::new(), note: Note::default(), scratch: Vec::new(), has_effect: false, has_base: false }
     }
 
     /// The id of the next operation.
@@ -167,8 +172,10 @@ impl Written {
     pub(super) fn encode_by(&self, author: Author, recreates: bool, receipt: Option<Receipt>) -> Operations {
         let mut without_ops = Self { ops: Vec::new(), note: self.note.clone(), scratch: self.scratch.clone(), ..*self };
         without_ops.rename_own(|id| id.author = author);
-        let note_ops =
-            Note { recreates, receipt, ..without_ops.note }.ops(Id { author, ..self.next() }, without_ops.scratch);
+
+        let replays = self.link_to_branch(author, receipt).or(without_ops.note.replays);
+        let note = Note { recreates, receipt, replays, ..without_ops.note };
+        let note_ops = note.ops(Id { author, ..self.next() }, without_ops.scratch);
         Operations::from_ops(self.ops.iter().chain(&note_ops), &[self.first.author, author])
     }
 
@@ -181,9 +188,19 @@ impl Written {
         replays: Option<&ReplayRecord>,
     ) -> Vec<Op> {
         let id = self.next();
+        let replays = replays.cloned().or_else(|| self.link_to_branch(id.author, receipt));
         let Self { mut ops, note, scratch, .. } = self;
-        ops.extend(Note { recreates, receipt, replays: replays.cloned().or(note.replays), ..note }.ops(id, scratch));
+        ops.extend(Note { recreates, receipt, replays: replays.or(note.replays), ..note }.ops(id, scratch));
         ops
+    }
+
+    /// See [`Written::has_base`]. Only a request with a receipt can have another attempt.
+    fn link_to_branch(&self, author: Author, receipt: Option<Receipt>) -> Option<ReplayRecord> {
+        if !self.has_base || self.ops.is_empty() {
+            return None;
+        }
+        let keys = links::keys(links::branch_name(receipt?), Id { author, ..self.first }, narrow(self.len()));
+        Some(ReplayRecord { changes: Vec::new(), keys: keys.map(|key| (key, DERIVED_KEY)).collect() })
     }
 
     /// Moves the contents of new containers to the end, breadth first, as in a creation. Depth first, the elements of a

@@ -3,12 +3,19 @@
 //! To sync a document, the receiver describes what it has in a [`Holding`], and the sender answers with an [`Export`]
 //! of the rest. A change's `order` is its index in the log. A leaf's changes are *unsent* until a server confirms them.
 //!
-//! Four modules build on the same reading of the log: [`check`] validates a leaf's changes on a server, [`shared`]
-//! hides what was removed before a share, [`unsent`] tells a leaf what its own changes have done, and
-//! [`file`](mod@file) exports a document for the Automerge library.
+//! These modules build on the same reading of the log:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`check`] | validates a leaf's changes on a server |
+//! | [`shared`] | hides what was removed before a share |
+//! | [`unsent`] | tells a leaf what its own changes have done |
+//! | [`rebase`] | rebuilds the version that a client has edited |
+//! | [`file`](mod@file) | exports a document for the Automerge library |
 
 mod check;
 mod file;
+mod rebase;
 mod shared;
 mod unsent;
 
@@ -21,10 +28,11 @@ use serde_json::Value;
 
 pub use self::check::Rejection;
 pub use self::file::{AutomergeFile, HistoryOmission};
+pub use self::rebase::{BasedEdit, Rebase, Rebased};
 pub use self::shared::{SharedHistory, SharedLog};
 use super::Unsent;
 use crate::api::Etag;
-use crate::documents::{Actor, Document, DocumentId, Horizon, Log};
+use crate::documents::{Actor, Authored, Document, DocumentId, Horizon, Log};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::store::base::Rank;
@@ -93,6 +101,15 @@ struct ScannedLog {
     /// The changes and their headers. `stored.log` is `None`, because `log` holds it.
     stored: StoredLog,
     log: Log,
+}
+
+impl ScannedLog {
+    /// The changes outside quarantine. The descendants of a quarantined change are quarantined too, so none lacks a parent.
+    fn applied(&self) -> Vec<Authored> {
+        let changes = self.stored.changes.iter().zip(&self.stored.headers);
+        let applied = changes.filter(|(change, _)| self.log.quarantined(change.order as usize).is_none());
+        applied.map(|(change, header)| Authored { chunk: change.chunk.clone(), header: header.clone() }).collect()
+    }
 }
 
 impl StoredDocument {
@@ -259,8 +276,18 @@ impl StoredDocument {
 
     /// Reads the log from `snapshot` on. Returns `None` unless it leads to the recorded heads.
     fn log_after<D: Document>(&self, scan: Scan<'_>, snapshot: Option<Snapshot>) -> Option<ScannedLog> {
+        self.log_within::<D>(scan, snapshot, usize::MAX)
+    }
+
+    /// Like [`Self::log_after`], but also `None` if the changes exceed `bytes_max`.
+    fn log_within<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        snapshot: Option<Snapshot>,
+        bytes_max: usize,
+    ) -> Option<ScannedLog> {
         let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
-        let query = changes_between(&self.key, first, self.changes(), usize::MAX);
+        let query = changes_between(&self.key, first, self.changes(), bytes_max);
         let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
 
         let mut stored = StoredLog::read::<D>(&rows, snapshot.as_ref(), &D::genesis_hash(&self.id), Faults::default())?;

@@ -15,7 +15,7 @@ use super::Documents;
 use super::document::ContentState;
 use super::queue::Waiter;
 use super::renewal::Renewal;
-use crate::api::{EditError, Edited, Etag, EtagMatch, Precondition};
+use crate::api::{BaseVersion, EditBase, EditError, Edited, Etag, EtagMatch, Precondition};
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
@@ -46,6 +46,7 @@ pub(crate) struct Attribution<'a> {
     pub(crate) plan: Option<&'a Plan>,
     /// The edit overwrites no later writes.
     pub(crate) horizon: Option<&'a Horizon>,
+    pub(crate) base: Option<&'a EditBase>,
 }
 
 /// The changes of a local edit.
@@ -85,11 +86,28 @@ impl<D: Document> Documents<D> {
         edit: &Edit,
         precondition: &Precondition,
         recreates: bool,
+        by: Attribution<'_>,
     ) -> Result<(), EditError> {
         let before = self.cache.get(key).and_then(|open| open.record.clone());
         planted!(store.faults(), PreconditionOnIndex, let before = store.index().record(key));
         planted!(store.faults(), RecreateIgnored, let recreates = false);
-        may_edit(before.as_ref(), edit, precondition, recreates)
+        check_precondition(before.as_ref(), precondition)?;
+
+        let is_deleted = before.as_ref().map(|record| record.deleted);
+        match by.base {
+            None => check_existence(is_deleted, edit, recreates),
+            Some(EditBase::Present(base)) => {
+                if !base.is_present(before.map(|record| etag(&record.heads)), is_deleted == Some(false)) {
+                    return Err(EditError::BaseOutdated);
+                }
+                check_existence(is_deleted, edit, recreates || *base == BaseVersion::Absent)
+            }
+            // An edit undoes a concurrent delete, but it undoes an expiry only if it moves the deadline.
+            Some(EditBase::Earlier(branch)) => {
+                let stays_expired = before.is_some_and(|record| record.expired) && by.renewal.is_silent();
+                if stays_expired && !branch.creates() { Err(EditError::Gone) } else { Ok(()) }
+            }
+        }
     }
 
     /// Edits the content. Each returned change must then pass [`Documents::check_own`] and be appended.
@@ -163,14 +181,14 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Call after a delete. Queues a *correction* if the document is still live.
+    /// Call after a delete or a key record. Queues a *correction* if a concurrent change has undone a delete.
     ///
     /// A correction is an edit that undoes the double effect of a retried request. Like any edit, it beats a concurrent
     /// delete, and the next correction must then repeat that delete. It cannot wait for a request to load the content,
     /// because lists and feeds would show the document meanwhile.
     pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
         let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
-        if let Some(id) = record.filter(|record| !record.deleted).map(|record| record.id.clone()) {
+        if let Some(id) = record.filter(|record| record.revived).map(|record| record.id.clone()) {
             self.push_waiter(key, &id, Waiter::Correct);
         }
     }
@@ -181,13 +199,7 @@ fn unchanged(heads: &[ChangeHash]) -> Edited {
     Edited { etag: etag(heads), created: false, changed: false, held_by: 0, replicated: true }
 }
 
-/// Checks the precondition, and then whether this kind of edit needs an existing document.
-fn may_edit(
-    record: Option<&DocumentRecord>,
-    edit: &Edit,
-    precondition: &Precondition,
-    recreates: bool,
-) -> Result<(), EditError> {
+fn check_precondition(record: Option<&DocumentRecord>, precondition: &Precondition) -> Result<(), EditError> {
     let current = record.filter(|record| !record.deleted).map(|record| etag(&record.heads));
     let passes_if_match = precondition.if_match.as_ref().is_none_or(|wanted| etag_matches(wanted, current));
     let passes_if_none_match =
@@ -195,11 +207,15 @@ fn may_edit(
     if !passes_if_match || !passes_if_none_match {
         return Err(EditError::Precondition { current });
     }
+    Ok(())
+}
 
-    match (edit, record) {
+/// Checks whether this kind of edit needs an existing document. `is_deleted` is `None` if there is no document at all.
+pub(crate) fn check_existence(is_deleted: Option<bool>, edit: &Edit, recreates: bool) -> Result<(), EditError> {
+    match (edit, is_deleted) {
         (Edit::Put(_), _) => Ok(()),
         (Edit::MergePatch(_) | Edit::Increment { .. }, _) if recreates => Ok(()),
-        (_, Some(record)) if record.deleted => Err(EditError::Gone),
+        (_, Some(true)) => Err(EditError::Gone),
         (Edit::Delete | Edit::JsonPatch(_), None) => Err(EditError::NotFound),
         (Edit::Delete | Edit::JsonPatch(_) | Edit::MergePatch(_) | Edit::Increment { .. }, _) => Ok(()),
     }

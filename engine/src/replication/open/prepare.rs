@@ -15,8 +15,8 @@ use serde_json::Value;
 
 use super::document::OpenDocument;
 use super::queue::{QueuedEdit, Waiter};
-use crate::api::{EditId, EditRequest, ReadId, ReadOptions, ValueForm};
-use crate::documents::{Actor, Conflict, Document, Editor, Horizon, IdempotencyKey, Plan, Signature};
+use crate::api::{EditBase, EditId, EditOptions, EditRequest, ReadId, ReadOptions, ValueForm};
+use crate::documents::{Actor, Branch, Conflict, Document, Editor, Horizon, IdempotencyKey, Plan, Signature};
 use crate::faults::Faults;
 use crate::replication::store::Store;
 use crate::time::Wall;
@@ -38,9 +38,12 @@ enum Requested {
         editor: Option<Editor>,
         key: Option<IdempotencyKey>,
         horizon: Option<Arc<Horizon>>,
+        has_base: bool,
         deleted: bool,
         faults: Faults,
     },
+    /// An edit of an earlier version.
+    Replay(EditId, Arc<Branch>),
     Read(ReadId, ReadOptions),
     Scrub,
 }
@@ -70,12 +73,16 @@ impl Preparation {
 
         let deleted = !open.is_live();
         let request = match waiter {
+            Waiter::Edit(QueuedEdit {
+                id, options: EditOptions { base: Some(EditBase::Earlier(branch)), .. }, ..
+            }) => Requested::Replay(*id, Arc::clone(branch)),
             Waiter::Edit(QueuedEdit { id, request, options, .. }) => Requested::Edit {
                 id: *id,
                 request: Arc::clone(request),
                 editor: store.author().editor_of(open.id(), options.editor.as_ref()).cloned(),
                 key: options.key,
                 horizon: options.horizon.clone(),
+                has_base: options.base.is_some(),
                 deleted,
                 faults: store.faults_of_edits(open.id()),
             },
@@ -95,6 +102,7 @@ impl Preparation {
     pub(super) fn needs_job<D: Document>(&self, document: &mut D) -> bool {
         let is_slow = || match &self.request {
             Requested::Edit { request, .. } => document.is_slow(Some(&request.edit)),
+            Requested::Replay(..) => true,
             Requested::Read(_, ReadOptions { value: ValueForm::Omitted, .. }) if !document.may_have_conflicts() => {
                 false
             }
@@ -110,17 +118,22 @@ impl Preparation {
         }
 
         Some(match self.request {
-            Requested::Edit { id, request, editor, key, horizon, deleted, faults } => {
+            Requested::Edit { id, request, editor, key, horizon, has_base, deleted, faults } => {
                 // A plan depends on neither the actor nor the time.
                 let placeholder = Actor(Bytes::new());
                 let by = Signature {
                     editor: editor.as_ref(),
                     key,
                     horizon: horizon.as_deref(),
+                    has_base,
                     faults,
                     ..Signature::new(&placeholder, Wall(0))
                 };
                 let plan = catch_unwind(AssertUnwindSafe(|| document.plan(by, &request.edit, deleted)));
+                Prepared::Edit(id, plan.ok().flatten().map(Box::new))
+            }
+            Requested::Replay(id, branch) => {
+                let plan = catch_unwind(AssertUnwindSafe(|| branch.plan(document.as_automerge()?).ok()));
                 Prepared::Edit(id, plan.ok().flatten().map(Box::new))
             }
             Requested::Read(id, options) => {

@@ -312,11 +312,8 @@ impl Versions {
 
         // A read that has a snapshot has tried it already.
         let tried = version.snapshot.as_ref().map(|tried| tried.cut.changes());
-        let snapshots = rows.chunks(1).filter_map(|row| Snapshot::read(&version.key, row));
-        let mut usable: Vec<Snapshot> = snapshots.filter(|found| found.is_usable::<D>(&version.record)).collect();
+        let mut usable = Snapshot::all_usable::<D>(&version.key, &rows, &version.record);
         usable.retain(|found| tried.is_none_or(|tried| found.cut.changes() < tried));
-        usable.sort_by_key(|found| found.cut.changes());
-        usable.dedup_by_key(|found| found.cut.changes());
 
         let snapshot = usable.pop();
         version.earlier = tried.is_some().then_some(usable);

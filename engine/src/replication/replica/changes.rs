@@ -18,11 +18,12 @@ use serde_json::Value;
 use super::Replica;
 use super::job::Work;
 use super::values::ValueSource;
-use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
+use crate::api::{EditBase, EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
 use crate::config::RECENT;
 use crate::documents::replay::{ReplayDestination, ReplayWrite};
 use crate::documents::{
-    Actor, Authored, AutomergeDocument, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Plan, Signature, Ttl,
+    Actor, Authored, AutomergeDocument, ChangeHeader, ChangeKind, Document, DocumentId, Edit, KEY_RECORD_OPS, Plan,
+    Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::replication::leaf;
@@ -123,7 +124,7 @@ impl<D: Document> Replica<D> {
         planted!(faults, PatchCutShort, let plan = None);
 
         let is_damaged = self.index().is_hidden(&key);
-        if is_damaged && !self.replaces_loss(&key, &edit, &precondition) {
+        if is_damaged && (options.base.is_some() || !self.replaces_loss(&key, &edit, &precondition)) {
             return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
         }
 
@@ -135,6 +136,7 @@ impl<D: Document> Replica<D> {
             renewal: Renewal::Requested(options.ttl, clock),
             plan: plan.as_ref(),
             horizon: options.horizon.as_deref(),
+            base: options.base.as_ref(),
         };
         // A new document cannot be recent, which spares an import the search among all that it has just written.
         let exists = self.open.get(&key).is_some_and(|open| open.record().is_some());
@@ -182,8 +184,23 @@ impl<D: Document> Replica<D> {
         if let Some(edited) = self.open.answer_to_retry(&self.store, &input.key, input.edit, input.by)? {
             return Ok(edited);
         }
-        self.open.check_edit(&self.store, &input.key, input.edit, precondition, recreates)?;
-        self.make_edit(input, now, stats)
+        self.open.check_edit(&self.store, &input.key, input.edit, precondition, recreates, input.by)?;
+        if let Some(EditBase::Earlier(branch)) = input.by.base {
+            return self.replay_branch(input, branch, now, stats);
+        }
+
+        // Any change after a delete would undo it, so its key goes first.
+        if *input.edit == Edit::Delete {
+            self.record_key(input, input.by.wall, now, stats)?;
+        }
+        let mut edited = self.make_edit(input, now, stats)?;
+
+        // With a base, a repeat would edit the same version, and so have no effect either.
+        let could_undo_later_write = !edited.changed && input.by.base.is_none() && !input.edit.is_empty();
+        if could_undo_later_write && let Some(etag) = self.record_key(input, self.modified(&input.key), now, stats)? {
+            edited.etag = etag;
+        }
+        Ok(edited)
     }
 
     /// Keeps the counter's value after an increment, for [`Replica::take_total`].
@@ -224,6 +241,7 @@ impl<D: Document> Replica<D> {
             keeps_deadline: self.records_deadline_as_kept(document, by.renewal),
             plan: by.plan,
             horizon: by.horizon,
+            has_base: by.base.is_some(),
             faults: self.store.faults_of_edits(document),
         };
         let LocalEdit { mut edited, changes, is_applied } = self.open.edit(&key, signature, edit, stats)?;
@@ -310,6 +328,8 @@ impl<D: Document> Replica<D> {
         self.retained.on_appended(key, header);
         if header.kind == ChangeKind::Delete {
             self.open.want_replays_of_tombstone(key, origin);
+        }
+        if header.kind == ChangeKind::Delete || header.ops == KEY_RECORD_OPS {
             self.open.want_correction_if_revived(key);
         }
 
@@ -344,7 +364,7 @@ impl<D: Document> ReplayDestination for ReplayTarget<'_, D> {
     fn write(&mut self, edit: &Edit, by: ReplayWrite<'_>) -> bool {
         let ReplayWrite { wall, editor, key, record, plan, renews } = by;
         let renewal = if renews { self.renewal } else { Renewal::Requested(Ttl::Keep, None) };
-        let by = Attribution { wall, editor, key, replays: record, renewal, plan, horizon: None };
+        let by = Attribution { wall, editor, key, replays: record, renewal, plan, horizon: None, base: None };
 
         let Self { replica, key, id, now, stats, .. } = self;
         match replica.open.answer_to_retry(&replica.store, key, edit, by) {

@@ -35,6 +35,7 @@ impl<D: Document> Replica<D> {
                 renewal,
                 plan: plan.as_ref(),
                 horizon: None,
+                base: None,
             };
             let input = EditInput { key, document: &id, edit: &edit, by, source: ValueSource::Nowhere };
             if self.make_edit(input, now, stats).is_err() {

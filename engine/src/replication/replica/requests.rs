@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::api::{EditError, EditRequest, Event, ReadError, ReadId, ReadOptions, Review, ReviewError};
-use crate::documents::{Document, DocumentId, Edit, Log};
+use crate::documents::{ChangeKind, Document, DocumentId, Edit, KEY_RECORD_OPS, Log};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
@@ -240,9 +240,7 @@ impl<D: Document> Replica<D> {
             return false;
         }
 
-        // The reserve takes only deletes. A delete has no operations, and neither has the change that names its editor.
-        !self.store.is_short_of_space()
-            || changes.iter().all(|chunk| D::header(chunk).is_ok_and(|header| header.ops == 0))
+        !self.store.is_short_of_space() || only_delete::<D>(changes)
     }
 
     /// Runs a *transfer*, one step of a sync between a leaf and its server, as a delivery with this ticket.
@@ -285,4 +283,12 @@ impl<D: Document> Replica<D> {
 
         self.receive(TRANSFER_SENDER, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
     }
+}
+
+/// Whether the changes do nothing but delete their document. A delete has no operations, and neither has the change
+/// that names its editor. The record of its key may precede them.
+fn only_delete<D: Document>(changes: &[Bytes]) -> bool {
+    let Ok(headers) = changes.iter().map(D::header).collect::<Result<Vec<_>, _>>() else { return false };
+    let ends_in_delete = headers.last().is_some_and(|last| last.kind == ChangeKind::Delete);
+    headers.iter().all(|header| header.ops == 0 || (ends_in_delete && header.ops == KEY_RECORD_OPS))
 }

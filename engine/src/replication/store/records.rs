@@ -392,6 +392,15 @@ impl Snapshot {
         self.fits(record) && D::is_complete_snapshot(&self.kept)
     }
 
+    /// The distinct snapshots among these rows at which a load may begin, the latest last.
+    pub(crate) fn all_usable<D: Document>(key: &DocKey, rows: &[(Bytes, Bytes)], record: &DocumentRecord) -> Vec<Self> {
+        let snapshots = rows.chunks(1).filter_map(|row| Self::read(key, row));
+        let mut usable: Vec<Self> = snapshots.filter(|found| found.is_usable::<D>(record)).collect();
+        usable.sort_by_key(|found| found.cut.changes());
+        usable.dedup_by_key(|found| found.cut.changes());
+        usable
+    }
+
     /// Decodes the first of `entries`. Returns `None` if that row is missing or damaged.
     pub(crate) fn read(key: &DocKey, entries: &[(Bytes, Bytes)]) -> Option<Self> {
         let (_, row) = entries.first()?;

@@ -197,6 +197,15 @@ impl History {
         late[..delete].iter().find_map(|(_, verb)| verb.field())
     }
 
+    /// Whether an away side edits twice, while another side removes a value that can hold edits.
+    pub(super) fn may_resolve_own_conflict(&self) -> bool {
+        use Verb::{Recreate, RemoveFirst, RemoveObject, ReplaceFirst, ReplaceList, ReplaceObject, Reset};
+        let removers =
+            self.nodes_with(&[Recreate, RemoveFirst, RemoveObject, ReplaceFirst, ReplaceList, ReplaceObject, Reset]);
+        let edits_twice = |side: usize| self.nodes().filter(|node| *node == side).count() > 1;
+        (1..NODES).any(|side| edits_twice(side) && removers.iter().any(|remover| *remover != side))
+    }
+
     /// Whether it uses each of these verbs, and no other.
     pub(super) fn has_exactly(&self, verbs: &[Verb]) -> bool {
         let is_used = |verb: &Verb| self.0.iter().any(|(_, used)| used == verb);

@@ -107,6 +107,16 @@ impl Reading {
         self.check_values(merged, history)
     }
 
+    /// Like [`Reading::check`], after writes with a base. Each is replayed before its side's next edit is known, so the
+    /// conflict of a removed value can stay although that edit would have resolved it.
+    pub(super) fn check_based(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
+        let mut reading = self.clone();
+        if history.may_resolve_own_conflict() && self.conflicts.len() > merged.conflicts.len() {
+            reading.conflicts.retain(|own| merged.conflicts.iter().any(|other| other.pointer == own.pointer));
+        }
+        self.check(merged, history, Return::Soon).or_else(|_| reading.check(merged, history, Return::Soon))
+    }
+
     fn check_values(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
         let is_order_free = history.nodes_with(&PLACING).len() > 1;
         let [own, expected] = [self, merged].map(|reading| reading.undisputed(is_order_free));

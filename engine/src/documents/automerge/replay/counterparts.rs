@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::aliases::{Aliases, Candidates, UnknownElements};
 use super::old_log::{LateChange, OldLog};
 use crate::documents::automerge::links::{self, Link};
-use crate::documents::automerge::op::Id;
+use crate::documents::automerge::op::{Author, Id};
 use crate::documents::automerge::pool::{Serial, Serials};
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::DocumentState;
@@ -30,6 +30,15 @@ pub(super) struct Traces {
     aliases: Aliases,
     /// The old values that the document shows as conflicts.
     copied: BTreeSet<Serial>,
+    seen_attempts: SeenAttempts,
+}
+
+/// The present changes that a [branch](super::branch) lacks, although it has their requests. Its client knows what
+/// they have written.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SeenAttempts {
+    /// The number of their operations, by their author and first counter.
+    ops: BTreeMap<(Author, u32), u32>,
 }
 
 /// How a late change has reached the present document.
@@ -64,7 +73,22 @@ struct ListIndex {
     markers: BTreeMap<Serial, Serials>,
 }
 
+impl SeenAttempts {
+    pub(super) fn insert(&mut self, first: Id, ops: u32) {
+        self.ops.insert((first.author, first.counter), ops);
+    }
+
+    fn contains(&self, Id { author, counter }: Id) -> bool {
+        let attempt = self.ops.range((author, 0)..=(author, counter)).next_back();
+        attempt.is_some_and(|((_, first), ops)| counter - first < *ops)
+    }
+}
+
 impl Traces {
+    pub(super) fn with_seen_attempts(seen_attempts: SeenAttempts) -> Self {
+        Self { seen_attempts, ..Self::default() }
+    }
+
     /// Call for a change that an earlier replay has covered.
     pub(super) fn follow_links(&mut self, change: &LateChange, present: &DocumentState) {
         let links = links::find(&present.receipts, change.name());
@@ -177,7 +201,9 @@ impl<'a> Counterparts<'a> {
         let trace = self.trace_of(value);
         let is_exact = |candidate: &Serial| {
             let id = tree.id(*candidate);
-            id == old.id(value) || (self.is_alike(value, *candidate) && trace.is_some_and(|trace| trace.links_to(id)))
+            let is_replay = trace.is_some_and(|trace| trace.links_to(id))
+                || (self.is_by_seen_attempt(*candidate) && tree.shape(*candidate) == old.shape(value));
+            id == old.id(value) || (is_replay && self.is_alike(value, *candidate))
         };
         let exact: Serials = candidates.iter().copied().filter(is_exact).collect();
         if !exact.is_empty() || !trace.is_some_and(|trace| trace.has_unlinked_values) {
@@ -306,6 +332,15 @@ impl<'a> Counterparts<'a> {
     /// Whether the change of an old value has reached the document without a link, as through a retry.
     pub(super) fn has_arrived_unlinked(&self, value: Serial) -> bool {
         self.trace_of(value).is_some_and(|trace| trace.has_unlinked_values)
+    }
+
+    pub(super) fn has_seen_attempts(&self) -> bool {
+        !self.traces.seen_attempts.ops.is_empty()
+    }
+
+    /// Whether one of the [`SeenAttempts`] has written a present value.
+    pub(super) fn is_by_seen_attempt(&self, value: Serial) -> bool {
+        self.traces.seen_attempts.contains(self.tree().id(value))
     }
 
     /// Whether the document shows a copy of an old value as a conflict.

@@ -143,7 +143,12 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns the id of the new position, which replaces the element's `markers`.
-    pub(super) fn move_element(&mut self, insertions: &[Serial], markers: &[Serial], to: Target) -> Id {
+    pub(in crate::documents::automerge) fn move_element(
+        &mut self,
+        insertions: &[Serial],
+        markers: &[Serial],
+        to: Target,
+    ) -> Id {
         let [insertions, supersedes] = [insertions, markers].map(|serials| self.state.trees.pool.ids(serials));
         let id = self.push_scratch(Atom::Null, OpRole::Copy(Vec::new()));
         self.drafted.written.role(id, OpRole::Move { insertions, supersedes, to });
@@ -278,20 +283,31 @@ impl Drafted {
     }
 
     /// The change that makes the plain tree read like the merged one.
-    pub(super) fn plain_update(state: &DocumentState, record: ReplayRecord) -> Self {
+    pub(in crate::documents::automerge) fn plain_update(state: &DocumentState, record: ReplayRecord) -> Self {
         let updates_plain = true;
         let written = write::document(state, state.view(), &[], first_id(state), updates_plain);
         Self { record, ..Self::new(written) }.into_correction()
     }
 
+    /// See [`key_records`](crate::documents::automerge::key_records).
+    pub(in crate::documents::automerge) fn key_record(state: &DocumentState, receipt: Receipt) -> Self {
+        Self { receipt: Some(receipt), ..Self::new(Written::new(first_id(state))) }
+    }
+
+    /// Makes this the replay of a [branch change](super::branch), which it carries as this text.
+    pub(super) fn carry_original(&mut self, change: &LateChange, text: &str) {
+        self.name_request(change);
+        self.original = Some(change.name());
+
+        let carrier = self.written.next();
+        self.written.push_scratch(OpAction::Set(Atom::Text(text.into())));
+        self.written.role(carrier, OpRole::Copy(Vec::new()));
+    }
+
     /// Makes this the replay of a late change, and an attempt of its request.
     pub(super) fn name_original(&mut self, change: &LateChange, record: ReplayRecord) {
         self.record = record;
-        if change.keeps_receipt {
-            self.receipt = Some(change.receipt);
-        } else {
-            self.record.keys.insert(0, change.receipt.hashes());
-        }
+        self.name_request(change);
 
         if !change.added.is_empty() || change.created.is_some() {
             self.original = Some(change.name());
@@ -301,7 +317,7 @@ impl Drafted {
         }
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(in crate::documents::automerge) const fn is_empty(&self) -> bool {
         self.written.len() == 0
     }
 
@@ -316,6 +332,14 @@ impl Drafted {
     pub(super) fn forget_record(&mut self) {
         self.receipt = None;
         self.record = ReplayRecord::default();
+    }
+
+    fn name_request(&mut self, change: &LateChange) {
+        if change.keeps_receipt {
+            self.receipt = Some(change.receipt);
+        } else {
+            self.record.keys.insert(0, change.receipt.hashes());
+        }
     }
 }
 

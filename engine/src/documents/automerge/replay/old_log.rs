@@ -3,15 +3,14 @@
 //! The effects are read from the merged tree, so they mean the same for the changes of all releases. A *life* is one
 //! creation of the document, and its *root* is its top-level map.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::receipts;
 use crate::documents::automerge::AutomergeDocument;
 use crate::documents::automerge::history::{Life, Stamp};
 use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::links::Original;
+use crate::documents::automerge::links::{self, Original};
 use crate::documents::automerge::note::{Note, OpRole};
 use crate::documents::automerge::op::{Author, Id};
 use crate::documents::automerge::pool::{Pool, Serial};
@@ -40,7 +39,7 @@ pub(crate) struct OldLog {
     private: BTreeSet<(Serial, Serial)>,
     equivalents: BTreeMap<Serial, Vec<Serial>>,
     /// How many removed values of each shape a list has, once a replay has asked.
-    removed_shapes: RefCell<BTreeMap<Serial, BTreeMap<Digest, usize>>>,
+    removed_shapes: Mutex<BTreeMap<Serial, BTreeMap<Digest, usize>>>,
 }
 
 #[derive(Debug)]
@@ -90,7 +89,7 @@ impl OldLog {
             lives: BTreeMap::new(),
             private: BTreeSet::new(),
             equivalents: BTreeMap::new(),
-            removed_shapes: RefCell::default(),
+            removed_shapes: Mutex::default(),
         };
         for stamp in log.state.history.head_stamps() {
             log.add_lives(&stamp);
@@ -170,7 +169,7 @@ impl OldLog {
     pub(super) fn has_removed_equal(&self, value: Serial) -> bool {
         let tree = self.tree();
         let shape_of = |value: Serial| Shown::new(tree, &[value]).shape();
-        let mut by_list = self.removed_shapes.borrow_mut();
+        let mut by_list = self.removed_shapes.lock().unwrap_or_else(PoisonError::into_inner);
         let removed = by_list.entry(tree.container(value)).or_insert_with_key(|list| {
             let mut counts = BTreeMap::new();
             for removed in tree.children(*list).filter(|other| !tree.is_live(*other)) {
@@ -306,6 +305,7 @@ impl LateChange {
         let keeps_receipt = counts || receipts::is_kept(tree, &note, first, &added);
 
         let receipt = request_of(&note, first, held.header.seq);
+        let only_records_key = note.only_records_key(held.header.ops);
         let mut record = note.replays.unwrap_or_default();
         let is_correction = record.keys.iter().chain([&receipt.hashes()]).any(|(_, edit)| *edit == CORRECTION);
         record.keys.retain(|&(key, edit)| is_of_client(edit) && (key, edit) != receipt.hashes());
@@ -323,7 +323,7 @@ impl LateChange {
             concurrent_attempts: Vec::new(),
             inserts_difference: note.roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
             counts,
-            is_silent: is_correction || (held.header.ops == 0 && created.is_none()),
+            is_silent: is_correction || only_records_key || (held.header.ops == 0 && created.is_none()),
             is_legacy: held.rules == Rules::Legacy,
             stamp,
             added,
@@ -371,6 +371,10 @@ impl LateChange {
 
     /// Whether a document has merged or replayed this change, or else all of its originals.
     pub(super) fn is_covered_by(&self, present: &DocumentState) -> bool {
+        if links::is_branch_actor(&self.actor()) {
+            return present.receipts.attempts_of(&self.receipt) > 0;
+        }
+
         let last_seq = |progress: Replayed| if self.counts { progress.increments } else { progress.fields };
         let is_covered = |(actor, done): &(Author, Replayed)| last_seq(present.progress(actor)) >= last_seq(*done);
         let originals = &self.record.changes;

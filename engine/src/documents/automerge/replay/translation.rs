@@ -20,6 +20,7 @@ use crate::documents::automerge::op::{Atom, Id, OpKey, Target};
 use crate::documents::automerge::pool::{Serial, Serials};
 use crate::documents::automerge::read::{Equality, Shown};
 use crate::documents::automerge::rows::Literal;
+use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
 use crate::documents::automerge::view::ViewReader;
 use crate::sometimes;
@@ -39,6 +40,8 @@ pub(super) struct Translation<'a> {
     positions: BTreeMap<Serial, (Id, Id)>,
     /// The old values that this change writes as losers.
     copied: BTreeSet<Serial>,
+    /// See [`Translation::with_previous`].
+    previous: Option<&'a DocumentState>,
 }
 
 impl<'a> Translation<'a> {
@@ -59,7 +62,14 @@ impl<'a> Translation<'a> {
             containers: BTreeMap::new(),
             positions: BTreeMap::new(),
             copied: BTreeSet::new(),
+            previous: None,
         }
+    }
+
+    /// A [branch](super::branch) grows between its replays. This is its state at the last one, whose copies of removed
+    /// values the change may outdate.
+    pub(super) fn with_previous(self, previous: Option<&'a DocumentState>) -> Self {
+        Self { previous, ..self }
     }
 
     /// Returns the operations, and the old values that they write as losers.
@@ -114,6 +124,9 @@ impl<'a> Translation<'a> {
     fn overwrite(&mut self, value: Serial) {
         let mut counterparts = self.found.values(value);
         counterparts.extend(self.conflict_of_replaced_life(value));
+        if counterparts.is_empty() {
+            return self.renew_copy_around(value);
+        }
         counterparts.retain(|counterpart| !self.draft.overwrites(*counterpart));
         if counterparts.is_empty() {
             return;
@@ -267,7 +280,9 @@ impl<'a> Translation<'a> {
 
     /// A move loses against the removal of its element or array.
     fn move_element(&mut self, marker: Serial) {
-        let Some(list) = self.destination(self.old.container(marker)) else { return };
+        let Some(list) = self.destination(self.old.container(marker)) else {
+            return self.renew_copy_around(self.old.container(marker));
+        };
         let (insertions, markers) = self.found.moved_element(marker);
         if insertions.is_empty() {
             return;
@@ -327,17 +342,17 @@ impl<'a> Translation<'a> {
         }
 
         let old = self.old;
-        let around = old.ancestors(write).filter(|container| old.is_value(*container));
-        let removed = around.take_while(|container| self.found.containers(*container).is_empty()).last();
-        let removed = removed.unwrap_or(write);
+        let removed = self.outermost_removed(write);
         if self.found.is_copied(removed) || !self.copied.insert(removed) {
             return;
         }
 
         sometimes!("late write stranded");
+        self.remove_previous_copy(removed);
         let slot = old.slot_of(removed);
         let (mut target, slots) = self.place_of_loser(slot);
-        let listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
+        let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
+        listed.retain(|value| !self.draft.overwrites(*value));
         for value in ViewReader::new(self.found.old.state()).as_conflict(&[removed]) {
             // Another node may have replayed an earlier edit of this value, and so have written the copy.
             if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
@@ -352,6 +367,44 @@ impl<'a> Translation<'a> {
                 target.key = OpKey::Element(id);
             }
         }
+    }
+
+    /// The outermost old container around a value that has no counterpart, or else that value.
+    fn outermost_removed(&mut self, value: Serial) -> Serial {
+        let old = self.old;
+        let around = old.ancestors(value).filter(|container| old.is_value(*container));
+        around.take_while(|container| self.found.containers(*container).is_empty()).last().unwrap_or(value)
+    }
+
+    /// A removal or a move causes no conflict, but it changes the copy that an earlier edit of the branch has left.
+    fn renew_copy_around(&mut self, value: Serial) {
+        if self.previous.is_none() {
+            return;
+        }
+
+        let removed = self.outermost_removed(value);
+        if self.remove_previous_copy(removed) && self.old.is_live(removed) {
+            self.strand(value);
+        }
+    }
+
+    /// Returns whether the branch had a copy of this removed value. Its client has seen all that the copy holds.
+    fn remove_previous_copy(&mut self, removed: Serial) -> bool {
+        let Some(previous) = self.previous else { return false };
+        let Some(earlier) = previous.trees.merged().find(self.old.id(removed)) else { return false };
+        let outdated = ViewReader::new(previous).as_conflict(&[earlier]);
+
+        let (_, slots) = self.place_of_loser(self.old.slot_of(removed));
+        let mut copies: Vec<Serial> = self.present.stranded_values(&slots).collect();
+        copies.retain(|copy| {
+            let shown = Shown::new(self.present, &[*copy]);
+            self.found.is_by_seen_attempt(*copy) && outdated.iter().any(|value| shown.equals(value, Equality::Value))
+        });
+
+        for copy in &copies {
+            self.draft.overwrite(*copy);
+        }
+        !copies.is_empty()
     }
 
     /// Where a loser of an old field or element goes, and the present slots that can hold such losers.

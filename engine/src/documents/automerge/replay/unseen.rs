@@ -25,7 +25,7 @@ impl<'s, 'a> UnseenSearch<'s, 'a> {
         let mut originals = BTreeMap::new();
         let mut next = removed.to_vec();
         while let Some(value) = next.pop() {
-            if old.is_value(value) && found.old.change_of(value).is_some() {
+            if old.is_value(value) && (found.old.change_of(value).is_some() || found.has_seen_attempts()) {
                 originals.extend(found.values(value).into_iter().map(|counterpart| (counterpart, value)));
             }
             next.extend(old.children(value));

@@ -2,8 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{Scan, ScannedLog, StoredDocument};
-use crate::documents::{Authored, AutomergeDocument};
+use super::{Scan, StoredDocument};
+use crate::documents::AutomergeDocument;
 use crate::replication::store::records::changes_between;
 use crate::time::Wall;
 
@@ -58,7 +58,8 @@ impl StoredDocument {
         if rows.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= HISTORY_BYTES_MAX {
             return Some(Err(HistoryOmission::TooLong));
         }
-        let ScannedLog { stored, log, .. } = self.whole_log::<AutomergeDocument>(&|_| Some(rows.clone()))?;
+        let scanned = self.whole_log::<AutomergeDocument>(&|_| Some(rows.clone()))?;
+        let stored = &scanned.stored;
         // Storage can show a trim before the index does.
         if stored.base.is_some() {
             return Some(Err(HistoryOmission::Trimmed));
@@ -69,10 +70,7 @@ impl StoredDocument {
             return Some(Err(HistoryOmission::Withheld));
         }
 
-        // The descendants of a quarantined change are quarantined too, so the others are a whole history.
-        let all = stored.changes.into_iter().zip(stored.headers);
-        let applied = all.filter(|(change, _)| log.quarantined(change.order as usize).is_none());
-        let changes: Vec<_> = applied.map(|(change, header)| Authored { chunk: change.chunk, header }).collect();
+        let changes = scanned.applied();
         if changes.iter().map(|change| change.header.ops).sum::<u64>() > HISTORY_OPS_MAX {
             return Some(Err(HistoryOmission::TooLong));
         }

@@ -1,0 +1,251 @@
+//! Writes an edit of an earlier version, as the replay of a change that its client could have made.
+//!
+//! A client that has edited version V holds, in effect, a *branch* of the history. The server makes the client's change
+//! on a copy of V, and replays that *branch change* on the present document:
+//!
+//! ```text
+//! the log:     V --- x --- replay of a --- y --- replay of b
+//!               \
+//! the branch:    a --- b
+//! ```
+//!
+//! A branch change never enters the log, because stability rounds rely on members not building on old versions. But
+//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` *carries* `a` as text, and every server
+//! that holds the replay can rebuild the branch.
+//!
+//! The actor of a branch change derives from its request. Two attempts of one request thus replay the same change, and
+//! [`doubles`](crate::documents::automerge::doubles) makes them count once.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use data_encoding::BASE64_NOPAD;
+
+use super::Permit;
+use super::counterparts::{Counterparts, SeenAttempts, Traces};
+use super::draft::Drafted;
+use super::fate::{self, Fate};
+use super::old_log::OldLog;
+use super::retried_puts::RetriedPuts;
+use super::translation::Translation;
+use crate::documents::automerge::links::{self, Original};
+use crate::documents::automerge::note::Note;
+use crate::documents::automerge::pool::Pool;
+use crate::documents::automerge::repeats::CORRECTION;
+use crate::documents::automerge::retries::Receipt;
+use crate::documents::automerge::rows::Encoded;
+use crate::documents::automerge::state::DocumentState;
+use crate::documents::automerge::steps::{StepAction, Steps};
+use crate::documents::automerge::tree::Datum;
+use crate::documents::automerge::{AutomergeDocument, Plan};
+use crate::documents::{
+    Actor, Authored, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor,
+    IdempotencyKey, JSON_NODES_MAX, Signature,
+};
+use crate::faults::Faults;
+use crate::identity::ChangeHash;
+use crate::time::Wall;
+
+/// Starts the text of a carried change.
+const CARRIED_PREFIX: &str = "kb1";
+/// A merge may pass the limits of an edit, up to the size of two full documents. The values of conflicts count too.
+const MERGED_NODES_MAX: usize = 2 * JSON_NODES_MAX;
+const MERGED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+
+/// A client's branch, whose last change has yet to be replayed.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Branch {
+    log: OldLog,
+    last: Authored,
+    receipt: Receipt,
+    /// The branch before its last change, unless that is its only one.
+    previous: Option<DocumentState>,
+    seen_attempts: SeenAttempts,
+}
+
+/// An edit with all that identifies its request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyedEdit<'a> {
+    pub(crate) edit: &'a Edit,
+    pub(crate) editor: Option<&'a Editor>,
+    pub(crate) key: IdempotencyKey,
+}
+
+/// The version that a client has edited.
+pub(crate) struct ClientVersion {
+    /// It includes the earlier changes of the client's branch.
+    pub(crate) document: AutomergeDocument,
+    /// The changes of the log that it lacks.
+    pub(crate) unseen: Vec<Bytes>,
+}
+
+impl KeyedEdit<'_> {
+    /// The head of the client's version after this edit, if one of these changes has carried it out.
+    pub(crate) fn head_among(&self, changes: &[Authored]) -> Option<ChangeHash> {
+        let receipt = self.receipt();
+        let mut attempts = changes.iter().filter(|change| direct_request(&change.chunk) == Some(receipt));
+        if *self.edit == Edit::Delete {
+            return attempts.find_map(|attempt| delete_after(&attempt.header, changes.iter().map(|it| &it.header)));
+        }
+
+        let attempt = attempts.next()?;
+        Some(carried_change(&attempt.chunk).map_or(attempt.header.hash, |carried| carried.header.hash))
+    }
+
+    fn receipt(&self) -> Receipt {
+        Receipt::new(self.key, self.editor, self.edit)
+    }
+}
+
+impl ClientVersion {
+    /// Whether the log has no write that would beat the client's delete in a merge.
+    pub(crate) fn has_seen_all_writes(&mut self) -> bool {
+        let state = self.document.built.state();
+        self.unseen.iter().all(|chunk| is_silent(chunk) || is_seen_attempt(state, chunk))
+    }
+
+    /// Makes the client's edit, which is no delete. Returns `None` if it has no effect.
+    pub(crate) fn into_branch(mut self, request: KeyedEdit<'_>) -> Result<Option<Branch>, EditRefused> {
+        let is_of_branch = |header: &ChangeHeader| links::is_branch_actor(&header.actor.0);
+        let (source, state) = self.document.built.parts();
+        let previous = source.changes().last().is_some_and(|last| is_of_branch(&last.header)).then(|| state.clone());
+        let is_deleted = !state.exists();
+
+        let mut seen_attempts = SeenAttempts::default();
+        for chunk in self.unseen.iter().filter(|chunk| is_seen_attempt(state, chunk)) {
+            let change = Encoded::read(chunk).expect("its note was read");
+            seen_attempts.insert(change.first, change.len());
+        }
+
+        // Every server must make the same change, so it has no time.
+        let receipt = request.receipt();
+        let (actor, _) = links::branch_name(receipt);
+        let actor = Actor(actor.to_vec().into());
+        let by = Signature { key: Some(receipt.key()), ..Signature::new(&actor, Wall(0)) };
+        let Some(last) = self.document.commit_edit(by, request.edit, is_deleted)? else { return Ok(None) };
+
+        let log = OldLog::new(&self.document, &is_of_branch).expect("the changes have just been applied");
+        Ok(Some(Branch { log, last, receipt, previous, seen_attempts }))
+    }
+}
+
+impl Branch {
+    /// The only head of the client's version.
+    pub(crate) const fn head(&self) -> ChangeHash {
+        self.last.header.hash
+    }
+
+    /// Whether the last change creates the document.
+    pub(crate) fn creates(&self) -> bool {
+        self.log.changes().last().is_some_and(|last| last.created.is_some())
+    }
+
+    /// The operations that replay the last change. They must be the document's next change.
+    pub(crate) fn plan(&self, document: &mut AutomergeDocument) -> Result<Plan, EditRefused> {
+        let drafted = self.draft(document.built.state())?;
+        Ok(Plan::from_draft(drafted).with_key(self.receipt.key()))
+    }
+
+    fn draft(&self, present: &DocumentState) -> Result<Drafted, EditRefused> {
+        let (change, earlier) = self.log.changes().split_last().expect("a branch has a change");
+        if !change.added.is_empty() {
+            self.check_size(present, change.added.len())?;
+        }
+
+        let mut traces = Traces::with_seen_attempts(self.seen_attempts.clone());
+        for replayed in earlier {
+            traces.follow_links(replayed, present);
+        }
+
+        let permit = Permit {
+            own: BTreeSet::from([change.actor()]),
+            purged: BTreeSet::new(),
+            covers_others: false,
+            counts_for_others: false,
+            may_revive: true,
+            yields: false,
+            faults: Faults::NONE,
+        };
+        let counterparts = Counterparts::new(&self.log, present, &mut traces);
+        let is_in_scope = true;
+        if fate::decide(change, &counterparts, &permit, is_in_scope) != Fate::Due {
+            return Err(EditRefused::BaseReplaced);
+        }
+
+        let retried_puts = RetriedPuts::default();
+        let translation = Translation::new(change, counterparts, &permit, &retried_puts);
+        let (mut drafted, _copied) = translation.with_previous(self.previous.as_ref()).run();
+        drafted.carry_original(change, &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)));
+        Ok(drafted)
+    }
+
+    /// The edit was checked only against the client's version, which stays small however many clients add to it.
+    fn check_size(&self, present: &DocumentState, added_nodes: usize) -> Result<(), EditRefused> {
+        let size = present.size_max();
+        if size.nodes + added_nodes > MERGED_NODES_MAX {
+            return Err(EditRefused::TooManyNodes);
+        }
+        if size.bytes + self.last.chunk.len() > MERGED_BYTES_MAX {
+            return Err(EditRefused::DocumentTooLarge);
+        }
+        Ok(())
+    }
+}
+
+/// The branch change that a change of the log carries. A leaf can forge one, so it needs a trial.
+pub(crate) fn carried_change(chunk: &[u8]) -> Option<Authored> {
+    branch_request(chunk)?;
+
+    let mut pool = Pool::default();
+    let mut change = Steps::decode(chunk, &mut pool).ok()?;
+    change.take_note(&mut pool).ok()?;
+    let [.., carrier, _clears_scratch_field] = change.steps[..] else { return None };
+    let StepAction::Set(Datum::Text(text)) = carrier.action else { return None };
+
+    let encoded = pool.text(text).strip_prefix(CARRIED_PREFIX)?;
+    let chunk = Bytes::from(BASE64_NOPAD.decode(encoded.as_bytes()).ok()?);
+    let header = AutomergeDocument::header(&chunk).ok()?;
+    let is_plausible = header.ops <= CHANGE_OPS_MAX && links::is_branch_actor(&header.actor.0);
+    is_plausible.then_some(Authored { chunk, header })
+}
+
+/// Whether a change holds no write of a client.
+pub(crate) fn is_silent(chunk: &[u8]) -> bool {
+    let Some(change) = Encoded::read(chunk) else { return false };
+    let Some(note) = Note::from_change(&change) else { return change.len() == 0 };
+
+    let recorded = note.replays.iter().flat_map(|record| &record.keys).copied();
+    let is_correction = recorded.chain(note.receipt.map(Receipt::hashes)).any(|(_, edit)| edit == CORRECTION);
+    is_correction || note.only_records_key(change.len().into())
+}
+
+/// The request that a change has carried out when its client sent it. A returning server's replay has none.
+pub(in crate::documents::automerge) fn direct_request(chunk: &[u8]) -> Option<Receipt> {
+    let note = Note::from_change(&Encoded::read(chunk)?)?;
+    if note.replays.is_some_and(|record| !record.changes.is_empty()) {
+        return None;
+    }
+    note.receipt.or_else(|| branch_request(chunk))
+}
+
+/// The delete whose key this change has recorded.
+pub(in crate::documents::automerge) fn delete_after<'a>(
+    key_record: &ChangeHeader,
+    mut changes: impl Iterator<Item = &'a ChangeHeader>,
+) -> Option<ChangeHash> {
+    let is_later = |change: &ChangeHeader| change.actor == key_record.actor && change.seq > key_record.seq;
+    changes.find(|change| is_later(change) && change.kind == ChangeKind::Delete).map(|delete| delete.hash)
+}
+
+/// The request of a change whose client has named a base.
+fn branch_request(chunk: &[u8]) -> Option<Receipt> {
+    let change = Encoded::read(chunk)?;
+    let original = Original::from_note(&Note::from_change(&change)?, change.first)?;
+    original.is_of_branch().then_some(original.request)
+}
+
+/// Whether a change carries out a request that the client's version has from another change.
+fn is_seen_attempt(version: &DocumentState, chunk: &[u8]) -> bool {
+    branch_request(chunk).is_some_and(|request| version.receipts.attempts_of(&request) > 0)
+}

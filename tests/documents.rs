@@ -1,6 +1,7 @@
 //! Writing, reading and following documents, over HTTP and through `knot-client`.
 
 mod arrays;
+pub(crate) mod bases;
 mod bulk;
 mod causal;
 mod client;

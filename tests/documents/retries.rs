@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use steps::operate::Shell;
 use support::client::read_reply;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
-use support::{Client, Reply, Server, Setup};
+use support::{Client, Reply, Server, Setup, wait_until};
 
 const DOC: &str = "/api/documents/c/k";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
@@ -42,6 +42,49 @@ fn a_repeated_edit_changes_nothing() {
 }
 
 #[test]
+fn the_repeat_of_a_delete_or_of_a_write_without_effect_undoes_nothing() {
+    let [a, b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    let client = a.client();
+    let modified = || client.get("/api/documents/c").json()["data"][0]["modified"].clone();
+    let same = Some(&br#"{"n": 1}"#[..]);
+
+    for (method, query, body) in [("PUT", "", same), ("PUT", "?ttl=1h", same), ("DELETE", "", None)] {
+        let key = format!("{method}{query}");
+        let send =
+            |client: &Client| client.request(method, &format!("{DOC}{query}"), &[("idempotency-key", &key)], body);
+        client.put(DOC, &json!({"n": 1}));
+        let before = modified();
+        let first = send(&client).expect(200).json();
+        if key == "PUT" {
+            assert_eq!((&first["changed"], modified()), (&json!(false), before));
+        }
+
+        client.put(&format!("{DOC}?w=1"), &json!({"n": 2}));
+        for server in [&a, &b] {
+            assert_eq!(send(&server.client()).expect(200).json()["changed"], false, "{key}");
+            assert_eq!(server.client().get(DOC).json(), json!({"n": 2}), "{key}");
+        }
+    }
+}
+
+#[test]
+fn a_write_without_effect_does_not_undo_a_concurrent_delete() {
+    let [mut a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    a.client().put(&format!("{DOC}?w=1"), &json!({})).expect(201);
+    b.kill();
+    a.client().request("PUT", DOC, &[("idempotency-key", "same")], Some(b"{}")).expect(200);
+    a.kill();
+    b.restart();
+    b.client().delete(DOC).expect(200);
+    a.restart();
+
+    wait_until_equal([&a, &b], SPREAD_TIMEOUT);
+    for server in [&a, &b] {
+        wait_until("the document is deleted", || server.client().get(DOC).status == 410);
+    }
+}
+
+#[test]
 fn invalid_keys_are_refused() {
     let server = Server::start(Setup::new("n1", "au"));
     let client = server.client();
@@ -55,7 +98,7 @@ fn invalid_keys_are_refused() {
     let openapi = client.get("/api/openapi.json").json();
     let document = &openapi["paths"]["/api/documents/{collection}/{key}"];
     let takes_key = |method: &str| document[method]["parameters"].to_string().contains("Idempotency-Key");
-    assert_eq!(["put", "patch", "delete"].map(takes_key), [true, true, false]);
+    assert_eq!(["put", "patch", "delete"].map(takes_key), [true; 3]);
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_form_of_another_site_is_not_carried_through_a_login() {
 }
 
 #[test]
-fn disjoint_edits_merge_and_conflicts_prompt() {
+fn disjoint_edits_merge_and_clashes_become_conflicts() {
     let mut browser = Browser::start();
     let machine = browser.server.client();
     let path = "/api/documents/plans/trip";
@@ -172,29 +172,38 @@ fn disjoint_edits_merge_and_conflicts_prompt() {
     let mut form = browser.open(PLAN, PLAN);
     set(&mut form, "text", r#"{"to": "Pisa", "days": 6, "with": ["eve"]}"#);
     machine.put(path, &json!({"to": "Oslo", "days": 7, "with": ["ann", "bob"]})).expect(200);
-    let page = browser.send(PLAN, &form).expect(412).text();
-    assert!(page.contains("Another user changed the same fields"), "{page}");
-    for text in ["Pisa", "Oslo", "choice:/to", "choice:/days"] {
+    browser.send(PLAN, &form).expect(303);
+    assert_eq!(browser.document("plans/trip"), json!({"to": "Pisa", "days": 6, "with": ["eve"]}));
+    let page = browser.get(PLAN).text();
+    for text in ["Oslo", "at <code>/to</code>", "at <code>/days</code>"] {
         assert!(page.contains(text), "{text}: {page}");
     }
-    assert!(!page.contains("choice:/with"), "only one side changed it");
-    let mut form = self::form(&page, PLAN);
-    set(&mut form, "choice:/to", "theirs");
-    set(&mut form, "choice:/days", "mine");
-    browser.send(PLAN, &form).expect(303);
-    assert_eq!(browser.document("plans/trip"), json!({"to": "Oslo", "days": 6, "with": ["eve"]}));
+    assert!(!page.contains("at <code>/with"), "only one side changed it");
 }
 
 #[test]
-fn recreating_a_deleted_document_needs_confirmation() {
+fn a_save_wins_against_a_delete_that_it_has_not_seen() {
+    let mut browser = Browser::start();
+    let machine = browser.server.client();
+    machine.put("/api/documents/plans/trip", &json!({"to": "Rome", "days": 3})).expect(201);
+    let mut form = browser.open(PLAN, PLAN);
+    set(&mut form, "text", r#"{"to": "Bari", "days": 3}"#);
+    machine.delete("/api/documents/plans/trip").expect(200);
+    browser.send(PLAN, &form).expect(303);
+    assert_eq!(browser.document("plans/trip"), json!({"to": "Bari", "days": 3}));
+}
+
+#[test]
+fn saving_a_version_that_is_gone_needs_confirmation() {
     let mut browser = Browser::start();
     let machine = browser.server.client();
     machine.put("/api/documents/plans/trip", &json!({"to": "Rome"})).expect(201);
     let mut form = browser.open(PLAN, PLAN);
     set(&mut form, "text", r#"{"to": "Bari"}"#);
     machine.delete("/api/documents/plans/trip").expect(200);
+    set(&mut form, "etag", &"0".repeat(32));
     let page = browser.send(PLAN, &form).expect(412).text();
-    assert!(page.contains("deleted while you were editing") && page.contains("Bari"), "{page}");
+    assert!(page.contains("cannot be merged") && page.contains("Bari"), "{page}");
     machine.get("/api/documents/plans/trip").expect(410);
     browser.send(PLAN, &self::form(&page, PLAN)).expect(303);
     assert_eq!(browser.document("plans/trip"), json!({"to": "Bari"}));

@@ -43,6 +43,11 @@ pub fn document_path(zone: Option<&str>, collection: &str, key: &str) -> String 
     format!("{}/{}", collection_path(zone, collection), utf8_percent_encode(key, ESCAPED))
 }
 
+/// The header that names the version which a client has edited.
+pub const BASE_HEADER: &str = "knot-base";
+/// The base of a client that had no such document.
+pub const NO_BASE: &str = "none";
+
 /// Edit options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -64,6 +69,10 @@ pub struct EditQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub recreate: bool,
+    /// Send this with the header Knot-Base. Releases that would ignore the header then refuse the write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub require_base: bool,
 }
 
 /// A counter increment.
@@ -93,6 +102,9 @@ pub struct WriteResult {
     /// For an increment, the counter's value on this server right after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total: Option<i64>,
+    /// With Knot-Base: the client's version, which is that base with this edit alone. It is the base of a further edit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<String>,
 }
 
 /// Read options.

@@ -15,6 +15,10 @@ pub struct ErrorBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "auth_schema")]
     pub auth: Option<AuthFailure>,
+    /// With 409 and 503: the write was refused for its Knot-Base header, and had no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "base_schema")]
+    pub base: Option<BaseRefusal>,
     /// With 400 and 503: the request was refused for its Knot-Causal header, and had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "causal_schema")]
@@ -82,6 +86,22 @@ pub enum CausalRefusal {
     Unknown,
 }
 
+/// Why a server refused a write for its base. The write has had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BaseRefusal {
+    /// The version may still arrive. Retry, or use another server.
+    Behind,
+    /// The version is trimmed or purged.
+    Gone,
+    /// The write is a delete, and loses against an edit that its base lacks.
+    Edited,
+    /// A reason that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
 impl ErrorBody {
     /// A body without the optional fields.
     #[must_use]
@@ -114,4 +134,9 @@ fn auth_schema(_: &mut SchemaGenerator) -> Schema {
 /// Lists the values that a server sends, which excludes `Unknown`.
 fn causal_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"enum": [CausalRefusal::Invalid, CausalRefusal::Behind, CausalRefusal::Busy]})
+}
+
+/// Lists the values that a server sends, which excludes `Unknown`.
+fn base_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"enum": [BaseRefusal::Behind, BaseRefusal::Gone, BaseRefusal::Edited]})
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Response, StatusCode};
-use knot_api::error::{AuthFailure, CausalRefusal};
+use knot_api::error::{AuthFailure, BaseRefusal, CausalRefusal};
 
 use crate::causal::{self, Dependency, Incarnation, Ledger};
 use crate::choice::ServerChoice;
@@ -75,13 +75,14 @@ impl Failure {
         let causal = response.causal();
         let status = response.status;
         let is_joining = response.body.as_ref().is_some_and(|body| body.auth == Some(AuthFailure::Joining));
+        let lacks_base = response.body.as_ref().is_some_and(|body| body.base == Some(BaseRefusal::Behind));
         let error = Error::Refused(Box::new(response));
 
         match (causal, status) {
             (Some(CausalRefusal::Invalid), _) => Self::Final(error),
             // The server is behind, has too many waiters, or is in another zone.
             (Some(_), _) | (None, StatusCode::MISDIRECTED_REQUEST) => Self::Repeatable(error),
-            (None, _) if is_joining => Self::Repeatable(error),
+            (None, _) if is_joining || lacks_base => Self::Repeatable(error),
             // Unlike other 5xx statuses, a full disk proves that the write was not applied.
             (None, StatusCode::INSUFFICIENT_STORAGE) if !request.is_read() => Self::Final(error),
             (None, _) if status.is_server_error() => Self::Uncertain(error),

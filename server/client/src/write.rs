@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use knot_api::documents::{EditQuery, WriteResult};
+use knot_api::documents::{BASE_HEADER, EditQuery, NO_BASE, WriteResult};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -39,9 +39,24 @@ pub struct Written {
     pub replicated: bool,
     /// For an increment, the counter's value on that server right after it. Releases before 0.1.2 do not send it.
     pub total: Option<i64>,
+    /// After [`Write::base`], it names that version with this write alone. Pass it as the base of a further edit of your
+    /// copy.
+    pub base: Option<String>,
 }
 
 impl Write {
+    /// Says that you have edited the version with this etag. The write changes only what differs from that version, and
+    /// merges with all writes since. Servers of release 0.1.2 and earlier refuse it.
+    pub fn base(mut self, etag: &str) -> Self {
+        self.query.require_base = true;
+        self.header(BASE_HEADER, etag)
+    }
+
+    /// Like [`Write::base`], if you had no such document. It merges with one that was created meanwhile.
+    pub fn base_absent(self) -> Self {
+        self.base(NO_BASE)
+    }
+
     /// Writes only if the document has this etag. Each server checks that by itself, so two servers may both accept a
     /// write; their edits then merge.
     pub fn if_match(self, etag: &str) -> Self {
@@ -85,15 +100,15 @@ impl Write {
         self
     }
 
-    /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID. A
-    /// delete ignores the key.
+    /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID.
+    /// Servers of release 0.1.2 and earlier ignore the key of a delete.
     pub fn idempotency_key(self, key: &str) -> Self {
         self.header(IDEMPOTENCY_KEY, key)
     }
 
     /// Repeats the write up to `retries` times while its outcome is unknown, each time beginning with the next server.
-    /// All attempts have one idempotency key, which is random unless you set it. A delete is never repeated, because it
-    /// could hit a newer document. Servers of release 4847fd2 and earlier ignore the key, and may apply the write twice.
+    /// All attempts have one idempotency key, which is random unless you set it. A delete is repeated only if it has a
+    /// [base](Write::base). Servers of release 4847fd2 and earlier ignore the key, and may apply the write twice.
     pub fn retries(self, retries: usize) -> Self {
         Self { retries, ..self }
     }
@@ -110,8 +125,8 @@ impl Write {
         let request = self.request?.query(&self.query)?;
         let mut request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
 
-        // A repeated delete could hit a newer document.
-        let mut retries = if request.is_delete() { 0 } else { self.retries };
+        // An earlier release ignores the key of a delete, which could then hit a newer document. It refuses a base.
+        let mut retries = if request.is_delete() && !self.query.require_base { 0 } else { self.retries };
         if retries > 0 && !request.has_header(IDEMPOTENCY_KEY) {
             request = request.header(IDEMPOTENCY_KEY, &random_key())?;
         }
@@ -131,8 +146,8 @@ impl Write {
         };
 
         let replicated = response.status() != StatusCode::ACCEPTED;
-        let WriteResult { etag, created, changed, held_by, total, .. } = response.into_body();
-        Ok(Written { etag, created, changed, held_by, replicated, total })
+        let WriteResult { etag, created, changed, held_by, total, base, .. } = response.into_body();
+        Ok(Written { etag, created, changed, held_by, replicated, total, base })
     }
 }
 

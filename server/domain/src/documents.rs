@@ -5,6 +5,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `write` | the one path of every write: rights, default deadlines and audit |
+//! | `based` | edits of an earlier version |
 //! | `rules` | schemas and quotas, which depend on the result of a write |
 //! | `large`, `dry_run` | values that exceed one change; predictions of a bulk write |
 //! | `holdings` | which documents this server or leaf can answer for |
@@ -21,6 +22,8 @@
 //! A query runs on the task of its request, and reads stored values. Indexes only narrow the keys that it reads, and
 //! one task keeps them current from the change stream. A dispatcher wakes only the feeds that an update concerns.
 
+#[doc(hidden)]
+pub mod based;
 mod compat;
 #[doc(hidden)]
 pub mod conflicts;
@@ -54,6 +57,7 @@ use std::sync::Arc;
 
 use knot_engine::documents::Ttl;
 use knot_node::handle::Stopped;
+use tokio::sync::Semaphore;
 
 use self::holdings::Holdings;
 pub use self::indexes::Indexes;
@@ -71,13 +75,17 @@ pub struct DocumentWriter {
     audit: AuditLog,
     collections: Collections,
     rules: Arc<Rules>,
+    /// Limits the jobs that rebuild the base of an edit.
+    rebuilds: Arc<Semaphore>,
 }
 
 impl DocumentWriter {
     pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
         let holdings = Holdings::new(store.handle().clone(), store.zone());
         let collections = Collections::new(store, audit);
-        Self { holdings, audit: audit.clone(), rules: Arc::new(Rules::new(store, &collections)), collections }
+        let rules = Arc::new(Rules::new(store, &collections));
+        let rebuilds = Arc::new(Semaphore::new(based::REBUILDS_MAX));
+        Self { holdings, audit: audit.clone(), rules, collections, rebuilds }
     }
 
     #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Three-way merge of JSON values, for the editor's input and for `knot doc revert`. Fields that both sides changed
+//! Three-way merge of JSON values, for `knot doc revert`. Fields that both sides changed
 //! differently are disputes for the caller to resolve.
 //!
 //! *Mine* and *theirs* are two edited versions of one *base*. A parameter `sides` holds base, mine and theirs, in that
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use knot_engine::documents::element_identifier;
 use serde_json::{Map, Value};
 
-use crate::pointer::{below, unescape};
+use crate::pointer::below;
 
 /// Beyond this, the whole document is one dispute.
 const DISPUTES_MAX: usize = 100;
@@ -51,8 +51,8 @@ pub fn merge(base: &Value, mine: &Value, theirs: &Value) -> Merged {
     Merged { value: value.unwrap_or_default(), disputes }
 }
 
-/// Disputes the whole document. Used when the base is unknown.
-pub fn whole(mine: &Value, theirs: &Value) -> Merged {
+/// Disputes the whole document.
+fn whole(mine: &Value, theirs: &Value) -> Merged {
     let dispute = Dispute { pointer: String::new(), mine: Some(mine.clone()), theirs: Some(theirs.clone()) };
     Merged { value: mine.clone(), disputes: if mine == theirs { Vec::new() } else { vec![dispute] } }
 }
@@ -210,34 +210,6 @@ impl<'a> Splice<'a> {
     }
 }
 
-/// Sets or removes the value at `pointer`. Returns false for an invalid path.
-pub fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
-    let Some((above, name)) = pointer.rsplit_once('/') else {
-        *document = value.cloned().unwrap_or_default();
-        return value.is_some();
-    };
-
-    let name = unescape(name);
-    match (document.pointer_mut(above), value) {
-        (Some(Value::Object(fields)), Some(value)) => {
-            fields.insert(name, value.clone());
-            true
-        }
-        (Some(Value::Object(fields)), None) => {
-            fields.remove(&name);
-            true
-        }
-        (Some(Value::Array(items)), Some(value)) => {
-            let Some(item) = name.parse::<usize>().ok().and_then(|at| items.get_mut(at)) else {
-                return false;
-            };
-            *item = value.clone();
-            true
-        }
-        (Some(_) | None, _) => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -287,15 +259,5 @@ mod tests {
         }
         let many = |text: &str| (0..=DISPUTES_MAX).map(|at| (at.to_string(), json!(text))).collect::<Value>();
         assert_eq!(merged(&many("a"), &many("b"), &many("c")).1, [""], "so many are one");
-    }
-
-    #[test]
-    fn put_sets_and_removes_by_pointer() {
-        let mut document = json!({"a/b": [1, {"c": 2}], "d": 3});
-        assert!(put(&mut document, "/a~1b/1/c", Some(&json!(4))) && put(&mut document, "/d", None));
-        assert!(put(&mut document, "/new", Some(&json!(5))));
-        assert!(!put(&mut document, "/none/there", Some(&json!(6))) && !put(&mut document, "/a~1b/9", Some(&json!(6))));
-        assert_eq!(document, json!({"a/b": [1, {"c": 4}], "new": 5}));
-        assert!(put(&mut document, "", Some(&json!({}))) && document == json!({}));
     }
 }

@@ -12,8 +12,8 @@ use hyper::{Method, StatusCode};
 use knot_api::build;
 use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
-    EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, ReadQuery, RecordedChange,
-    WriteResult, collection_path, document_path,
+    BASE_HEADER, EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, ReadQuery,
+    RecordedChange, WriteResult, collection_path, document_path,
 };
 use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
@@ -114,6 +114,9 @@ pub(super) enum DocCommand {
         zone: Option<String>,
         #[command(flatten)]
         many: bulk::delete::PrefixArgs,
+        /// Name this delete, so that repeating the command applies it once
+        #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+        idempotency_key: Option<String>,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -284,6 +287,9 @@ pub(super) struct WriteOptions {
     /// Only if the etag differs, or the document does not exist (*)
     #[arg(long, value_name = "ETAG")]
     if_none_match: Option<String>,
+    /// The version that you edited, or `none`; the write merges with all writes since
+    #[arg(long, value_name = "ETAG")]
+    base: Option<String>,
     /// Wait until W other servers have stored the write
     #[arg(long, value_name = "W")]
     replicas: Option<usize>,
@@ -340,13 +346,12 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         }
         DocCommand::ParseAutomerge => files::run_parser(),
         DocCommand::Bulk(command) => bulk::run(command).await,
-        DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
+        DocCommand::Delete { name, zone, many, options, client, .. } if many.prefix.is_some() => {
             bulk::delete::run(zone, name, &many, &options.query(), &client).await
         }
-        DocCommand::Delete { name, zone, options, client, .. } => {
+        DocCommand::Delete { name, zone, idempotency_key, options, client, .. } => {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
-            let request =
-                WriteRequest { method: Method::DELETE, body: None, idempotency_key: None, query: options.query() };
+            let request = WriteRequest { method: Method::DELETE, body: None, idempotency_key, query: options.query() };
             write(request, &document, &options, &client).await
         }
         DocCommand::List {
@@ -425,6 +430,7 @@ async fn write(
     let mut ask = Ask::new(method, document.path())
         .parameters(&query)?
         .header("idempotency-key", idempotency_key.as_deref())?
+        .header(BASE_HEADER, options.base.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
         .waiting(Duration::from_millis(options.timeout.unwrap_or(0)));
@@ -510,7 +516,9 @@ fn kind(change: &RecordedChange) -> String {
 
 impl WriteOptions {
     fn query(&self) -> EditQuery {
-        EditQuery::new(self.replicas, self.timeout)
+        let mut query = EditQuery::new(self.replicas, self.timeout);
+        query.require_base = self.base.is_some();
+        query
     }
 }
 

@@ -13,6 +13,7 @@ use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, is_on_disk, wait_until};
 
 use super::feed::Mirror;
+use crate::documents::bases;
 
 fn shares(user: &Client, side: &str) -> Vec<Value> {
     user.get("/api/shares").expect(200).json()[side].as_array().unwrap().clone()
@@ -244,6 +245,26 @@ fn a_share_hides_what_was_removed_before_it() {
     let comparison = format!("/documents/global/todos/{}:kept?from=start&to={}", ann.id, versions(&kept)[0]);
     assert!(ann.client.get(&comparison).text().contains(SECRET));
     bob.client.get(&comparison).expect(403);
+}
+
+#[test]
+fn a_base_from_before_a_share_is_refused() {
+    let server = standalone();
+    let [ann, bob] = ["ann", "bob"].map(|name| User::new(&server.client(), name, &[], &[OWN]));
+    let document = path(&format!("todos/{}:kept", ann.id));
+    let [hidden, shared] = [SECRET, "bank"].map(|title| ann.client.put(&document, &json!({"title": title})).etag());
+    share(&ann.client, "bob", "write", "{user_id}:");
+
+    // The record of this key has the time of the previous change.
+    ann.client.request("PUT", &document, &[("idempotency-key", "same")], Some(br#"{"title": "bank"}"#)).expect(200);
+
+    let copy = json!([{"op": "copy", "from": "/title", "path": "/copy"}]);
+    let wrong_guess = json!([{"op": "test", "path": "/title", "value": "guess"}]);
+    for patch in [&copy, &wrong_guess] {
+        bases::write(&bob.client, &document, &hidden, patch).expect(403);
+    }
+    bases::write(&bob.client, &document, &shared, &copy).expect(200);
+    assert_eq!(bob.client.get(&document).json(), json!({"title": "bank", "copy": "bank"}));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use knot_engine::documents::NameError;
 use knot_engine::{EditError, ReadError};
 use knot_node::handle::Stopped;
 
+use super::based::BaseError;
 use super::rules::RuleError;
 use super::search::SyntaxError;
 use crate::accounts::{Access, AccountError, Refusal};
@@ -31,6 +32,8 @@ pub enum DocumentError {
     Refused(#[from] Refusal),
     #[error(transparent)]
     Rule(#[from] RuleError),
+    #[error(transparent)]
+    Base(#[from] BaseError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]

@@ -72,6 +72,10 @@ impl Holdings {
         &self.handle
     }
 
+    pub(super) const fn is_leaf(&self) -> bool {
+        self.leaf.is_some()
+    }
+
     /// Refuses another zone's scope, and names that zone's servers.
     pub async fn ensure_scope(&self, scope: &Scope) -> Result<(), DocumentError> {
         let Scope::Zone(zone) = scope else { return Ok(()) };

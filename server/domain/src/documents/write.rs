@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Horizon, IdempotencyKey, Scope, Ttl};
 use knot_engine::transfer::{StoredDocument, Transfer};
-use knot_engine::{EditError, EditOptions, EditRequest, Edited};
+use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited};
 use knot_formats::import::Counts;
 use knot_formats::names::is_addressable;
 use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission, Submitted};
@@ -40,6 +40,8 @@ pub struct WriteOptions<'a> {
     pub recreates: bool,
     /// The edits leave the writes after this horizon in place, as concurrent edits would.
     pub horizon: Option<Arc<Horizon>>,
+    /// [`DocumentWriter::write_on`] sets this.
+    pub base: Option<EditBase>,
 }
 
 /// How the edits reach the engine, and who audits them.
@@ -105,6 +107,7 @@ impl WriteOptions<'_> {
             key: self.key,
             recreates: self.recreates,
             horizon: self.horizon.clone(),
+            base: self.base.clone(),
         }
     }
 
@@ -220,12 +223,13 @@ impl DocumentWriter {
         &self,
         by: &Caller,
         mut requests: Vec<EditRequest>,
-        WriteOptions { mode, deadline, key, recreates, horizon }: WriteOptions<'_>,
+        WriteOptions { mode, deadline, key, recreates, horizon, base }: WriteOptions<'_>,
     ) -> Result<Performed, Stopped> {
         let mut options = EditOptions::by(by.editor());
         options.key = key;
         options.recreates = recreates;
         options.horizon = horizon;
+        options.base = base;
         options.ttl = match (deadline, requests.first().map(|request| request.document.collection())) {
             (Deadline::Given(ttl), _) => ttl,
             (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await?,

@@ -1,12 +1,5 @@
 //! The document page: content, history, conflicts and editor.
 //!
-//! The page shows two kinds of disagreement. A *conflict* is stored in the document: servers have concurrently written
-//! different values to a field. A *dispute* exists only in the editor: the user's unsaved text changes a field that
-//! another write has changed since the editor opened.
-//!
-//! The editor names its *base*, the version that the user began with. A save merges the user's text (`mine`) with
-//! the current value (`theirs`) against that base.
-//!
 //! Changes are numbered from 0, and the page shows one part of them:
 //!
 //! ```text
@@ -22,7 +15,6 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::Access;
 use knot_engine::documents::{Conflict, DocumentId, Edit};
 use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
-use knot_formats::three_way::{Dispute, Merged, merge, whole};
 use knot_node::handle::ServerEngine;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::grants;
@@ -30,10 +22,9 @@ use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 use serde_json::{Value, json};
 
-use super::save::{SaveError, UnmergedInput, changed_meanwhile, edit, restore, save, version};
+use super::save::{SaveError, changed_meanwhile, edit, restore, save};
 use super::{ensure_readable, scope_of, versions, watching};
 use crate::form::Fields;
-use crate::merge::CHOICE;
 use crate::moment::Moment;
 use crate::page::{PageError, Problem, Shell, show_as};
 
@@ -77,15 +68,6 @@ struct HistoryLine {
     quarantine: Option<String>,
 }
 
-/// A field that the user and a concurrent save both changed.
-struct DisputedField {
-    pointer: String,
-    mine: Option<String>,
-    theirs: Option<String>,
-    /// The user's choice: `mine`, `theirs`, or empty if there is none yet.
-    decided: String,
-}
-
 #[derive(Template)]
 #[template(path = "document.html")]
 struct DocumentPage {
@@ -96,20 +78,16 @@ struct DocumentPage {
     collection_href: String,
     key: String,
     path: String,
-    /// The stored value, or `None` if the document is deleted.
-    value: Option<Value>,
-    /// The stored value as indented JSON.
+    /// The stored value as indented JSON, or `None` if the document is deleted.
     text: Option<String>,
     /// The text in the editor.
     draft: String,
-    /// The disputes, for each of which the user must choose a value.
-    choices: Vec<DisputedField>,
     /// The ETag when the editor opened.
     opened: String,
     /// The ETag that a save submits. It differs from `opened` if a live refresh has found a newer version.
     etag: String,
-    /// The heads of the version that `etag` names, separated by commas. It is empty if they are unknown.
-    base: String,
+    /// The heads of the shown version, separated by commas. It is empty if they are unknown.
+    heads: String,
     is_revived: bool,
     changes: u32,
     modified: Moment,
@@ -134,7 +112,7 @@ struct StoredDocument {
     history: Vec<HistoryEntry>,
     earlier: u32,
     start: u32,
-    base: String,
+    heads: String,
 }
 
 impl StoredDocument {
@@ -160,8 +138,8 @@ impl StoredDocument {
 
         let summary = read.as_ref().map_or_else(|| latest.clone(), |view| view.summary.clone());
         // A write between the two reads invalidates the heads.
-        let base = if latest.etag == summary.etag { heads.join(",") } else { String::new() };
-        Ok(Self { read, summary, history, earlier, start, base })
+        let heads = if latest.etag == summary.etag { heads.join(",") } else { String::new() };
+        Ok(Self { read, summary, history, earlier, start, heads })
     }
 }
 
@@ -217,7 +195,7 @@ impl DocumentPage {
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
         api.documents.holdings().ensure_document(&id, false).await?;
 
-        let StoredDocument { read, summary, history, earlier, start, base } =
+        let StoredDocument { read, summary, history, earlier, start, heads } =
             StoredDocument::load(api, &id, shown_before).await?;
         let servers = api.handle.query(|engine, _| ServerNames::new(engine)).await?;
         let now = api.accounts.now();
@@ -239,9 +217,7 @@ impl DocumentPage {
             problem: None,
             collection_href: format!("/documents/{scope}/{}", encode(&collection)),
             path,
-            value: read.as_ref().map(|view| view.value.clone()),
-            choices: Vec::new(),
-            base,
+            heads,
             draft: text.clone().unwrap_or_else(|| "{\n  \n}".to_owned()),
             text,
             opened: etag.clone(),
@@ -262,41 +238,15 @@ impl DocumentPage {
         })
     }
 
-    /// Merges the user's input with the current value.
-    fn with_typed(self, typed: &Value, base: Option<&Value>) -> Self {
-        let Some(theirs) = &self.value else { return Self { draft: pretty(typed), is_open: true, ..self } };
-        let Merged { value, disputes } = match base {
-            Some(base) => merge(base, typed, theirs),
-            // Without a base, the user can only choose between the two whole documents.
-            None => whole(typed, theirs),
-        };
-
-        let choice = |Dispute { pointer, mine, theirs }: Dispute| DisputedField {
-            pointer,
-            mine: mine.as_ref().map(pretty),
-            theirs: theirs.as_ref().map(pretty),
-            decided: String::new(),
-        };
-        let choices = disputes.into_iter().map(choice).collect();
-        Self { draft: pretty(&value), choices, is_open: true, ..self }
-    }
-
-    /// Shows the submitted text verbatim, since it may be invalid JSON, and keeps the version that it is based on.
-    fn with_submitted_text(self, fields: &Fields, choices: Vec<DisputedField>) -> Self {
-        Self {
-            choices,
-            draft: fields.multiline("text"),
-            is_open: true,
-            etag: fields.text("etag"),
-            opened: fields.text("etag"),
-            base: fields.text("base"),
-            ..self
-        }
+    /// Shows the submitted text verbatim, since it may be invalid JSON.
+    fn with_submitted_text(self, fields: &Fields, needs_new_base: bool) -> Self {
+        let etag = if needs_new_base { self.etag } else { fields.text("etag") };
+        Self { draft: fields.multiline("text"), is_open: true, opened: etag.clone(), etag, ..self }
     }
 
     /// A delete and a quarantined change have no value, and the current version needs no restore.
     fn may_restore(&self, line: &HistoryLine) -> bool {
-        self.may_edit && line.kind == "edit" && line.quarantine.is_none() && line.hash != self.base
+        self.may_edit && line.kind == "edit" && line.quarantine.is_none() && line.hash != self.heads
     }
 
     /// Whether the document has changed since the editor opened.
@@ -358,7 +308,7 @@ pub(super) async fn change(
     }
     let id = DocumentId::new(scope_of(&api, &scope)?, &collection, &key).map_err(ApiError::from)?;
 
-    let SaveError { problem, unmerged } = match run_action(&api, &access, &id, &fields).await {
+    let SaveError { problem, needs_new_base } = match run_action(&api, &access, &id, &fields).await {
         Ok(done @ "document-deleted") => {
             let to = format!("/documents/{scope}/{}?done={done}", encode(&collection));
             return Ok(Redirect::to(&to).into_response());
@@ -371,14 +321,7 @@ pub(super) async fn change(
     };
 
     let page = DocumentPage::new(&api, shell, &access, path, None).await?;
-    let page = match unmerged {
-        Some(UnmergedInput { typed, base }) => page.with_typed(&typed, base.as_ref()),
-        None if fields.has("text") => {
-            let choices = submitted_choices(&api, &access, &id, &fields).await;
-            page.with_submitted_text(&fields, choices)
-        }
-        None => page,
-    };
+    let page = if fields.has("text") { page.with_submitted_text(&fields, needs_new_base) } else { page };
     Ok(show_as(problem.status, &DocumentPage { problem: Some(problem), ..page }))
 }
 
@@ -393,19 +336,6 @@ async fn run_action(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields)
         "restore" => restore(api, by, id, fields).await.map(|()| "document-restored"),
         _ => save(api, by, id, fields).await,
     }
-}
-
-/// Preserves the user's choices for disputed fields while the user fixes the text.
-async fn submitted_choices(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Vec<DisputedField> {
-    let asked = fields.with_prefix(CHOICE);
-    let theirs = if asked.is_empty() { None } else { version(api, by, id, fields.get("base")).await };
-    let choice = |(pointer, decided): (&str, &str)| DisputedField {
-        pointer: pointer.to_owned(),
-        mine: Some("see the editor below".to_owned()),
-        theirs: theirs.as_ref().and_then(|theirs| theirs.pointer(pointer)).map(pretty),
-        decided: decided.to_owned(),
-    };
-    asked.into_iter().map(choice).collect()
 }
 
 /// Resolves a conflict with the chosen value.

@@ -50,7 +50,7 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("server-left", "Server removed from the cluster."),
     ("entry-dismissed", "Entry dismissed."),
     ("document-saved", "Document saved."),
-    ("document-merged", "Document saved and merged with a concurrent change to other fields."),
+    ("document-merged", "Document saved and merged with the changes since you opened it."),
     ("document-restored", "Version restored as a new change."),
     ("document-deleted", "Document deleted."),
     ("nothing-changed", "Their version was kept. Your changes were discarded."),

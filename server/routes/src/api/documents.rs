@@ -22,7 +22,7 @@ use knot_domain::collections::parse_ttl;
 use knot_domain::documents::conflicts::field_conflict;
 use knot_domain::documents::large::matches;
 use knot_domain::documents::versions::check_version;
-use knot_domain::documents::write::{Deadline, Mode, WriteOptions, Written};
+use knot_domain::documents::write::{Deadline, WriteOptions, Written};
 use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
 use knot_engine::membership::MEMBERS_MAX;
 use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError, VersionView};
@@ -69,7 +69,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .also(304),
             op::put(document, TAG, "Create or replace a document", COLLECTION, put)
                 .conditional()
-                .takes_idempotency_key()
+                .edits_document()
                 .query::<EditQuery>()
                 .takes::<Map<String, Value>>()
                 .gives::<WriteResult>()
@@ -77,7 +77,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .also(202),
             op::patch(document, TAG, "Patch a document", COLLECTION, patch)
                 .conditional()
-                .takes_idempotency_key()
+                .edits_document()
                 .query::<EditQuery>()
                 .takes_as::<Map<String, Value>>(MERGE_PATCH)
                 .takes_as::<JsonPatch>(JSON_PATCH)
@@ -87,6 +87,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .also(202),
             op::delete(document, TAG, "Delete a document", COLLECTION, delete)
                 .conditional()
+                .edits_document()
                 .query::<EditQuery>()
                 .gives::<WriteResult>()
                 .also(202),
@@ -158,12 +159,13 @@ async fn edit(
     // Refusing another zone's document now spares the client the upload of its body.
     api.documents.holdings().ensure_scope(document.scope()).await?;
 
-    let key = if parts.method == Method::DELETE { None } else { idempotency::key(&parts.headers)? };
+    let key = idempotency::key(&parts.headers)?;
     let query: EditQuery = query::parse(&parts.uri)?;
     let deadline = deadline(&parts.method, &query)?;
     // Only an explicit time to live is part of the idempotency key, because a default may change between two attempts.
     let key = key.map(|key| if let Deadline::Given(ttl) = deadline { key.with_ttl(ttl) } else { key });
     let (replicas, timeout) = durability(&query)?;
+    let base = etag::base(&parts.headers, query.require_base)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
     let precondition = plant_unchecked_condition(api, &parts.method, precondition);
@@ -175,8 +177,12 @@ async fn edit(
 
     let request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
-    let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate, horizon: None };
-    Ok(write_response(api.documents.write(access, request, options).await?))
+    let options = WriteOptions { deadline, key, recreates: query.recreate, ..WriteOptions::default() };
+    let Some(base) = base else {
+        return Ok(write_response(api.documents.write(access, request, options).await?, None));
+    };
+    let based = Box::pin(api.documents.write_on(access, base, request, options)).await?;
+    Ok(write_response(based.written, based.next_base))
 }
 
 #[cfg(feature = "planted")]
@@ -239,13 +245,14 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
     }
 }
 
-fn write_response(Written { edited, total }: Written) -> Response {
+fn write_response(Written { edited, total }: Written, next_base: Option<Etag>) -> Response {
     let answer = build!(WriteResult {
         etag: edited.etag.to_string(),
         created: edited.created,
         changed: edited.changed,
         held_by: edited.held_by,
-        total
+        total,
+        base: next_base.map(|base| base.to_string()),
     });
     (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }

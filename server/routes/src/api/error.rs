@@ -3,6 +3,7 @@
 //! Each child module describes one family of errors. An *entry* is a numbered item that waits for an operator: an
 //! unplaced edit, a damaged document, or a refused change of a leaf.
 
+mod base;
 mod busy;
 mod causal;
 mod engine;
@@ -17,6 +18,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use knot_api::error::{AuthFailure, ErrorBody};
 use knot_domain::accounts::{AccountError, Permission, Refusal};
+use knot_domain::documents::based::BaseError;
 use knot_domain::documents::error::DocumentError;
 use knot_domain::documents::rules::RuleError;
 use knot_engine::documents::NameError;
@@ -65,6 +67,7 @@ pub enum ApiError {
     Unaddressable,
     SettingsDamaged,
     Rule(RuleError),
+    Base(BaseError),
     Edit(EditError),
     Read(ReadError),
     Review(ReviewError),
@@ -171,6 +174,7 @@ impl From<DocumentError> for ApiError {
             DocumentError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
             DocumentError::Refused(refusal) => Self::Refused(refusal),
             DocumentError::Rule(error) => Self::Rule(error),
+            DocumentError::Base(error) => Self::Base(error),
             DocumentError::Name(error) => Self::Name(error),
             DocumentError::Edit(error) => Self::Edit(error),
             DocumentError::Read(error) => Self::Read(error),
@@ -282,6 +286,7 @@ impl ApiError {
             Self::Unaddressable => unaddressable(),
             Self::SettingsDamaged => settings_damaged(),
             Self::Rule(error) => rule::describe(error),
+            Self::Base(error) => base::describe(*error),
             Self::Edit(error) => engine::describe_edit(error),
             Self::Read(error) => engine::describe_read(error),
             Self::Review(error) => engine::describe_review(error),
@@ -348,6 +353,9 @@ impl ApiError {
         }
         if let Self::Causal(error) = self {
             body.causal = Some(causal::refusal(*error));
+        }
+        if let Self::Base(error) = self {
+            body.base = Some(base::refusal(*error));
         }
         if let Self::Rule(error) = self {
             rule::add_details(error, &mut body);
@@ -426,6 +434,7 @@ impl ApiError {
                 | Self::Read(ReadError::Busy)
                 | Self::Review(ReviewError::Busy)
                 | Self::Causal(CausalError::Behind | CausalError::Busy)
+                | Self::Base(BaseError::Behind)
                 | Self::PageBehind
         );
         if is_brief {

@@ -1,10 +1,11 @@
-//! `ETag`, `If-Match` and `If-None-Match` (RFC 9110).
+//! `ETag`, `If-Match` and `If-None-Match` (RFC 9110), and `Knot-Base`.
 //!
-//! Parsing tolerates weak prefixes, missing quotes and proxy suffixes. An unrecognized tag matches nothing and is not
-//! an error.
+//! Parsing tolerates weak prefixes, missing quotes and proxy suffixes. In a condition, an unrecognized tag matches
+//! nothing and is not an error.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use knot_engine::{Etag, EtagMatch, Precondition};
+use knot_api::documents::{BASE_HEADER, NO_BASE};
+use knot_engine::{BaseVersion, Etag, EtagMatch, Precondition};
 
 use super::error::{ApiError, RequestError};
 
@@ -22,6 +23,28 @@ pub(super) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
         if_match: parse_header(headers, &header::IF_MATCH, "If-Match")?,
         if_none_match: parse_header(headers, &header::IF_NONE_MATCH, "If-None-Match")?,
     })
+}
+
+/// The version that the client has edited, if it names one.
+pub(super) fn base(headers: &HeaderMap, is_required: bool) -> Result<Option<BaseVersion>, RequestError> {
+    const INVALID: RequestError = RequestError::BadHeader {
+        name: "Knot-Base",
+        why: "send one ETag of this document, or `none` if you had no such document",
+    };
+
+    let mut values = headers.get_all(BASE_HEADER).iter();
+    let Some(value) = values.next() else {
+        return if is_required { Err(INVALID) } else { Ok(None) };
+    };
+    let (tag, rest) = value.to_str().ok().and_then(|text| next_tag(text.trim()).ok()).ok_or(INVALID)?;
+    if !rest.is_empty() || values.next().is_some() {
+        return Err(INVALID);
+    }
+
+    if tag == NO_BASE {
+        return Ok(Some(BaseVersion::Absent));
+    }
+    strip_proxy_suffix(tag).parse().map(|etag| Some(BaseVersion::Etag(etag))).map_err(|_| INVALID)
 }
 
 /// Joins the tags of all lines of one header. Returns `None` if the request lacks it. Errors call the header `name`.

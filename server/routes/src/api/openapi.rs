@@ -137,13 +137,20 @@ fn request_headers(operation: &Operation) -> Vec<Value> {
         "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
     )];
 
-    if operation.takes_idempotency_key {
+    if operation.edits_document {
         let mut key = header(
             idempotency::HEADER,
             "A unique name for this edit, such as a UUID. A retry with the same key counts once; a different edit gets 422.",
         );
         key["schema"]["pattern"] = format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX).into();
         headers.push(key);
+
+        let mut base = header(
+            "Knot-Base",
+            "The ETag of the version that the client has edited, or `none`. The edit merges with all writes since.",
+        );
+        base["schema"]["pattern"] = "^(none|[0-9a-f]{32}|\"[0-9a-f]{32}\")$".into();
+        headers.push(base);
     }
 
     if operation.record.is_some() && !operation.method.is_safe() {

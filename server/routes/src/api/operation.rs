@@ -32,7 +32,8 @@ pub(super) struct Operation {
     pub(super) summary: &'static str,
     pub(super) needs: Needs,
     pub(super) query: Option<SchemaOf>,
-    pub(super) takes_idempotency_key: bool,
+    /// Takes `Idempotency-Key` and `Knot-Base`.
+    pub(super) edits_document: bool,
     /// Takes `If-Match` and `If-None-Match`, and gives an `ETag`.
     pub(super) is_conditional: bool,
     /// The system collection of the record that the path names, for its [conditions](super::conditions).
@@ -69,7 +70,7 @@ impl Operation {
             summary,
             needs,
             query: None,
-            takes_idempotency_key: false,
+            edits_document: false,
             is_conditional: false,
             record: None,
             takes_last_event_id: false,
@@ -88,8 +89,8 @@ impl Operation {
         self
     }
 
-    pub(super) fn takes_idempotency_key(mut self) -> Self {
-        self.takes_idempotency_key = true;
+    pub(super) fn edits_document(mut self) -> Self {
+        self.edits_document = true;
         self
     }
 

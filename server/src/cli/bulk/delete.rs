@@ -19,7 +19,7 @@ const PREVIEW_KEYS: usize = 10;
 #[derive(Args, Debug)]
 pub(in crate::cli) struct PrefixArgs {
     /// Delete all keys with this prefix, after a preview
-    #[arg(long, conflicts_with_all = ["if_match", "if_none_match"])]
+    #[arg(long, conflicts_with_all = ["base", "if_match", "if_none_match"])]
     pub(in crate::cli) prefix: Option<String>,
     /// Do not ask
     #[arg(long, requires = "prefix", conflicts_with_all = ["if_match", "if_none_match"])]

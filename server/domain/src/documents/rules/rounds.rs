@@ -14,11 +14,14 @@
 //! for replicas. An edit's *growth* is the documents and bytes that it adds to an area.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{DocumentId, Edit};
-use knot_engine::{EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError};
+use knot_engine::{
+    BaseVersion, EditBase, EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError,
+};
 use knot_node::handle::Stopped;
 use serde_json::json;
 use tokio::time::Instant;
@@ -182,10 +185,7 @@ impl Rounds<'_, '_> {
         let mut round = Round::default();
         for rules in rules {
             let current = self.read(&rules.id).await?;
-            let growth = match self.start_of(&self.waiting[0].edit, &current) {
-                Ok(before) => self.writer.rules.check_edit(rules, before, &self.waiting[0].edit).await?,
-                Err(error) => Err(error.into()),
-            };
+            let growth = self.check_next(rules, &current).await?;
 
             // The earlier edits of this round may fail or free room, so the next round judges an edit that lacks it.
             let quota_check = growth.as_ref().map_or(Ok(()), |growth| guard.check(rules, *growth));
@@ -217,6 +217,29 @@ impl Rounds<'_, '_> {
         Ok(round)
     }
 
+    /// Checks the result of the first waiting edit against the schema, and measures it.
+    async fn check_next(
+        &self,
+        rules: &DocumentRules,
+        current: &Current,
+    ) -> Result<Result<Growth, DocumentError>, Stopped> {
+        let edit = match &self.options.base {
+            Some(EditBase::Earlier(branch)) => match self.writer.merged_value(&rules.id, Arc::clone(branch)).await? {
+                Ok(merged) => &Edit::Put(merged),
+                Err(error) => return Ok(Err(error.into())),
+            },
+            Some(EditBase::Present(base)) if !base.is_present(etag_of(current), current.is_ok()) => {
+                return Ok(Err(EditError::BaseOutdated.into()));
+            }
+            Some(EditBase::Present(_)) | None => &self.waiting[0].edit,
+        };
+
+        match self.start_of(edit, current) {
+            Ok(before) => self.writer.rules.check_edit(rules, before, edit).await,
+            Err(error) => Ok(Err(error.into())),
+        }
+    }
+
     /// Reads a document. A dry run sees what its earlier edits would have written.
     async fn read(&self, id: &DocumentId) -> Result<Current, Stopped> {
         if let Mode::DryRun(run) = &self.options.mode
@@ -229,12 +252,13 @@ impl Rounds<'_, '_> {
 
     /// The JSON from which the engine would start, or the error that it would give.
     fn start_of(&self, edit: &Edit, current: &Current) -> Result<Option<Bytes>, EditError> {
+        let begins_absent = matches!(self.options.base, Some(EditBase::Present(BaseVersion::Absent)));
         match (current, edit) {
             (Ok((_, json)), _) => Ok(Some(json.clone())),
             (Err(ReadError::Busy), _) => Err(EditError::Busy),
             (Err(ReadError::NotFound), Edit::JsonPatch(_)) => Err(EditError::NotFound),
             (Err(ReadError::NotFound), _) | (_, Edit::Put(_) | Edit::Delete) => Ok(None),
-            (Err(ReadError::Gone { .. }), _) if self.options.recreates => Ok(None),
+            (Err(ReadError::Gone { .. }), _) if self.options.recreates || begins_absent => Ok(None),
             (Err(ReadError::Gone { .. }), _) => Err(EditError::Gone),
             (Err(_), _) => Err(EditError::Unreadable),
         }
@@ -254,7 +278,9 @@ impl Rounds<'_, '_> {
         match (written.next().expect("each edit has an outcome"), verdict, &mut self.options.mode) {
             (Err(EditError::Precondition { .. }), Verdict::RefusedUnlessRetried(error), _) => Err(error),
             // The round has switched `recreates` off, so the client must retry.
-            (Err(EditError::Gone), ..) if self.options.recreates => Err(EditError::Busy.into()),
+            (Err(EditError::Gone), ..) if self.options.recreates && self.options.base.is_none() => {
+                Err(EditError::Busy.into())
+            }
             (Ok(written), Verdict::Allowed(growth), Mode::DryRun(run)) => {
                 for area in self.by.counted_areas(id) {
                     let all = run.growth.entry(area.clone()).or_default();
@@ -290,6 +316,11 @@ impl Rounds<'_, '_> {
         }
         Ok(())
     }
+}
+
+/// The etag of a document or its tombstone.
+const fn etag_of(current: &Current) -> Option<Etag> {
+    if let Ok((etag, _)) | Err(ReadError::Gone { etag }) = current { Some(*etag) } else { None }
 }
 
 /// Moves the wait for replicas out of the request, and into a second edit that changes nothing.

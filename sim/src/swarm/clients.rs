@@ -13,6 +13,7 @@ mod administration;
 mod audit;
 mod feed;
 mod logins;
+mod offline;
 mod operations;
 mod operator;
 mod own;
@@ -64,6 +65,7 @@ struct Client {
     users: Shared<Vec<User>>,
     /// The session of the user who has a quota.
     quota_session: Shared<String>,
+    offline: Shared<offline::OfflineStore>,
 }
 
 /// The collections and views whose feeds have a reader at the moment.
@@ -84,6 +86,7 @@ pub(crate) async fn run(
         findings,
         users: Shared::default(),
         quota_session: Shared::default(),
+        offline: Shared::default(),
     };
     let scenario = Arc::new(client.swarm.scenario_to_run().expanded());
 

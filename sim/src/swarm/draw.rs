@@ -10,6 +10,7 @@
 
 pub(crate) mod absences;
 mod administration;
+mod bases;
 mod distance;
 mod documents;
 mod faults;
@@ -68,6 +69,7 @@ impl Preset {
 
         vary_engine_paths(&mut swarm.settings, seed);
         rights::add_shares(&mut swarm);
+        bases::add(&mut swarm);
 
         swarm.steps.retain(|step| step.at_ms <= swarm.scenario.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);

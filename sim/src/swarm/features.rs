@@ -60,6 +60,7 @@ fn request_features(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static
     let options = [
         ("w", step.w > 0),
         ("key", step.keyed),
+        ("base", step.based),
         ("ttl", step.ttl_s.is_some() && step.collection != LEASES),
         ("condition", step.conditional),
         ("user", step.by != Credential::Admin),

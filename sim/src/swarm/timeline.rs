@@ -197,6 +197,7 @@ fn describe_request(step: &Step, token_of: Option<usize>) -> String {
         step.action.is_write().then(|| step.mark.to_string()),
         Some(step.target().id().to_string()),
         (step.w > 0).then(|| format!("w={}", step.w)),
+        step.based.then(|| "with a base".to_owned()),
         step.keyed.then(|| "keyed".to_owned()),
         after.map(|mark| format!("after={mark}")),
         step.ttl_s.map(|ttl_s| format!("ttl={ttl_s}s")),

@@ -16,7 +16,7 @@ use knot_engine::Instant;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::{Client, collection_path, reads, text};
+use super::{Client, collection_path, offline, reads, text};
 use crate::harness::{Answer, Request, joined, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
@@ -26,20 +26,21 @@ use crate::swarm::scenario::{BOARDS, Step, Verb};
 /// How long a write waits for `w` other servers. It outlasts a short partition, and is shorter than the client's own
 /// timeout.
 const REPLICAS_TIMEOUT_MS: u64 = 4_500;
-const JSON_PATCH: &str = "application/json-patch+json";
-const MERGE_PATCH: &str = "application/merge-patch+json";
+pub(super) const JSON_PATCH: &str = "application/json-patch+json";
+pub(super) const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// The request of a write before it gets the step's options, and what the history records of it.
-struct Prepared {
-    request: Request,
+#[derive(Clone)]
+pub(super) struct Prepared {
+    pub(super) request: Request,
     /// The marks that the write deletes, removes or overwrites.
-    seen: BTreeSet<u32>,
+    pub(super) seen: BTreeSet<u32>,
     /// The document that a `put` sends.
-    body: Option<Value>,
+    pub(super) body: Option<Value>,
 }
 
 impl Prepared {
-    fn new(request: Request) -> Self {
+    pub(super) fn new(request: Request) -> Self {
         Self { request, seen: BTreeSet::new(), body: None }
     }
 }
@@ -71,7 +72,14 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
         writes.len() - 1
     };
 
-    let reply = client.ask(step.node, &request).await.ok().and_then(|answer| parse_reply(&step, &answer, client.now()));
+    let answer = client.ask(step.node, &request).await.ok();
+    if step.based
+        && let Some(answer) = &answer
+    {
+        offline::handle_response(client, &step, &answer.body);
+    }
+
+    let reply = answer.and_then(|answer| parse_reply(&step, &answer, client.now()));
     let has_witnesses = step.action.leaves_mark() && reply.as_ref().is_some_and(|reply| reply.held_by > 0);
     client.history.lock().writes[index].reply = reply;
     if has_witnesses {
@@ -82,6 +90,9 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
 
 /// Builds the step's request. Returns `None` if there is nothing to edit.
 async fn prepare(client: &Client, step: &Step) -> Option<Prepared> {
+    if step.based {
+        return offline::prepare(client, step).await;
+    }
     if let Some(request) = blind_request(step) {
         return Some(Prepared::new(request));
     }
@@ -112,7 +123,7 @@ fn retry_put(step: &Step, first: &Write) -> Option<Prepared> {
 
 /// The request of a blind write. Returns `None` if the write needs a read first.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need a read, or are no writes")]
-fn blind_request(step: &Step) -> Option<Request> {
+pub(super) fn blind_request(step: &Step) -> Option<Request> {
     let field = json!({ marks::field(step.mark): true });
     Some(match step.action {
         Verb::Set => patch(step, MERGE_PATCH, &field),
@@ -167,17 +178,18 @@ fn edit_of_state(step: &Step, state: &DocumentState) -> Option<Prepared> {
             Prepared { body: Some(body), ..Prepared::new(request) }
         }
         Verb::Remove => remove_element(step, elements, &elements[chosen_index?]),
-        Verb::Move => {
-            let at = chosen_index?;
-            let operations = json!([{ "op": "move", "from": format!("/{LIST}/{at}"), "path": format!("/{LIST}/0") }]);
-            Prepared::new(patch(step, JSON_PATCH, &operations))
-        }
+        Verb::Move => move_to_start(step, chosen_index?),
         _ => unreachable!("{step:?} is no write that needs a read"),
     })
 }
 
+pub(super) fn move_to_start(step: &Step, at: usize) -> Prepared {
+    let operations = json!([{ "op": "move", "from": format!("/{LIST}/{at}"), "path": format!("/{LIST}/0") }]);
+    Prepared::new(patch(step, JSON_PATCH, &operations))
+}
+
 /// The marks of the title and of the values that conflict with it.
-fn title_marks(state: &DocumentState) -> BTreeSet<u32> {
+pub(super) fn title_marks(state: &DocumentState) -> BTreeSet<u32> {
     let conflicts = rows(&state.conflicts).filter(|conflict| conflict["pointer"] == format!("/{TITLE}"));
     conflicts.flat_map(reads::marks_in_conflict).chain(marks::in_field(TITLE, &state.value[TITLE])).collect()
 }
@@ -198,11 +210,11 @@ fn remove_element(step: &Step, elements: &[Value], element: &Value) -> Prepared 
     Prepared { request, seen: marks::in_field(LIST, element).into_iter().collect(), body: None }
 }
 
-fn patch(step: &Step, kind: &str, body: &Value) -> Request {
+pub(super) fn patch(step: &Step, kind: &str, body: &Value) -> Request {
     Request::json("PATCH", &url(step), body).with("content-type", kind)
 }
 
-fn url(step: &Step) -> String {
+pub(super) fn url(step: &Step) -> String {
     format!("{}?{}", path(&step.target()), query(step))
 }
 
@@ -214,6 +226,7 @@ fn query(step: &Step) -> String {
     let ttl = if step.action == Verb::Count { "initial_ttl" } else { "ttl" };
     let parameters = [
         (step.w > 0).then(|| format!("w={}&timeout={REPLICAS_TIMEOUT_MS}", step.w)),
+        step.based.then(|| "require_base=true".to_owned()),
         step.ttl_s.map(|ttl_s| format!("{ttl}={ttl_s}s")),
         matches!(step.action, Verb::Extend | Verb::Count).then(|| "recreate=true".to_owned()),
     ];

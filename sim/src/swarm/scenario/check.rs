@@ -198,12 +198,14 @@ impl Swarm {
     }
 
     fn check_retry(&self, earlier: &Step, step: &Step) -> Result<(), String> {
-        let is_same_edit =
-            earlier.action == step.action && earlier.ttl_s == step.ttl_s && self.user_of(earlier) == self.user_of(step);
+        let is_same_edit = earlier.action == step.action
+            && earlier.based == step.based
+            && earlier.ttl_s == step.ttl_s
+            && self.user_of(earlier) == self.user_of(step);
         if earlier.keyed && step.keyed && is_same_edit {
             return Ok(());
         }
-        Err(format!("the writes with mark {} must be keyed, and have the same action, ttl_s and user", step.mark))
+        Err(format!("the writes with mark {} must be keyed, and have the same action, base, ttl_s and user", step.mark))
     }
 }
 
@@ -257,7 +259,10 @@ fn applies_to_leaves(step: &Step) -> bool {
 
 fn check_options(step: &Step) -> Result<(), String> {
     let name = step.action.name();
-    if step.keyed && !step.action.takes_key() {
+    if step.based && !step.action.takes_base() {
+        return Err(format!("{name} takes no base"));
+    }
+    if step.keyed && !step.based && !step.action.takes_key() {
         return Err(format!("{name} takes no idempotency key"));
     }
     if !has_valid_ttl(step) {

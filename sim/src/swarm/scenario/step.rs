@@ -35,6 +35,9 @@ pub(crate) struct Step {
     /// Sends an idempotency key.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) keyed: bool,
+    /// Edits the client's own copy of the document, and names that as its base.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) based: bool,
     /// Sends the causal token of this mark's latest acknowledged attempt, if that is valid on the machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) after: Option<u32>,
@@ -244,6 +247,11 @@ impl Verb {
     /// Whether the request can have an idempotency key.
     pub(crate) const fn takes_key(self) -> bool {
         matches!(self, Self::Set | Self::Increment | Self::Append | Self::Create | Self::Put | Self::Count)
+    }
+
+    /// Whether the request can name a base. It can then also have an idempotency key.
+    pub(crate) const fn takes_base(self) -> bool {
+        self.takes_condition() || matches!(self, Self::Put | Self::Remove | Self::Move | Self::Title | Self::Delete)
     }
 
     /// Whether the request can have `If-Match: *`.

@@ -2,6 +2,7 @@
 
 mod arrays;
 pub(crate) mod bases;
+mod batch;
 mod bulk;
 mod causal;
 mod client;

@@ -49,7 +49,8 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
                 };
                 let url = route.split('/').map(value).collect::<Vec<_>>().join("/");
                 let (method, body) = (method.to_uppercase(), json!({"key": SECRET, "value": {}}).to_string());
-                let is_filtered = route == "/api/collections" || url.ends_with("/documents/todos");
+                let is_filtered =
+                    route == "/api/collections" || url.ends_with("/documents/todos") || url.ends_with("/batch/todos");
                 let reads_own_settings = method == "GET" && url == "/api/collections/todos";
                 for (client, is_token) in [(&ann.client, false), (&token, true)] {
                     let body = Some(body.as_bytes()).filter(|_| method != "GET");
@@ -57,7 +58,7 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
                     let what = format!("{method} {url}: {} {}", reply.status, reply.text());
                     // A bulk write repeats the keys that it was sent.
                     assert!(method == "POST" && is_filtered || !reply.text().contains(SECRET), "{what}");
-                    let is_document = route.contains("/documents/") || route.contains("/automerge/");
+                    let is_document = ["/documents/", "/automerge/", "/batch/"].iter().any(|part| route.contains(part));
                     let is_closed = is_document || is_token && operation["security"] != json!([]);
                     assert!(reply.status == 403 || is_filtered || reads_own_settings || !is_closed, "{what}");
                     sent += 1;

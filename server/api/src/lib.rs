@@ -56,6 +56,7 @@ pub mod audit;
 pub mod auth;
 pub mod automerge;
 pub mod backup;
+pub mod batch;
 pub mod bulk;
 pub mod changes;
 pub mod cluster;

@@ -17,6 +17,7 @@ mod audit;
 pub mod auth;
 mod automerge;
 mod backup;
+mod batch;
 pub mod body;
 mod bulk;
 pub mod causal;
@@ -115,6 +116,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(collections::operations());
     operations.extend(rules::operations());
     operations.extend(documents::operations());
+    operations.extend(batch::operations());
     operations.extend(bulk::operations());
     operations.extend(automerge::operations());
     operations.extend(cluster::operations());

@@ -88,7 +88,12 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
 }
 
 /// Reads a whole body. The client gets one body timeout for each [`BODY_BYTES_MAX`] of `bytes_max`.
-async fn read_up_to(bytes_max: usize, api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+pub(super) async fn read_up_to(
+    bytes_max: usize,
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Bytes, ApiError> {
     ensure_plain(headers)?;
 
     let timeouts = u32::try_from(bytes_max.div_ceil(BODY_BYTES_MAX)).unwrap_or(u32::MAX);

@@ -19,13 +19,14 @@ use knot_api::documents::{
 };
 use knot_domain::accounts::{Access, Permission};
 use knot_domain::collections::parse_ttl;
+use knot_domain::documents::based::BasedWritten;
 use knot_domain::documents::conflicts::field_conflict;
 use knot_domain::documents::large::matches;
 use knot_domain::documents::versions::check_version;
 use knot_domain::documents::write::{Deadline, WriteOptions, Written};
 use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
 use knot_engine::membership::MEMBERS_MAX;
-use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError, VersionView};
+use knot_engine::{BaseVersion, ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError, VersionView};
 use knot_node::handle::Stopped;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value};
@@ -178,11 +179,24 @@ async fn edit(
     let request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
     let options = WriteOptions { deadline, key, recreates: query.recreate, ..WriteOptions::default() };
-    let Some(base) = base else {
-        return Ok(write_response(api.documents.write(access, request, options).await?, None));
-    };
-    let based = Box::pin(api.documents.write_on(access, base, request, options)).await?;
-    Ok(write_response(based.written, based.next_base))
+    let based = submit(api, access, base, request, options).await?;
+
+    let edited = based.written.edited;
+    Ok((status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(write_result(based))).into_response())
+}
+
+/// Writes one document, for a request of its own or for a [batch](super::batch).
+pub(super) async fn submit(
+    api: &Api,
+    by: &Access,
+    base: Option<BaseVersion>,
+    request: EditRequest,
+    options: WriteOptions<'_>,
+) -> Result<BasedWritten, ApiError> {
+    Ok(match base {
+        Some(base) => Box::pin(api.documents.write_on(by, base, request, options)).await?,
+        None => BasedWritten { written: api.documents.write(by, request, options).await?, next_base: None },
+    })
 }
 
 #[cfg(feature = "planted")]
@@ -245,16 +259,17 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
     }
 }
 
-fn write_response(Written { edited, total }: Written, next_base: Option<Etag>) -> Response {
-    let answer = build!(WriteResult {
+/// The body of the response to a successful write.
+pub(super) fn write_result(BasedWritten { written, next_base }: BasedWritten) -> WriteResult {
+    let Written { edited, total } = written;
+    build!(WriteResult {
         etag: edited.etag.to_string(),
         created: edited.created,
         changed: edited.changed,
         held_by: edited.held_by,
         total,
         base: next_base.map(|base| base.to_string()),
-    });
-    (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
+    })
 }
 
 async fn read(api: &Api, by: &Access, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
@@ -401,7 +416,7 @@ fn not_modified(condition: &Precondition, current: Etag) -> Option<Response> {
 
 /// The kinds of body that a PATCH accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PatchFormat {
+pub(super) enum PatchFormat {
     Merge,
     Json,
     Increment,
@@ -420,7 +435,7 @@ impl PatchFormat {
     }
 
     /// Interprets a request body in this format.
-    fn edit(self, value: Value) -> Result<Edit, ApiError> {
+    pub(super) fn edit(self, value: Value) -> Result<Edit, ApiError> {
         const BAD_INCREMENT: RequestError =
             RequestError::BadBody("send {\"pointer\": \"/visits\", \"by\": 1}, with an integer");
         match self {

@@ -343,7 +343,7 @@ impl ApiError {
         if let Self::UserBusy(busy) = self { Some(busy.wait_s()) } else { None }
     }
 
-    fn body(&self) -> (StatusCode, ErrorBody) {
+    pub(super) fn body(&self) -> (StatusCode, ErrorBody) {
         let ErrorParts { status, message, hint } = self.parts();
         let mut body = ErrorBody::new(message, hint);
         body.auth = self.auth_failure();

@@ -14,6 +14,11 @@ pub(super) const ETAGS_MAX: usize = 64;
 /// The number of hexadecimal digits in an ETag of knot.
 const TAG_LENGTH: usize = 32;
 
+const INVALID_BASE: RequestError = RequestError::BadHeader {
+    name: "Knot-Base",
+    why: "send one ETag of this document, or `none` if you had no such document",
+};
+
 pub(super) fn header(etag: Etag) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{etag}\"")).unwrap_or_else(|_| HeaderValue::from_static("\"\""))
 }
@@ -27,24 +32,23 @@ pub(super) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
 
 /// The version that the client has edited, if it names one.
 pub(super) fn base(headers: &HeaderMap, is_required: bool) -> Result<Option<BaseVersion>, RequestError> {
-    const INVALID: RequestError = RequestError::BadHeader {
-        name: "Knot-Base",
-        why: "send one ETag of this document, or `none` if you had no such document",
-    };
-
     let mut values = headers.get_all(BASE_HEADER).iter();
     let Some(value) = values.next() else {
-        return if is_required { Err(INVALID) } else { Ok(None) };
+        return if is_required { Err(INVALID_BASE) } else { Ok(None) };
     };
-    let (tag, rest) = value.to_str().ok().and_then(|text| next_tag(text.trim()).ok()).ok_or(INVALID)?;
-    if !rest.is_empty() || values.next().is_some() {
-        return Err(INVALID);
+    if values.next().is_some() {
+        return Err(INVALID_BASE);
     }
+    parse_base(value.to_str().map_err(|_| INVALID_BASE)?).map(Some)
+}
 
-    if tag == NO_BASE {
-        return Ok(Some(BaseVersion::Absent));
+/// Parses one value of `Knot-Base`.
+pub(super) fn parse_base(text: &str) -> Result<BaseVersion, RequestError> {
+    match next_tag(text.trim()) {
+        Ok((NO_BASE, "")) => Ok(BaseVersion::Absent),
+        Ok((tag, "")) => strip_proxy_suffix(tag).parse().map(BaseVersion::Etag).map_err(|_| INVALID_BASE),
+        _ => Err(INVALID_BASE),
     }
-    strip_proxy_suffix(tag).parse().map(|etag| Some(BaseVersion::Etag(etag))).map_err(|_| INVALID)
 }
 
 /// Joins the tags of all lines of one header. Returns `None` if the request lacks it. Errors call the header `name`.

@@ -14,16 +14,18 @@ use super::guard::is_safe;
 use super::operation::{Needs, Operation};
 use super::path::{self, Resource};
 use super::set_change::SetChange;
-use super::{changes, collections};
+use super::{batch, changes, collections};
 
 /// The routes whose handlers check each document against the caller's [`Access`].
-const FILTERING: [(Method, &str); 6] = [
+const FILTERING: [(Method, &str); 8] = [
     (Method::GET, changes::PATH),
     (Method::GET, "/api/collections"),
     (Method::GET, "/api/documents/{collection}"),
     (Method::POST, "/api/documents/{collection}"),
     (Method::GET, "/api/zones/{zone}/documents/{collection}"),
     (Method::POST, "/api/zones/{zone}/documents/{collection}"),
+    (Method::POST, batch::PATH),
+    (Method::POST, batch::ZONE_PATH),
 ];
 
 /// Whether grants can open this route.

@@ -8,18 +8,26 @@ use super::error::RequestError;
 pub(super) const HEADER: &str = "Idempotency-Key";
 pub(super) const KEY_BYTES_MAX: usize = 255;
 
-/// Parses the header. The key may be bare, or a quoted string as in the IETF draft. Both forms name the same key.
-pub(super) fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
-    const INVALID: RequestError = RequestError::BadHeader {
-        name: HEADER,
-        why: "send one key of 1 to 255 visible ASCII characters, such as a UUID, optionally in double quotes",
-    };
+const INVALID: RequestError = RequestError::BadHeader {
+    name: HEADER,
+    why: "send one key of 1 to 255 visible ASCII characters, such as a UUID, optionally in double quotes",
+};
 
+/// Parses the header, if the request has it.
+pub(super) fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
     let mut values = headers.get_all(HEADER).iter();
     let Some(value) = values.next() else { return Ok(None) };
-    let key = unquoted(value.as_bytes()).ok_or(INVALID)?;
+    if values.next().is_some() {
+        return Err(INVALID);
+    }
+    parse(value.as_bytes()).map(Some)
+}
+
+/// The key may be bare, or a quoted string as in the IETF draft. Both forms name the same key.
+pub(super) fn parse(value: &[u8]) -> Result<IdempotencyKey, RequestError> {
+    let key = unquoted(value).ok_or(INVALID)?;
     let is_valid = (1..=KEY_BYTES_MAX).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic);
-    if is_valid && values.next().is_none() { Ok(Some(IdempotencyKey::new(&key))) } else { Err(INVALID) }
+    if is_valid { Ok(IdempotencyKey::new(&key)) } else { Err(INVALID) }
 }
 
 /// Undoes the quoting of RFC 8941, in which only `"` and `\` are escaped.

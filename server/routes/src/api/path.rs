@@ -57,9 +57,9 @@ fn split_scope(path: &str) -> Result<(Scope, &str), ApiError> {
     if is_label(&zone, ZONE_BYTES_MAX) { Ok((Scope::Zone(zone.into()), rest)) } else { Err(NameError::Zone.into()) }
 }
 
-/// Removes the segment before the collection, which selects JSON or an Automerge file. Both need the same rights.
+/// Removes the segment before the collection, which selects JSON, an Automerge file or a batch. All need the same rights.
 fn strip_format(path: &str) -> Option<&str> {
-    path.strip_prefix("documents/").or_else(|| path.strip_prefix("automerge/"))
+    ["documents/", "automerge/", "batch/"].into_iter().find_map(|format| path.strip_prefix(format))
 }
 
 /// Undoes percent-encoding, and refuses malformed escapes and invalid UTF-8.

@@ -34,7 +34,7 @@ export function applyEdit(document: object | undefined, edit: Edit): object | un
   }
 }
 
-/** One edit that gives the same value as these two, if there is one of their kind. */
+/** One edit that gives the same value as these two, if there is one. */
 export function combineEdits(first: Edit, second: Edit): Edit | undefined {
   if (first.type === "put" && second.type === "put") return second;
 
@@ -48,13 +48,25 @@ export function combineEdits(first: Edit, second: Edit): Edit | undefined {
     return patch && isSmall(patch) ? { type: "merge", patch } : undefined;
   }
 
-  if (first.type === "patch" && second.type === "patch") {
-    const operations = [...first.operations, ...second.operations];
-    // The server does not record the single operations of a patch that sets the whole document.
-    const setsDocument = operations.some(({ path }) => path === "");
-    return !setsDocument && isSmall(operations) ? { type: "patch", operations } : undefined;
-  }
-  return undefined;
+  const earlier = asOperations(first);
+  const later = asOperations(second);
+  if (!earlier || !later) return undefined;
+
+  const operations = [...earlier, ...later];
+  // The server does not record the single operations of a patch that sets the whole document.
+  const setsDocument = operations.some(({ path }) => path === "");
+  return !setsDocument && isSmall(operations) ? { type: "patch", operations } : undefined;
+}
+
+/** The JSON Patch that writes the same as the edit in every document, if there is one. */
+function asOperations(edit: Edit): readonly PatchOperation[] | undefined {
+  if (edit.type === "patch") return edit.operations;
+  if (edit.type !== "merge") return undefined;
+
+  // What a merge writes for an object, an array or null depends on the stored value.
+  const fields = Object.entries(edit.patch as Fields);
+  if (fields.some(([, value]) => typeof value === "object")) return undefined;
+  return fields.map(([name, value]) => ({ op: "add", path: pointerTo(name), value }));
 }
 
 function combineMerges(first: object, second: object): object | undefined {
@@ -159,6 +171,10 @@ function parsePointer(pointer: string): string[] {
   if (!/^(\/([^/~]|~[01])*)*$/.test(pointer)) throw new KnotError("invalid", `${pointer} is no JSON Pointer`);
   const [, ...names] = pointer.split("/");
   return names.map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
+}
+
+function pointerTo(name: string): string {
+  return `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`;
 }
 
 /** A name that is no index lies beyond every array. */

@@ -50,6 +50,8 @@ interface Remembered {
   readonly token: string;
   /** Missing for an imported token. */
   readonly origin?: { readonly issuer: Holder; readonly path: string };
+  /** It covers one write of a batch. Requests carry the token of the whole batch instead. */
+  readonly isPart?: boolean;
 }
 
 export const NO_DEPENDENCY: Dependency = { upTo: 0, carried: [] };
@@ -104,13 +106,8 @@ export class Ledger {
     this.#writes = [];
   }
 
-  /** The token of the last write to this path. */
-  tokenOf(path: string): string | undefined {
-    return this.#writes.filter((write) => write.origin?.path === path).at(-1)?.token;
-  }
-
   dependency(path: string): Dependency {
-    const same = this.tokenOf(path);
+    const same = this.#writes.filter((write) => write.origin?.path === path).at(-1)?.token;
     const carried = [...new Set(this.#latest(TOKENS_PER_REQUEST - (same === undefined ? 0 : 1)))];
     return { upTo: this.#last, carried, awaited: same === undefined || carried.includes(same) ? undefined : same };
   }
@@ -146,12 +143,24 @@ export class Ledger {
     if (!TOKEN.test(token)) return;
     this.#superseded = Math.max(this.#superseded, request.upTo);
     this.#writes.push({ number: ++this.#last, token, origin: { issuer, path } });
-    if (this.#writes.filter((write) => write.origin).length > WRITES_REMEMBERED) {
-      this.#writes.splice(
-        this.#writes.findIndex((write) => write.origin),
-        1,
-      );
+    this.#forgetOldest();
+  }
+
+  /** Remembers the tokens of a batch's writes by their paths. The batch's own is recorded, but covers only the last. */
+  recordParts(batchToken: string, parts: ReadonlyMap<string, string>): void {
+    const issuer = this.#writes.filter(({ token }) => token === batchToken).at(-1)?.origin?.issuer;
+    // The application has just dropped its tokens.
+    if (!issuer) return;
+
+    for (const [path, token] of parts) {
+      if (TOKEN.test(token)) this.#writes.push({ number: ++this.#last, token, origin: { issuer, path }, isPart: true });
     }
+    this.#forgetOldest();
+  }
+
+  #forgetOldest(): void {
+    let excess = this.#writes.filter((write) => write.origin).length - WRITES_REMEMBERED;
+    if (excess > 0) this.#writes = this.#writes.filter((write) => !write.origin || excess-- <= 0);
   }
 
   #holder(server: string): { confirmed: number; runs: string[] } {
@@ -162,7 +171,7 @@ export class Ledger {
 
   /** The tokens of up to `count` of the newest writes that are not superseded, oldest first. */
   #latest(count: number): string[] {
-    const after = Math.max(this.#superseded, this.#last - count);
-    return this.#writes.filter((write) => write.number > after).map((write) => write.token);
+    const writes = this.#writes.filter(({ number, isPart }) => number > this.#superseded && !isPart);
+    return writes.slice(-count).map((write) => write.token);
   }
 }

@@ -10,7 +10,7 @@ import type { InvalidDocument } from "./rules.js";
 import type { Shape } from "./shape.js";
 
 /** The server's default. */
-const REPLICAS_TIMEOUT_MS = 5000;
+export const REPLICAS_TIMEOUT_MS = 5000;
 const PUT_TYPE = "application/json";
 const MERGE_TYPE = "application/merge-patch+json";
 const WRITTEN: Shape = { etag: "string", created: "boolean", changed: "boolean", held_by: "number" };

@@ -28,7 +28,7 @@ const ATTEMPTS_MIN = 3;
 /** Further calls wait. A server accepts 768 connections from one address. */
 const CALLS_MAX = 128;
 /** Refused edits whose token covers the state that caused the refusal. */
-const REFUSED_BY_STATE = [404, 409, 410, 412];
+export const REFUSED_BY_STATE = [404, 409, 410, 412];
 const PING = "/api/ping";
 /** A script of another origin may read only paths under `/api`. */
 const READY = (globalThis as { location?: unknown }).location === undefined ? "/readyz" : PING;

@@ -263,18 +263,63 @@ check("law 5: a portal or an old server refuses nothing, but a lost base does", 
   answer(403, { error: "accept our terms" });
   await page.evaluate(() => Promise.all([mirror.put("a", { n: 1 }), mirror.merge("a", { n: 2 })]));
   await page.evaluate(() => mirror.until(() => mirror.error?.status === 403));
-  answer(400, { error: "unknown field `require_base`", hint: "" });
-  await page.evaluate(() => mirror.until(() => mirror.error?.status === 400));
+  answer(404, { error: "no such path", hint: "" });
+  await page.evaluate(() => mirror.until(() => mirror.error?.status === 404));
 
-  answer(200, { etag: "e", created: false, changed: false, held_by: 0 });
+  answer(200, { answers: [{ status: 200, result: { etag: "e" } }] });
   await page.evaluate(() => mirror.until(() => mirror.unsent()[0]?.reason?.body?.base === "gone"));
 });
 
-check("law 5: a write that is too large for the server is refused", async ({ device }) => {
+check("law 5: a write that is too large for the server is refused alone", async ({ device }) => {
   const page = await device.open(ann);
-  await page.evaluate(() => mirror.put("a", { text: "x".repeat(1_100_000) }));
-  assert.deepEqual(await synced(page), {});
-  assert.equal(await page.evaluate(() => mirror.unsent()[0]?.reason?.status), 413);
+  await page.evaluate(() =>
+    Promise.all([0, 1_100_000, 1, 2_200_000].map((length) => mirror.put(`k${length}`, { text: "x".repeat(length) }))),
+  );
+  assert.deepEqual(await synced(page), { k0: { text: "" }, k1: { text: "x" } });
+  assert.deepEqual(await page.evaluate(() => mirror.unsent().map(({ reason }) => reason?.status)), [413, 413]);
+});
+
+check("a long outbox takes few requests, and other servers wait for all of it", async ({ device }) => {
+  const page = await openOffline(device);
+  await page.evaluate(() => Promise.all(Array.from({ length: 150 }, (_, n) => mirror.put(`k${n}`, { n }))));
+  const attempts = device.writes;
+  servers.links.delayMs = 100;
+  await device.connect();
+  await synced(page);
+  assert.ok(device.writes - attempts < 20);
+
+  const causalToken = await page.evaluate(() => knot.causalToken());
+  assert.ok(causalToken.split(",").length > 150);
+  const reader = new Client({ servers: servers.urls.slice(-1), token: ann.token, causalToken });
+  assert.equal(await reader.collection(device.collection).count(), 150);
+});
+
+check("the outbox passes over a server of an earlier release", async ({ docs, device }) => {
+  const page = await device.open(ann);
+  await synced(page);
+  const body = JSON.stringify({ error: "no such path", hint: "" });
+  for (const proxy of device.proxies.slice(0, 1)) proxy.fault = { answer: { status: 404, body } };
+  await page.evaluate(() => mirror.put("a", {}));
+  assert.deepEqual(await synced(page), { a: {} });
+  assert.equal(await docs.count(), 1);
+});
+
+check("a merge of plain values combines with patches, and still resolves a conflict", async ({ docs, device }) => {
+  for (const title of ["x", "y"]) await docs.put("a", { title, list: [] }, { base: "none", ...EVERYWHERE });
+  const page = await openOffline(device);
+  await docs.merge("a", { theirs: 1 }, EVERYWHERE);
+  const title = (await shown(page)).a?.title;
+  await page.evaluate(async (title) => {
+    for (const n of [1, 2, 3]) {
+      await mirror.patch("a", [{ op: "add", path: "/list/-", value: n }]);
+      await mirror.merge("a", { "~/": n, title });
+    }
+  }, title);
+  assert.equal(await page.evaluate(() => mirror.unsent()[0]?.edits.length), 2);
+
+  await device.connect();
+  assert.deepEqual(await synced(page), { a: { title, list: [1, 2, 3], "~/": 3, theirs: 1 } });
+  assert.equal(await docs.count({ conflicts: true }), 0);
 });
 
 check("a write waits for the only server with its base, and blocks no other", async ({ device }) => {

@@ -1,135 +1,178 @@
-/** Sends the outbox: the edits of one document in order, and several documents at once. */
+/**
+ * Sends the outbox in batches. A batch has the first queued edit of each of its documents, and the outcome of an edit is
+ * on disk before the next edit of that document leaves.
+ *
+ * A batch takes as long as its slowest write, which can wait seconds for its base. So documents wait in two *lanes*,
+ * each with requests of its own:
+ *
+ *     a queued edit --> main lane ---------------------------------------> accepted or refused
+ *                           '-- the write alone fails --> retry lane ------^
+ */
 
-import { Collection, type WriteOptions, type Written } from "../collection.js";
 import { isFromKnot, KnotError } from "../error.js";
-import { backOff, Limiter, pause } from "../pacing.js";
-import { segment } from "../request.js";
-import type { Edit } from "./edits.js";
-import { accept, refuse, type Row, toReason } from "./row.js";
+import type { Route } from "../failover.js";
+import { backOff, pause } from "../pacing.js";
+import { type BatchWrite, encodeWrite, type Outcomes, sendBatch } from "./batch.js";
+import { accept, refuse, toReason } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 
-/** A few more than a browser has connections, so that none of them idles. */
-const REQUESTS_MAX = 8;
-/** Their pauses add up to 6 s. Then other documents go first, in case the failure concerns only this one. */
-const RETRIES_PER_TURN = 6;
+/** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
+const BATCH_WRITES_MAX = 56;
+/** In characters, so that a batch stays below the 1 MiB that many proxies allow. A longer write travels alone. */
+const BATCH_LENGTH_MAX = 256 * 1024;
+/** The server works on one batch while the browser handles the other. */
+const MAIN_REQUESTS = 2;
 /** A retry would get the same answer. */
 const REFUSALS = ["invalid", "forbidden", "not-found", "deleted", "conflict", "unprocessable"];
 
-/** How the answer of a server changes the row. */
-type Outcome = (row: Row) => Row;
+/** Documents that wait for a batch. */
+class Lane {
+  readonly keys = new Set<string>();
+  /** Halves when a request fails, in case the cause is its size or one of its writes. */
+  writesMax = BATCH_WRITES_MAX;
+  /** How many requests in a row have failed. */
+  failures = 0;
+
+  constructor(
+    readonly route: Route,
+    public freeRequests: number,
+  ) {}
+}
 
 export class Upload {
-  readonly #collection: Collection<object>;
-  readonly #requests = new Limiter(REQUESTS_MAX);
-  /** The keys for which {@link #drain} runs. */
-  readonly #draining = new Set<string>();
-  /** Why the last attempt for each of those keys has failed. */
+  readonly #main: Lane;
+  readonly #retries: Lane;
+  /** The documents whose first edit is under way, each with the number of times that it has failed alone. */
+  readonly #active = new Map<string, number>();
+  /** Why the last attempt for each of those documents has failed. */
   readonly #errors = new Map<string, KnotError>();
 
   constructor(
     readonly session: Session,
     readonly onError: (error: KnotError | undefined) => void,
   ) {
-    const { collection, zone } = session.store.header.subject;
-    this.#collection = new Collection(session.route, collection, zone);
+    this.#main = new Lane(session.route, MAIN_REQUESTS);
+    this.#retries = new Lane(session.route.fork(), 1);
   }
 
   /** Runs until the session ends. */
   async run(): Promise<void> {
-    const unsubscribe = this.session.store.observers.subscribe(() => this.#startDrains());
-    this.#startDrains();
+    const unsubscribe = this.session.store.observers.subscribe(() => this.#findEdits());
+    this.#findEdits();
     await pause(Infinity, this.session.signal);
     unsubscribe();
   }
 
-  #startDrains(): void {
-    const rows = this.session.store.editedRows().filter(({ key }) => !this.#draining.has(key) && this.#hasWork(key));
+  #findEdits(): void {
+    const rows = this.session.store.editedRows().filter((row) => row.branch?.queue[0] && !this.#active.has(row.key));
     rows.sort((one, other) => (one.branch?.createdAtMs ?? 0) - (other.branch?.createdAtMs ?? 0));
-    for (const { key } of rows) void this.#drain(key);
+    for (const { key } of rows) {
+      this.#active.set(key, 0);
+      this.#main.keys.add(key);
+    }
+    this.#startBatches(this.#main);
   }
 
-  #hasWork(key: string): boolean {
-    return !this.session.signal.aborted && Boolean(this.session.store.rows.get(key)?.branch?.queue.length);
+  #startBatches(lane: Lane): void {
+    while (lane.freeRequests > 0 && lane.keys.size > 0 && !this.session.signal.aborted) {
+      const writes = this.#takeWrites(lane);
+      if (writes.length > 0) void this.#send(lane, writes);
+    }
   }
 
-  /** Sends the edits of one document. Each outcome is on disk before the next edit leaves. */
-  async #drain(key: string): Promise<void> {
-    const { store, route, signal } = this.session;
-    this.#draining.add(key);
-
-    for (let retries = 0; this.#hasWork(key);) {
-      try {
-        const outcome = await this.#requests.admit(undefined, () => this.#sendWhenReachable(key));
-        await store.update((draft) => {
-          draft.update(key, outcome);
-          draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
-        });
-        retries = 0;
-        this.#report(key, undefined);
-      } catch (error) {
-        this.#report(key, lastFailure(error));
-        await backOff(retries++, signal);
+  /** Removes the documents of the next batch from the lane. */
+  #takeWrites(lane: Lane): BatchWrite[] {
+    const writes: BatchWrite[] = [];
+    let length = 0;
+    for (const key of lane.keys) {
+      const branch = this.session.store.rows.get(key)?.branch;
+      if (!branch?.queue[0]) {
+        // The application has discarded the edits while they waited.
+        this.#finish(key);
+      } else if (branch.base === undefined) {
+        void this.#settle(new Map([[{ key, editId: branch.queue[0].id }, baseGone()]]));
+      } else {
+        const write = encodeWrite(key, branch.base, branch.queue[0]);
+        length += write.json.length;
+        if (writes.length >= lane.writesMax || (writes.length > 0 && length > BATCH_LENGTH_MAX)) break;
+        writes.push(write);
       }
+      lane.keys.delete(key);
     }
-
-    this.#draining.delete(key);
-    this.#report(key, undefined);
+    return writes;
   }
 
-  /** While no server answers, this keeps its turn for some retries. A long outbox then causes no storm of requests. */
-  async #sendWhenReachable(key: string): Promise<Outcome> {
-    for (let retries = 0; ; retries++) {
-      this.session.signal.throwIfAborted();
-      try {
-        return await this.#send(key);
-      } catch (thrown) {
-        const error = lastFailure(thrown);
-        if (error.body?.base === "behind" || retries === RETRIES_PER_TURN) throw error;
-        this.#report(key, error);
-        await backOff(retries, this.session.signal);
-      }
-    }
-  }
-
-  /** Sends the first queued edit. Fails if that needs another attempt. */
-  async #send(key: string): Promise<Outcome> {
-    const { store, route, options, signal } = this.session;
-    const branch = store.rows.get(key)?.branch;
-    // The application has discarded the edits while they waited for their turn.
-    if (!branch?.queue[0]) return (row) => row;
-
-    const { id, edit } = branch.queue[0];
-    if (branch.base === undefined) {
-      const message = "the server has trimmed the version that this write edits";
-      return (row) => refuse(row, id, { kind: "conflict", message, body: { error: message, base: "gone" } });
-    }
-
+  async #send(lane: Lane, writes: BatchWrite[]): Promise<void> {
+    lane.freeRequests--;
     try {
-      const wanted = { base: branch.base, idempotencyKey: id, replicas: options.replicas, signal };
-      const { etag, base, replicated } = await this.#request(key, edit, wanted);
-      if (!replicated) throw new KnotError("unavailable", "too few servers hold the write");
-
-      const causalToken = route.cluster.ledger.tokenOf(`${store.header.subject.path}/${segment("the key", key)}`);
-      return (row) => accept(row, { editId: id, etag, base, causalToken });
+      void this.#settle(await sendBatch(this.session, lane.route, writes));
+      lane.failures = 0;
+      lane.writesMax = Math.min(2 * lane.writesMax, BATCH_WRITES_MAX);
     } catch (error) {
-      if (!isRefusal(error)) throw error;
-      return (row) => refuse(row, id, toReason(error));
+      await this.#onFailedRequest(lane, writes, lastFailure(error));
     }
+
+    lane.freeRequests++;
+    this.#startBatches(lane);
   }
 
-  #request(key: string, edit: Edit, options: WriteOptions): Promise<Written> {
-    switch (edit.type) {
-      case "put":
-        return this.#collection.put(key, edit.value, options);
-      case "merge":
-        return this.#collection.merge(key, edit.patch, options);
-      case "patch":
-        return this.#collection.patch(key, edit.operations, options);
-      case "increment":
-        return this.#collection.increment(key, edit.pointer, edit.by, options);
-      case "delete":
-        return this.#collection.delete(key, options);
+  /** The request keeps its turn during the pause, so a long outbox causes no storm of requests. */
+  async #onFailedRequest(lane: Lane, writes: BatchWrite[], error: KnotError): Promise<void> {
+    const lacksRoute = error.status === 404;
+    const mayFitInParts = error.status === 413 && writes.length > 1;
+    if (isRefusal(error) && !lacksRoute && !mayFitInParts) {
+      return this.#settle(new Map(writes.map((write) => [write, error])));
     }
+
+    // The server runs an earlier release, but the next one may not.
+    if (lacksRoute && error.server !== undefined) lane.route.passOver(error.server);
+    lane.writesMax = Math.ceil(writes.length / 2);
+    for (const { key } of writes) this.#report(key, error);
+
+    await backOff(lane.failures++, this.session.signal);
+    for (const { key } of writes) lane.keys.add(key);
+  }
+
+  /** Stores the final outcomes in one transaction, and retries the other writes. */
+  async #settle(outcomes: Outcomes): Promise<void> {
+    const { store, route } = this.session;
+    const failures = new Map<string, KnotError>();
+    try {
+      await store.update((draft) => {
+        for (const [{ key, editId }, outcome] of outcomes) {
+          if (!(outcome instanceof KnotError)) draft.update(key, (row) => accept(row, outcome));
+          else if (isRefusal(outcome)) draft.update(key, (row) => refuse(row, editId, toReason(outcome)));
+          else failures.set(key, outcome);
+        }
+        draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
+      });
+    } catch (error) {
+      for (const { key } of outcomes.keys()) failures.set(key, asKnotError(error));
+    }
+
+    for (const { key } of outcomes.keys()) {
+      const failure = failures.get(key);
+      if (failure) void this.#retry(key, failure);
+      else this.#finish(key);
+    }
+    this.#findEdits();
+  }
+
+  async #retry(key: string, error: KnotError): Promise<void> {
+    const failures = this.#active.get(key) ?? 0;
+    this.#active.set(key, failures + 1);
+    this.#report(key, error);
+    // Another server may hold the base, or be less busy.
+    if (error.server !== undefined && (error.status ?? 0) >= 500) this.#retries.route.passOver(error.server);
+
+    await backOff(failures, this.session.signal);
+    this.#retries.keys.add(key);
+    this.#startBatches(this.#retries);
+  }
+
+  #finish(key: string): void {
+    this.#active.delete(key);
+    this.#report(key, undefined);
   }
 
   #report(key: string, error: KnotError | undefined): void {
@@ -140,9 +183,14 @@ export class Upload {
 }
 
 /** The error of a proxy or a captive portal says nothing about the write, unless it is about its size. */
-function isRefusal(error: unknown): error is KnotError {
-  if (error instanceof KnotError && (error.status === 413 || error.status === 414)) return true;
-  return isFromKnot(error) && REFUSALS.includes(error.kind);
+function isRefusal(error: KnotError): boolean {
+  return error.status === 413 || (isFromKnot(error) && REFUSALS.includes(error.kind));
+}
+
+function baseGone(): KnotError {
+  const error = "the server has trimmed the version that this write edits";
+  const hint = "read the document, and edit it again";
+  return new KnotError("conflict", error, { body: { error, hint, base: "gone" } });
 }
 
 /** An unknown outcome is no news here, because every edit is repeated. */

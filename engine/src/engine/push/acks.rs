@@ -8,7 +8,8 @@
 //! sessions and edits that changed nothing.
 //!
 //! An equal root proves only that the peer holds what this node holds now. If the cluster refuses an edit as late, this
-//! node drops it too. So roots do not count for a document while it awaits a replay, nor once it has unplaced edits.
+//! node drops it too. So roots do not count for a document while it awaits a replay. Once it has unplaced edits, nothing
+//! counts, because a peer may drop its copy of what the author has listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,7 @@ struct PendingEdit {
     deadline: Instant,
     /// The peers that have reported an equal root while this node held the edit or its replay.
     equal: BTreeSet<NodeId>,
-    /// Edits of the document were listed as unplaced, so an equal root no longer proves anything.
+    /// Edits of the document were listed as unplaced, so no peer is known to hold this one.
     may_be_unplaced: bool,
 }
 
@@ -133,7 +134,7 @@ impl PendingAcks {
         answers
     }
 
-    /// Call when edits of the document were listed as unplaced. Further equal roots do not count for its waiting edits.
+    /// Call when edits of the document were listed as unplaced. No peer then counts for its waiting edits.
     pub(super) fn handle_unplaced(&mut self, document: &DocumentId) {
         for edit in self.groups.values_mut().flat_map(|group| &mut group.waiting) {
             edit.may_be_unplaced |= edit.document == *document;
@@ -227,8 +228,7 @@ impl Group {
 
         let mut has_gained = false;
         for edit in &mut self.waiting {
-            let is_covered = !edit.may_be_unplaced && !awaiting_replay.contains(&edit.document);
-            if is_covered {
+            if !awaiting_replay.contains(&edit.document) {
                 has_gained |= edit.equal.insert(peer);
             }
         }
@@ -256,6 +256,9 @@ impl PendingEdit {
 
     /// Counts the peers that have acknowledged the edit or reported an equal root.
     fn held_by(&self, acknowledged: &BTreeSet<NodeId>) -> usize {
+        if self.may_be_unplaced {
+            return 0;
+        }
         acknowledged.len() + self.equal.difference(acknowledged).count()
     }
 }

@@ -67,6 +67,16 @@ fn an_equal_root_does_not_count_for_a_listed_edit() {
 }
 
 #[test]
+fn an_acknowledgement_no_longer_counts_once_its_edit_is_listed() {
+    let (mut push, mut local, repair) = setup(&["a", "a"]);
+    for event in [edit(Scope::Global, 2), ack(1), InEvent::EditsUnplaced(&document(Scope::Global))] {
+        push.handle(&mut local.cx(), &repair, event, NOW);
+    }
+    push.handle(&mut local.cx(), &repair, InEvent::Timeout, NOW + TIMEOUT);
+    assert!(matches!(local.answers()[..], [Edited { held_by: 0, replicated: false, .. }]));
+}
+
+#[test]
 fn acknowledges_only_complete_deliveries() {
     let (mut push, mut local, repair) = setup(&["a"]);
     for (seq, complete) in [(7, false), (8, true)] {

@@ -26,22 +26,24 @@ use crate::documents::{Actor, Correction, Document, Edit, Editor};
 pub(super) struct Revivals {
     /// The changes that must not revive the document, by author and sequence number.
     silent: BTreeSet<(Author, u64)>,
-    has_delete: bool,
+    /// The deletes, and the empty changes that name their editors.
+    deleting: BTreeSet<(Author, u64)>,
     /// A change that may have undone a delete has arrived since the last [`Self::take_undone`].
     is_unchecked: bool,
 }
 
 impl Revivals {
-    /// Records a change. Call it for each one that is applied.
-    pub(super) fn handle_change(&mut self, stamp: &Stamp, is_silent: bool) {
+    /// Records a change with this many operations. Call it for each one that is applied.
+    pub(super) fn handle_change(&mut self, stamp: &Stamp, ops: u64, is_silent: bool) {
+        let name = (stamp.author, stamp.progress.seq);
         if is_silent {
-            self.silent.insert((stamp.author, stamp.progress.seq));
+            self.silent.insert(name);
+        } else if ops == 0 && stamp.begun_life().is_none() {
+            self.deleting.insert(name);
         }
 
-        let is_concurrent = !stamp.clock.has_no_exceptions();
-        self.has_delete |= stamp.is_delete;
-        self.is_unchecked |=
-            (is_silent || stamp.is_delete || (is_concurrent && self.has_delete)) && !self.silent.is_empty();
+        let may_miss_delete = !stamp.clock.has_no_exceptions() && !self.deleting.is_empty();
+        self.is_unchecked |= (is_silent || stamp.is_delete || may_miss_delete) && !self.silent.is_empty();
     }
 
     /// A delete that has to be repeated. It is returned once. The document must not be deleted.
@@ -56,6 +58,7 @@ impl Revivals {
         let is_seen = |id: Id| deletes.iter().any(|delete| history.sees(&delete.clock, id));
         let is_silent = |&Stamp { author, progress, .. }: &Stamp| {
             self.silent.contains(&(author, progress.seq))
+                || self.deleting.contains(&(author, progress.seq))
                 || doubles.is_known_by_other_attempt(Id { author, counter: progress.last_op }, is_seen)
         };
         let is_undone = history.unseen_by(&deletes).all(is_silent);
@@ -63,7 +66,7 @@ impl Revivals {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.silent.len() * size_of::<(Author, u64)>()
+        (self.silent.len() + self.deleting.len()) * size_of::<(Author, u64)>()
     }
 }
 

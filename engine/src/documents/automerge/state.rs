@@ -324,7 +324,7 @@ impl DocumentState {
         // A change that holds no client's write must not keep a deleted document alive.
         let only_records_replay = steps.is_empty() && note.is_some_and(|note| note.replays.is_some());
         let is_by_engine = only_records_replay || (note.is_some() && repeats.is_correction(first));
-        revivals.handle_change(stamp, is_by_engine);
+        revivals.handle_change(stamp, header.ops, is_by_engine);
     }
 
     fn track_doubles(&mut self, change: &AppliedChange<'_>) {

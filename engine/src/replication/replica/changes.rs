@@ -154,7 +154,13 @@ impl<D: Document> Replica<D> {
 
         match result {
             Ok(edited) => {
-                if options.reports_total {
+                // In a version other than the client's, the pointer can lead to another number.
+                let is_clients_version = match &options.base {
+                    None => true,
+                    Some(EditBase::Present(_)) => edited.changed,
+                    Some(EditBase::Earlier(_)) => false,
+                };
+                if options.reports_total && is_clients_version {
                     self.keep_total(&key, id, &edit);
                 }
                 let edited = Edited { replicated: replicas == 0, ..edited };

@@ -101,6 +101,21 @@ fn the_lost_attempt_of_a_move_does_not_undo_a_later_move() {
 }
 
 #[test]
+fn the_lost_attempts_of_a_recreation_do_not_undo_a_later_delete() {
+    let (mut cluster, ids) = partitioned_cluster(&[History::new(&[])]);
+    let request = |edit: Edit| EditRequest::new(ids[0].clone(), edit);
+    let first = cluster.nodes[0].engine.summary(&ids[0]).unwrap().etag;
+    let [recreated, _lost] = [0, 1].map(|node| {
+        let deleted = write(&mut cluster, node, request(Edit::Delete), first, "delete").unwrap();
+        write(&mut cluster, node, request(Edit::Put(json!({"new": 1}))), deleted, "create").unwrap()
+    });
+
+    write(&mut cluster, 0, request(Edit::Delete), recreated, "again").unwrap();
+    cluster.converge();
+    assert!(cluster.nodes.iter().all(|node| node.engine.summary(&ids[0]).unwrap().deleted));
+}
+
+#[test]
 fn a_server_finds_a_version_that_only_a_third_one_has_held() {
     let mut cluster = Cluster::keeping(3, DAY);
     let id = named("mixed");

@@ -127,6 +127,11 @@ fn check_total(write: &Write, verdicts: &mut Verdicts) {
     let step = &write.step;
     let Some(reply) = &write.reply else { return };
 
+    // An increment of an outdated version has no total.
+    if step.based && reply.total.is_none() {
+        return;
+    }
+
     let (pointer, _) = marks::increment(step.mark);
     let counter = &pointer[1..];
     let is_counted = reply.total.is_some_and(|total| marks::in_field(counter, &total.into()).contains(&step.mark));

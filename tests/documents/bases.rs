@@ -79,6 +79,8 @@ fn an_edit_wins_against_a_delete_in_either_order() {
 
     let both = client.get(DOC).etag();
     let deleted = edit(&client, &both, &Value::Null);
+    assert_eq!(edit(&client, &first, &json!({"a": 1})), first);
+    client.get(DOC).expect(410);
     edit(&client, &first, &json!({"a": 2}));
     assert_eq!(edit(&client, &both, &Value::Null), deleted);
     assert_eq!(read(&client), json!([{"a": 2, "b": 1}, []]));

@@ -10,7 +10,7 @@ use knot_engine::transfer::Rebased;
 use knot_engine::{BaseVersion, EditBase, EditError, EditOptions, EditRequest, Edited, Etag, Event, Query, Wall};
 use knot_testkit::disk::scan;
 use knot_testkit::draw::Draw;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::histories::{CLUSTER, History, Verb, start};
 use super::readings::Reading;
@@ -116,12 +116,35 @@ fn the_lost_attempts_of_a_recreation_do_not_undo_a_later_delete() {
 }
 
 #[test]
+fn an_edit_keeps_the_order_of_elements_that_two_servers_have_placed() {
+    let (mut cluster, ids) = partitioned_cluster(&vec![History::new(&[]); 60]);
+    let mut draw = Draw::new(1, "orders");
+    let mut copies = Vec::new();
+    for id in &ids {
+        let mut list = start()["list"].as_array().unwrap().clone();
+        let mut bases = [cluster.nodes[0].engine.summary(id).unwrap().etag; 2];
+        for key in ["first", "second"] {
+            let request = EditRequest::new(id.clone(), edit_list(&mut list, key, &mut draw));
+            bases = [0, 1].map(|node| write(&mut cluster, node, request.clone(), bases[node], key).unwrap());
+        }
+        copies.push((id, list, *draw.pick(&bases)));
+    }
+
+    cluster.converge();
+    for (id, mut list, base) in copies {
+        let request = EditRequest::new(id.clone(), edit_list(&mut list, "third", &mut draw));
+        write(&mut cluster, 0, request, base, "third").unwrap();
+        assert_eq!(cluster.read(0, id).unwrap()["list"], json!(list), "{id}");
+    }
+}
+
+#[test]
 fn a_server_finds_a_version_that_only_a_third_one_has_held() {
     let mut cluster = Cluster::keeping(3, DAY);
     let id = named("mixed");
     cluster.patch(0, &id, json!({"list": ["a", "b"]}));
 
-    // Server 2 gets the first edit of each of the others, which go on without it.
+    // Server 2 gets the first edit of each writer. The writers then continue without having seen each other.
     for writer in [0, 1] {
         cluster.split(&[&[0], &[1]]);
         cluster.patch(writer, &id, json!({ format!("by {writer}"): true }));
@@ -172,6 +195,21 @@ fn edits_of_a_removed_element_leave_one_conflict_with_all_of_them() {
         base = write(&mut cluster, 0, put, base, &element.to_string()).unwrap();
         assert_eq!(cluster.contested(0, &id), [json!(null), element]);
     }
+}
+
+/// Inserts, replaces or moves a random element of a client's copy, and returns that edit.
+fn edit_list(list: &mut Vec<Value>, mark: &str, draw: &mut Draw) -> Edit {
+    let [from, to] = [(); 2].map(|()| draw.index(list.len()));
+    let op = *draw.pick(&["add", "replace", "move"]);
+    match op {
+        "add" => list.insert(to, mark.into()),
+        "replace" => list[to] = mark.into(),
+        _ => {
+            let moved = list.remove(from);
+            list.insert(to, moved);
+        }
+    }
+    Edit::JsonPatch(json!([{"op": op, "from": format!("/list/{from}"), "path": format!("/list/{to}"), "value": mark}]))
 }
 
 /// A cluster with a document for each history, whose servers cannot reach each other.

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::DocumentWriter;
 use super::error::DocumentError;
 use super::versions::check_version;
-use super::write::{WriteOptions, Written};
+use super::write::{Deadline, WriteOptions, Written};
 use crate::accounts::Access;
 
 /// How many requests rebuild a version at once. The others wait.
@@ -141,7 +141,7 @@ impl BasedWrite<'_, '_> {
                     outcome => outcome,
                 }
             }
-            Rebased::Unchanged => self.leave_unchanged().await,
+            Rebased::Unchanged => self.leave_unchanged(&stored).await,
             Rebased::Deletes | Rebased::LosesDelete if stored.is_deleted() => {
                 Ok(BasedWritten { written: self.on_tombstone(&stored)?, next_base: stored.etag() })
             }
@@ -199,8 +199,16 @@ impl BasedWrite<'_, '_> {
     }
 
     /// The edit alters no value, but it may still move the deadline or wait for replicas.
-    async fn leave_unchanged(self) -> Result<BasedWritten, DocumentError> {
+    async fn leave_unchanged(self, stored: &StoredDocument) -> Result<BasedWritten, DocumentError> {
         let next_base = if let BaseVersion::Etag(etag) = self.base { Some(etag) } else { None };
+
+        // Such an edit undoes no delete, but the client's next one may. A renewal must learn that it has come too late.
+        let has_default_ttl = self.writer.collections.default_ttl(stored.id.collection()).await?.is_some();
+        let may_renew = has_default_ttl || matches!(self.options.deadline, Deadline::Given(_));
+        if stored.is_deleted() && !may_renew {
+            return Ok(BasedWritten { written: self.on_tombstone(stored)?, next_base });
+        }
+
         let request = EditRequest { edit: Edit::JsonPatch(json!([])), ..self.request };
         let written = self.writer.write(self.by, request, WriteOptions { key: None, ..self.options }).await?;
         Ok(BasedWritten { written, next_base })
@@ -215,7 +223,7 @@ impl BasedWrite<'_, '_> {
         }
     }
 
-    /// Two concurrent deletes both succeed, and the second has nothing to write.
+    /// The outcome of a write that merges with a concurrent delete, and has nothing to add to it.
     fn on_tombstone(&self, stored: &StoredDocument) -> Result<Written, EditError> {
         CausalContext::depend_on(&stored.id);
         let etag = stored.etag().ok_or(EditError::NotFound)?;

@@ -14,7 +14,7 @@ use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::scenario::{Step, Verb};
 
-/// The client reads a new copy before one in so many edits.
+/// The client reads a new copy before each edit whose mark is a multiple of this.
 const EDITS_PER_COPY: u32 = 5;
 
 /// What the client has stored.

@@ -30,6 +30,7 @@ use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
 use crate::documents::automerge::links::{self, Original};
 use crate::documents::automerge::note::Note;
+use crate::documents::automerge::plan::Style;
 use crate::documents::automerge::pool::Pool;
 use crate::documents::automerge::repeats::CORRECTION;
 use crate::documents::automerge::retries::Receipt;
@@ -120,10 +121,17 @@ impl ClientVersion {
 
         // Every server must make the same change, so it has no time.
         let receipt = request.receipt();
-        let (actor, _) = links::branch_name(receipt);
-        let actor = Actor(actor.to_vec().into());
-        let by = Signature { key: Some(receipt.key()), ..Signature::new(&actor, Wall(0)) };
-        let Some(last) = self.document.commit_edit(by, request.edit, is_deleted)? else { return Ok(None) };
+        let (author, _) = links::branch_name(receipt);
+        let actor = Actor(author.to_vec().into());
+        let by = Signature::new(&actor, Wall(0));
+
+        // No earlier release reads a branch, so it needs no copies for the plain tree. A creation has none anyway.
+        let style = if is_deleted { Style::Exact } else { Style::MergedOnly };
+        let edit = self.document.request(request.edit, Some(&receipt), is_deleted, author);
+        let written = self.document.write(by, &edit, style)?;
+        let Some(last) = self.document.commit_with_note(by, written, Some(receipt), is_deleted)? else {
+            return Ok(None);
+        };
 
         let log = OldLog::new(&self.document, &is_of_branch).expect("the changes have just been applied");
         Ok(Some(Branch { log, last, receipt, previous, seen_attempts }))

@@ -11,6 +11,7 @@
 //! The search finds only what every snapshot keeps. A change that names anything else would be invalid on a replica
 //! that has compacted the document.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::aliases::{Aliases, Candidates, UnknownElements};
@@ -20,7 +21,7 @@ use crate::documents::automerge::op::{Author, Id};
 use crate::documents::automerge::pool::{Serial, Serials};
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
+use crate::documents::automerge::tree::{Datum, Flag, Layout, TreeRef};
 
 /// What a replay has learnt about the late changes before the next one.
 #[derive(Debug, Default)]
@@ -61,6 +62,8 @@ pub(super) struct Counterparts<'a> {
     /// The results of [`Counterparts::containers`].
     containers: BTreeMap<Serial, Serials>,
     lists: BTreeMap<Serial, ListIndex>,
+    /// For an old list, the number of each position of its counterparts in array order.
+    orders: BTreeMap<Serial, BTreeMap<Serial, usize>>,
     unknown: UnknownElements<'a>,
 }
 
@@ -135,6 +138,7 @@ impl<'a> Counterparts<'a> {
             traces,
             containers: BTreeMap::new(),
             lists: BTreeMap::new(),
+            orders: BTreeMap::new(),
             unknown: UnknownElements::new(present.trees.merged()),
         }
     }
@@ -248,29 +252,44 @@ impl<'a> Counterparts<'a> {
         let old = self.old.tree();
         let named = old.tree.marker(marker).unwrap_or_default().iter().filter_map(|named| old.position_of(*named));
         let insertions: BTreeSet<Serial> = named.flat_map(|insertion| self.live_slots(insertion)).collect();
-
-        let mut markers = BTreeSet::new();
-        for list in self.containers(old.container(marker)) {
-            let index = self.index(list);
-            markers.extend(insertions.iter().filter_map(|insertion| index.markers.get(insertion)).flatten());
-        }
-        (insertions.into_iter().collect(), markers.into_iter().collect())
+        let insertions: Serials = insertions.into_iter().collect();
+        let markers = self.current_markers(old.container(marker), &insertions);
+        (insertions, markers)
     }
 
     /// The counterpart of an insertion or marker, if a new position can follow it.
     pub(super) fn position(&mut self, position: Serial) -> Option<Serial> {
         let old = self.old.tree();
         if old.marker(position).is_none() {
-            // Of several insertions after one predecessor, the greatest shows the element.
-            return self.live_slots(position).into_iter().max_by_key(|slot| self.tree().id(*slot));
+            let insertions = self.live_slots(position);
+            return self.first_in_array(old.container(position), &insertions);
         }
 
-        let (_, markers) = self.moved_element(position);
+        let (_, mut markers) = self.moved_element(position);
         let trace = self.trace_of(position);
-        markers.into_iter().find(|marker| {
+        markers.retain(|marker| {
             let id = self.tree().id(*marker);
-            id == old.id(position) || trace.is_some_and(|trace| trace.links_to(id) || trace.has_unlinked_values)
-        })
+            let is_replay = trace.is_some_and(|trace| trace.links_to(id) || trace.has_unlinked_values);
+            id == old.id(position) || is_replay || self.is_by_seen_attempt(*marker)
+        });
+        self.first_in_array(old.container(position), &markers)
+    }
+
+    /// The live insertion that must take the new value of an old element, so that the element keeps its place.
+    pub(super) fn shown_slot(&mut self, slot: Serial) -> Option<Serial> {
+        let mut insertions = self.live_slots(slot);
+        if insertions.len() <= 1 {
+            return insertions.pop();
+        }
+
+        // A marker moves only the insertions that it names.
+        let list = self.old.tree().container(slot);
+        let markers = self.current_markers(list, &insertions);
+        if let Some(marker) = self.first_in_array(list, &markers) {
+            let moved = self.tree().tree.marker(marker).unwrap_or_default();
+            insertions.retain(|insertion| moved.contains(insertion));
+        }
+        self.first_in_array(list, &insertions)
     }
 
     /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
@@ -346,6 +365,30 @@ impl<'a> Counterparts<'a> {
     /// Whether the document shows a copy of an old value as a conflict.
     pub(super) fn is_copied(&self, value: Serial) -> bool {
         self.traces.copied.contains(&value)
+    }
+
+    /// The markers of these present insertions that no move has superseded.
+    fn current_markers(&mut self, old_list: Serial, insertions: &[Serial]) -> Serials {
+        let mut markers = BTreeSet::new();
+        for list in self.containers(old_list) {
+            let index = self.index(list);
+            markers.extend(insertions.iter().filter_map(|insertion| index.markers.get(insertion)).flatten());
+        }
+        markers.into_iter().collect()
+    }
+
+    /// Of several present positions of one element, the one that shows it; see [`Layout`].
+    fn first_in_array(&mut self, old_list: Serial, positions: &[Serial]) -> Option<Serial> {
+        if positions.len() <= 1 {
+            return positions.first().copied();
+        }
+
+        let tree = self.tree();
+        let mut lists = self.containers(old_list);
+        lists.sort_by_key(|list| Reverse(tree.id(*list)));
+        let numbered = || Layout::all_positions(tree, &lists).into_iter().zip(0..).collect();
+        let order = self.orders.entry(old_list).or_insert_with(numbered);
+        positions.iter().copied().min_by_key(|position| order.get(position))
     }
 
     fn group_of(&mut self, value: Serial) -> Serials {

@@ -437,7 +437,7 @@ impl<'a> Translation<'a> {
         }
 
         let slots = self.found.slots(slot);
-        let live = slots.iter().copied().find(|slot| self.present.has_live_value(*slot));
+        let live = self.found.shown_slot(slot);
         let kept =
             live.or_else(|| self.present.stranded_values(&slots).next().map(|value| self.present.slot_of(value)));
         kept.map(|slot| self.present.target(slot))

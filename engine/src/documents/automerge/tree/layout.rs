@@ -151,6 +151,17 @@ impl<'a> Layout<'a> {
         Self { tree: tree.tree, order }
     }
 
+    /// The positions of these lists in array order, whether they show an element or not.
+    pub(in crate::documents::automerge) fn all_positions(tree: TreeRef<'_>, lists: &[Serial]) -> Vec<Serial> {
+        let mut sequence: Vec<Serial> = lists.iter().flat_map(|list| tree.slots(*list)).collect();
+        if lists.len() > 1 {
+            // The lists were created with the same elements, which divide each into segments. The stable sort puts
+            // together what the lists hold in the same segment.
+            sequence.sort_by_key(|position| tree.segment(*position));
+        }
+        sequence
+    }
+
     pub(in crate::documents::automerge) fn len(&self) -> usize {
         match &self.order {
             ElementOrder::Ordinary(positions) => positions.len(),
@@ -217,13 +228,7 @@ impl ResolvedArray {
     }
 
     fn new(tree: TreeRef<'_>, lists: &[Serial]) -> Self {
-        let mut sequence: Vec<Serial> = lists.iter().flat_map(|list| tree.slots(*list)).collect();
-        if lists.len() > 1 {
-            // The lists were created with the same elements, which divide each into segments. The stable sort puts
-            // together what the lists hold in the same segment.
-            sequence.sort_by_key(|position| tree.segment(*position));
-        }
-
+        let sequence = Layout::all_positions(tree, lists);
         let mut array = Self { lists: Serials::from_slice(lists), ..Self::default() };
         let mut exception_at = array.gather_insertions(tree, &sequence);
         array.apply_moves(tree, &sequence, &mut exception_at);

@@ -52,7 +52,7 @@ pub struct Rebase {
     pub outcome: Result<Rebased, EditError>,
 }
 
-/// How to go on with an edit whose base is outdated.
+/// The driver's next step for an edit with an outdated base.
 #[derive(Debug)]
 #[doc(hidden)]
 pub enum Rebased {

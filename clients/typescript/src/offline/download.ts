@@ -13,10 +13,13 @@ import { backOff, pause } from "../pacing.js";
 import { QueryResult, type Reported } from "../result.js";
 import { awaitedReceipt, catchUp, type Row } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { type FeedName, isSameQuery, type OfflineQuery } from "./store.js";
+import { type Draft, type FeedName, isSameQuery, type OfflineQuery } from "./store.js";
 
 /** How long an accepted write waits for its etag before the feed reconnects. */
 const ETAG_WAIT_MS = 250;
+/** While more documents than this have queued edits, the feed gathers its events for {@link GATHER_MS} per commit. */
+const LONG_OUTBOX_DOCUMENTS = 100;
+const GATHER_MS = 200;
 /** How long a merged branch stays, for the tabs that have not heard of the merge. */
 const MERGED_KEPT_MS = 10_000;
 /** How often to ask whether a user has regained access. */
@@ -99,6 +102,7 @@ export class Download {
       }
       this.#isConnecting = !result.isLive;
       this.onStatus?.({ state: result.isLive ? "live" : "stale", error: result.interruption });
+      if (result.isLive && this.#isOutboxLong()) await pause(GATHER_MS, signal);
     }
   }
 
@@ -126,7 +130,7 @@ export class Download {
   #save(documents: ReadonlyMap<string, Reported<object>>, { keys, isReset, position }: Progress): Promise<void> {
     const { feed } = this;
     const { store, route } = this.session;
-    return store.update((draft) => {
+    const change = (draft: Draft) => {
       if (!isSameQuery(draft.header.query, this.#query)) return;
 
       for (const key of isReset ? [...draft.committed.keys(), ...keys] : keys) {
@@ -144,7 +148,8 @@ export class Download {
         const positions = { ...draft.header.positions, [feed]: position };
         draft.header = { ...draft.header, positions, causalToken: route.cluster.ledger.exportLatest() };
       }
-    });
+    };
+    return feed === "remote" ? store.flush(change) : store.update(change);
   }
 
   /** Resolves once an accepted write has waited in vain for its etag, or the signal has aborted. */
@@ -156,6 +161,10 @@ export class Download {
       await pause(ETAG_WAIT_MS, signal);
       if (!this.#isConnecting && [...this.#awaitedIds()].some((id) => earlier.has(id))) return;
     }
+  }
+
+  #isOutboxLong(): boolean {
+    return this.session.store.editedRows().filter((row) => row.branch?.queue[0]).length > LONG_OUTBOX_DOCUMENTS;
   }
 
   #awaitedIds(): Set<string> {

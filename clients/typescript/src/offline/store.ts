@@ -14,6 +14,8 @@ import { type Row, type Unsent, unsentOf } from "./row.js";
 
 /** A tab that is further behind reads all rows again. */
 const LOGGED_REVISIONS = 128;
+/** How long a deferred update waits for a flush. */
+const DEFERRAL_MAX_MS = 400;
 const TABLES = ["headers", "rows", "log"] as const;
 
 /** Which documents of the collection the mirror holds. */
@@ -77,6 +79,7 @@ export class Store {
   readonly #edited = new Map<string, Row>();
   #header: Header;
   readonly #updates: Update[] = [];
+  readonly #deferred: Update[] = [];
   #isCommitting = false;
 
   private constructor(database: IDBPDatabase<Schema>, subject: Subject) {
@@ -127,6 +130,23 @@ export class Store {
       this.#updates.push({ change, resolve, reject });
       if (!this.#isCommitting) void this.#commitAll();
     });
+  }
+
+  /** Like {@link update}, but waits for the next {@link flush}, so that a row which both change is written once. */
+  defer(change: (draft: Draft) => void): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const update = { change, resolve, reject };
+      this.#deferred.push(update);
+      setTimeout(() => {
+        if (this.#deferred.includes(update)) this.flush(() => undefined).catch(reject);
+      }, DEFERRAL_MAX_MS);
+    });
+  }
+
+  /** Like {@link update}, and commits the deferred updates in the same transaction. */
+  flush(change: (draft: Draft) => void): Promise<void> {
+    this.#updates.push(...this.#deferred.splice(0));
+    return this.update(change);
   }
 
   /** Reads the changes of other tabs. */

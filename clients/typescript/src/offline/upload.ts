@@ -15,6 +15,7 @@ import { backOff, pause } from "../pacing.js";
 import { type BatchWrite, encodeWrite, type Outcomes, sendBatch } from "./batch.js";
 import { accept, refuse, toReason } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
+import type { Draft } from "./store.js";
 
 /** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
 const BATCH_WRITES_MAX = 56;
@@ -137,15 +138,18 @@ export class Upload {
   async #settle(outcomes: Outcomes): Promise<void> {
     const { store, route } = this.session;
     const failures = new Map<string, KnotError>();
+    const change = (draft: Draft) => {
+      for (const [{ key, editId }, outcome] of outcomes) {
+        if (!(outcome instanceof KnotError)) draft.update(key, (row) => accept(row, outcome));
+        else if (isRefusal(outcome)) draft.update(key, (row) => refuse(row, editId, toReason(outcome)));
+        else failures.set(key, outcome);
+      }
+      draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
+    };
+
     try {
-      await store.update((draft) => {
-        for (const [{ key, editId }, outcome] of outcomes) {
-          if (!(outcome instanceof KnotError)) draft.update(key, (row) => accept(row, outcome));
-          else if (isRefusal(outcome)) draft.update(key, (row) => refuse(row, editId, toReason(outcome)));
-          else failures.set(key, outcome);
-        }
-        draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
-      });
+      // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
+      await (this.#main.keys.size > 0 ? store.defer(change) : store.flush(change));
     } catch (error) {
       for (const { key } of outcomes.keys()) failures.set(key, asKnotError(error));
     }

@@ -14,6 +14,7 @@ import { Device, stored, synced, write } from "./support/device.js";
 import { snippets } from "./support/markdown.js";
 import { origin, site } from "./support/site.js";
 
+const RESERVE_BYTES = 4 * 1024 * 1024;
 const SEEDS = (process.env.KNOT_TEST_SEEDS ?? (process.env.KNOT_TEST_CASES === "all" ? "1,2,3,4,5,6" : "1")).split(",");
 
 const [browser, servers] = await Promise.all([launch(), Servers.start({ origins: [origin], withLinks: true })]);
@@ -137,7 +138,7 @@ check("law 1: a full, removed or missing store fails the write", async ({ docs, 
   const page = await device.context.newPage();
   const tools = await device.context.newCDPSession(page);
   await page.goto(origin);
-  await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize: 200_000 });
+  await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize: RESERVE_BYTES + 200_000 });
   await synced(await device.open(ann, page));
 
   const text = createHash("shake128", { outputLength: 400_000 }).digest("base64");
@@ -155,6 +156,40 @@ check("law 1: a full, removed or missing store fails the write", async ({ docs, 
   assert.equal(await write(page, "late", { type: "put", value: {} }), "storage");
   await page.addInitScript("delete globalThis.indexedDB");
   await assert.rejects(device.open(ann, page), /store has failed/);
+});
+
+check("a store that is full to the brim still discards, deletes and sends", async ({ docs, addDevice }) => {
+  await docs.put("old", {}, EVERYWHERE);
+  const device = await addDevice(servers.urls, await launchWithProfile(mkdtempSync("profile-")));
+  const page = await device.context.newPage();
+  const tools = await device.context.newCDPSession(page);
+  await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize: RESERVE_BYTES + 1_000_000 });
+  await synced(await device.open(ann, page));
+  device.disconnect();
+
+  let count = 0;
+  const put = (outputLength: number) => {
+    const text = createHash("shake128", { outputLength }).update(`${count}`).digest("base64");
+    return write(page, `k${count}`, { type: "put", value: { text } });
+  };
+  for (const bytes of [75_000, 8000, 800, 1]) while ((await put(bytes)) === "ok") count++;
+
+  await device.open(ann, page);
+  await page.evaluate((key) => mirror.discard(mirror.unsent().find((each) => each.key === key)?.id ?? ""), "k0");
+  assert.equal(await write(page, "old", { type: "delete" }), "ok");
+  assert.equal(await put(600_000), "storage", "a new write cannot take the reserve");
+  await device.connect();
+  await page.evaluate(() => mirror.until(() => mirror.unsent().length === 0));
+  const causalToken = await page.evaluate(() => knot.causalToken());
+  const reader = new Client({ servers: servers.urls, token: ann.token, causalToken });
+  assert.equal(await reader.collection(device.collection).count(), count - 1);
+
+  // Deleting documents makes room for new ones.
+  await page.evaluate(() => Promise.all([...mirror].map(([key]) => mirror.delete(key))));
+  await page.evaluate(() => mirror.until(() => mirror.unsent().length === 0));
+  await device.connect();
+  assert.deepEqual(await synced(page), {});
+  assert.equal(await put(1), "ok");
 });
 
 check("laws 3, 4: offline edits build on each other, and clash only with others", async ({ docs, device }) => {
@@ -192,7 +227,10 @@ check("law 3: a write reverts no change that its tab has not shown yet", async (
   await docs.put("a", { mine: 0, theirs: 0 });
   const leader = await device.open(ann);
   await synced(leader);
-  await device.context.addInitScript('Object.defineProperty(BroadcastChannel.prototype, "onmessage", { set() {} })');
+  // The next tab hears the leader's status, but nothing of its commits.
+  await device.context.addInitScript(`Object.defineProperty(BroadcastChannel.prototype, "onmessage", {
+    set(listener) { if (this.name.endsWith("/status")) this.addEventListener("message", listener); },
+  })`);
   const deaf = await device.open(ann);
 
   // The tab first shows an old version of the server, and then its own pending one.
@@ -362,6 +400,48 @@ check("law 6: tabs share the outbox, and one takes over from another", async ({ 
   await device.connect();
   await Promise.all([tabs[0].close(), tabs[1].evaluate(count, 50), tabs[2].evaluate(count, 50)]);
   for (const tab of tabs.slice(1)) assert.deepEqual(await synced(tab), { a: { n: 50 } });
+});
+
+check("law 6: a tab replaces a blocked leader, which later leads again", async ({ docs, device }) => {
+  await docs.put("a", { n: 0 }, EVERYWHERE);
+  const first = await device.open(ann, undefined, { trackConflicts: false });
+  await synced(first);
+  const second = await device.open(ann, undefined, { trackConflicts: false });
+  await first.evaluate(() => mirror.select({}));
+  const [dialog] = await Promise.all([first.waitForEvent("dialog"), first.evaluate("setTimeout(prompt)")]);
+
+  // The blocked tab's feed gets this version and no later one.
+  await docs.merge("a", { theirs: 1 }, EVERYWHERE);
+  await second.evaluate(() => mirror.increment("a", "/n", 1));
+  await reaches(second, "stale");
+  for (const proxy of device.proxies) proxy.cutFeeds();
+  assert.deepEqual(await synced(second), { a: { n: 1, theirs: 1 } });
+
+  await dialog.dismiss();
+  await first.evaluate(() => mirror.put("b", {}));
+  assert.deepEqual(await synced(first), { a: { n: 1, theirs: 1 }, b: {} });
+  await second.close();
+  await first.evaluate(() => mirror.increment("a", "/n", 1));
+  assert.deepEqual(await synced(first), { a: { n: 2, theirs: 1 }, b: {} });
+});
+
+check("law 6: a tab is not live while another is blocked inside a transaction", async ({ docs, device }) => {
+  const leader = await device.open(ann);
+  await synced(leader);
+  const other = await device.open(ann);
+  const opened = other.waitForEvent("dialog");
+  await other.evaluate((name) => {
+    const request = indexedDB.open(name);
+    request.onsuccess = () => {
+      request.result.transaction("rows", "readwrite").objectStore("rows").count().onsuccess = () => prompt();
+    };
+  }, `knot/${ann.userId}`);
+  const dialog = await opened;
+
+  await docs.put("a", {});
+  assert.equal(await reaches(leader, "stale"), "unavailable");
+  await dialog.dismiss();
+  await leader.evaluate(() => mirror.until(() => mirror.state === "live" && mirror.size === 1));
 });
 
 check("law 7: an expired login pauses the mirror until any tab has a new one", async ({ docs, device }) => {

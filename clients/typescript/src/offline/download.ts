@@ -42,6 +42,8 @@ export class Download {
   readonly #query: OfflineQuery;
   /** The edits that were accepted before the current connection began. */
   #coveredIds = new Set<string>();
+  /** The stored position that the next commit builds on. */
+  #position: string | undefined;
   #isConnecting = true;
   #retries = 0;
 
@@ -77,6 +79,7 @@ export class Download {
   async #follow(signal: AbortSignal): Promise<void> {
     const { store, route, options } = this.session;
     const since = store.header.positions[this.feed];
+    this.#position = since;
     const result = new QueryResult(options, since === undefined ? undefined : this.#storedDocuments());
     const query = { ...this.#query, since, ...(this.feed === "conflicted" && { conflicts: true }) };
     const patience = { silenceMs: options.silenceMs, reconnectsMax: Infinity, needsAll: true };
@@ -94,7 +97,7 @@ export class Download {
 
       // The store never holds part of a snapshot.
       if (result.isLive) {
-        await this.#save(result.documents, progress);
+        if (!(await this.#save(result.documents, progress))) return;
         progress = { keys: new Set(), isReset: false };
         this.#retries = 0;
         // The position is valid only on this server, so the next connection should go there too.
@@ -117,7 +120,7 @@ export class Download {
 
     // Without a complete result, any stored document may be one that the user has lost.
     try {
-      await this.#save(new Map(), { keys: new Set(), isReset: true });
+      if (!(await this.#save(new Map(), { keys: new Set(), isReset: true }))) return;
     } catch (failure) {
       return this.#onFailure(asKnotError(failure), signal);
     }
@@ -126,12 +129,18 @@ export class Download {
     await pause(isRevoked ? FORBIDDEN_RETRY_MS : Infinity, signal);
   }
 
-  /** Commits the documents together with their position. */
-  #save(documents: ReadonlyMap<string, Reported<object>>, { keys, isReset, position }: Progress): Promise<void> {
+  /**
+   * Commits the documents together with their position. Returns false if another leader has moved the stored position,
+   * so that the feed must restart from there.
+   */
+  async #save(documents: ReadonlyMap<string, Reported<object>>, progress: Progress): Promise<boolean> {
+    const { keys, isReset, position } = progress;
     const { feed } = this;
     const { store, route } = this.session;
+    let isCurrent = false;
     const change = (draft: Draft) => {
-      if (!isSameQuery(draft.header.query, this.#query)) return;
+      isCurrent = isSameQuery(draft.header.query, this.#query) && draft.header.positions[feed] === this.#position;
+      if (!isCurrent) return;
 
       for (const key of isReset ? [...draft.committed.keys(), ...keys] : keys) {
         const document = documents.get(key);
@@ -149,7 +158,23 @@ export class Download {
         draft.header = { ...draft.header, positions, causalToken: route.cluster.ledger.exportLatest() };
       }
     };
-    return feed === "remote" ? store.flush(change) : store.update(change);
+
+    const options = { mayUseReserve: this.#mayUseReserve(documents, keys) };
+    await (feed === "remote" ? store.flush(change, options) : store.update(change, options));
+    this.#position = position;
+    return isCurrent;
+  }
+
+  /** The feed may always remove documents from a full store. Once the outbox is empty, it may finish its writes too. */
+  #mayUseReserve(documents: ReadonlyMap<string, Reported<object>>, keys: ReadonlySet<string>): boolean {
+    const { store } = this.session;
+    const isOutboxEmpty = !store.editedRows().some((row) => row.branch?.queue[0]);
+    return [...keys].every((key) => {
+      const row = store.rows.get(key);
+      const document = documents.get(key);
+      if (!document || document.etag === row?.[this.feed]?.etag) return true;
+      return isOutboxEmpty && row?.branch !== undefined;
+    });
   }
 
   /** Resolves once an accepted write has waited in vain for its etag, or the signal has aborted. */

@@ -10,7 +10,7 @@ import { resultLimits } from "../result.js";
 import type { Edit } from "./edits.js";
 import { discard, enqueue, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
 import type { SyncOptions } from "./session.js";
-import { erase, type OfflineQuery, Store, type UnsentInCollection } from "./store.js";
+import { type Draft, DRAINING, erase, type OfflineQuery, Store, type UnsentInCollection } from "./store.js";
 import { Sync } from "./sync.js";
 
 export interface OfflineOptions extends SyncOptions {
@@ -141,7 +141,8 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   /** Forgets an entry of {@link unsent}. A pending write may have reached a server all the same. */
   async discard(id: string): Promise<void> {
     const key = this.unsent().find((unsent) => unsent.id === id)?.key;
-    if (key !== undefined) await this.#store.update((draft) => draft.update(key, (row) => discard(row, id)));
+    if (key === undefined) return;
+    await this.#store.update((draft) => draft.update(key, (row) => discard(row, id)), DRAINING);
   }
 
   /** Changes the query in all tabs. The old documents stay until the new result is complete. */
@@ -184,7 +185,8 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     // This copy holds exactly what the server will get, whatever the caller does to the original.
     const edit = decodeJson(encodeJson(given), this.#sync.route.cluster.bigints) as Edit;
     const seen = this.#row(key);
-    await this.#store.update((draft) => draft.update(key, (row) => enqueue(row, seen, { id: randomKey(), edit })));
+    const change = (draft: Draft) => draft.update(key, (row) => enqueue(row, seen, { id: randomKey(), edit }));
+    await this.#store.update(change, { mayUseReserve: edit.type === "delete" });
   }
 }
 

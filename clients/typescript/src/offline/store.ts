@@ -10,13 +10,24 @@ import { KnotError } from "../error.js";
 import type { FeedQuery, Subject } from "../feed.js";
 import { type DBSchema, deleteDB, type IDBPDatabase, type IDBPTransaction, openDB } from "../idb/index.js";
 import { Observers } from "../observers.js";
+import { isStoreFull, padding } from "./reserve.js";
 import { type Row, type Unsent, unsentOf } from "./row.js";
 
 /** A tab that is further behind reads all rows again. */
 const LOGGED_REVISIONS = 128;
 /** How long a deferred update waits for a flush. */
 const DEFERRAL_MAX_MS = 400;
-const TABLES = ["headers", "rows", "log"] as const;
+/** How long a transaction waits for its turn before the store reports that. */
+const BLOCKED_AFTER_MS = 3000;
+const TABLES = ["headers", "rows", "log", "reserve"] as const;
+const RESERVE_KEY = 0;
+
+export interface UpdateOptions {
+  /** The update helps to drain a full store, so it may take the space of the reserve. */
+  mayUseReserve?: boolean;
+}
+
+export const DRAINING: UpdateOptions = { mayUseReserve: true };
 
 /** Which documents of the collection the mirror holds. */
 export type OfflineQuery = Pick<FeedQuery, "prefix" | "where">;
@@ -34,16 +45,19 @@ export interface Header {
   readonly causalToken: string;
 }
 
-/** Each key begins with the collection's path. */
+/** Each key, except that of the reserve, begins with the collection's path. */
 interface Schema extends DBSchema {
   headers: { key: string; value: Header };
   rows: { key: [string, string]; value: Row };
   log: { key: [string, number]; value: string[] };
+  reserve: { key: number; value: ArrayBuffer };
 }
 
 type Transaction = IDBPTransaction<Schema, typeof TABLES, "readwrite">;
 
-interface Update {
+interface Update extends UpdateOptions {
+  /** Its caller has been told that it has no effect, so it must not run again. */
+  hasThrown?: boolean;
   change: (draft: Draft) => void;
   resolve: () => void;
   reject: (error: unknown) => void;
@@ -81,6 +95,7 @@ export class Store {
   readonly #updates: Update[] = [];
   readonly #deferred: Update[] = [];
   #isCommitting = false;
+  #blockage: KnotError | undefined;
 
   private constructor(database: IDBPDatabase<Schema>, subject: Subject) {
     this.name = database.name + subject.path;
@@ -111,6 +126,11 @@ export class Store {
     return this.#closed.signal;
   }
 
+  /** Set while a transaction cannot start, as when a tab is frozen inside another. */
+  get blockage(): KnotError | undefined {
+    return this.#blockage;
+  }
+
   get header(): Header {
     return this.#header;
   }
@@ -124,34 +144,34 @@ export class Store {
     return [...this.#edited.values()];
   }
 
-  /** Resolves once the change is on disk. If `change` throws, it must not have touched the draft. */
-  update(change: (draft: Draft) => void): Promise<void> {
+  /** Resolves once the change is on disk. `change` can run twice. If it throws, it must not have touched the draft. */
+  update(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
     return new Promise((resolve, reject) => {
-      this.#updates.push({ change, resolve, reject });
+      this.#updates.push({ ...options, change, resolve, reject });
       if (!this.#isCommitting) void this.#commitAll();
     });
   }
 
   /** Like {@link update}, but waits for the next {@link flush}, so that a row which both change is written once. */
-  defer(change: (draft: Draft) => void): Promise<void> {
+  defer(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
     return new Promise((resolve, reject) => {
-      const update = { change, resolve, reject };
+      const update = { ...options, change, resolve, reject };
       this.#deferred.push(update);
       setTimeout(() => {
-        if (this.#deferred.includes(update)) this.flush(() => undefined).catch(reject);
+        if (this.#deferred.includes(update)) this.flush(() => undefined, DRAINING).catch(reject);
       }, DEFERRAL_MAX_MS);
     });
   }
 
   /** Like {@link update}, and commits the deferred updates in the same transaction. */
-  flush(change: (draft: Draft) => void): Promise<void> {
+  flush(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
     this.#updates.push(...this.#deferred.splice(0));
-    return this.update(change);
+    return this.update(change, options);
   }
 
   /** Reads the changes of other tabs. */
   refresh(): Promise<void> {
-    return this.update(() => undefined);
+    return this.update(() => undefined, DRAINING);
   }
 
   /** Sets the query. The positions of the feeds are not valid for another one. */
@@ -160,7 +180,7 @@ export class Store {
     return this.update((draft) => {
       if (draft.header.revision > 0 && isSameQuery(query, draft.header.query)) return;
       draft.header = { ...draft.header, query, positions: {} };
-    });
+    }, DRAINING);
   }
 
   close(reason: KnotError): void {
@@ -187,7 +207,10 @@ export class Store {
         await this.#commit(updates);
         for (const { resolve } of updates) resolve();
       } catch (error) {
-        for (const { reject } of updates) reject(storageError(error));
+        for (const update of updates) {
+          if (isStoreFull(error) && update.mayUseReserve && !update.hasThrown) await this.#retryWithReserve(update);
+          else update.reject(storageError(error));
+        }
       }
     }
 
@@ -195,23 +218,42 @@ export class Store {
     if (this.closed.aborted) this.#release();
   }
 
+  async #retryWithReserve(update: Update): Promise<void> {
+    try {
+      // A full store still allows a transaction that only deletes.
+      await transact(this.#database, (transaction) => transaction.objectStore("reserve").clear());
+      await this.#commit([update]);
+      update.resolve();
+    } catch (error) {
+      update.reject(storageError(error));
+    }
+  }
+
   async #commit(updates: Update[]): Promise<void> {
+    const needsReserve = updates.some((update) => !update.mayUseReserve);
     this.closed.throwIfAborted();
     const draft = await transact(this.#database, async (transaction) => {
-      if (await this.#readChanges(transaction)) this.observers.notify();
+      const reserve = transaction.objectStore("reserve");
+      const [reserveKey, hasChanged] = await Promise.all([
+        this.#awaitTurn(reserve.getKey(RESERVE_KEY)),
+        this.#readChanges(transaction),
+      ]);
+      if (hasChanged) this.observers.notify();
 
       const draft = new Draft(this.#rows, this.#header);
-      for (const { change, reject } of updates) {
+      for (const update of updates) {
         try {
-          change(draft);
+          update.change(draft);
         } catch (error) {
-          reject(error);
+          update.hasThrown = true;
+          update.reject(error);
         }
       }
       if (draft.changed.size === 0 && draft.header === this.#header) return undefined;
 
       draft.header = { ...draft.header, revision: draft.header.revision + 1 };
       await this.#write(transaction, draft);
+      if (needsReserve && reserveKey === undefined) await reserve.put(padding(), RESERVE_KEY);
       return draft;
     });
     if (!draft) return;
@@ -220,6 +262,24 @@ export class Store {
     for (const row of draft.changed.values()) this.#remember(row);
     this.#channel.postMessage(null);
     this.observers.notify();
+  }
+
+  /** Waits for the first request of a transaction, and reports a {@link blockage} if that takes long. */
+  async #awaitTurn<T>(request: Promise<T>): Promise<T> {
+    const timer = setTimeout(() => {
+      this.#blockage = new KnotError("unavailable", "another tab or mirror blocks the browser's store");
+      this.observers.notify();
+    }, BLOCKED_AFTER_MS);
+
+    try {
+      return await request;
+    } finally {
+      clearTimeout(timer);
+      if (this.#blockage) {
+        this.#blockage = undefined;
+        this.observers.notify();
+      }
+    }
   }
 
   /** Returns whether another tab has committed anything. */
@@ -309,9 +369,11 @@ async function openDatabase(userId: string): Promise<IDBPDatabase<Schema>> {
   if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
   try {
     if (!("locks" in navigator)) throw new Error("the page has no Web Locks; serve it over HTTPS");
-    return await openDB<Schema>(`knot/${userId}`, 1, {
+    return await openDB<Schema>(`knot/${userId}`, 2, {
       upgrade(database) {
-        for (const table of TABLES) database.createObjectStore(table);
+        for (const table of TABLES) {
+          if (!database.objectStoreNames.contains(table)) database.createObjectStore(table);
+        }
       },
     });
   } catch (error) {

@@ -1,17 +1,17 @@
 /**
- * Chooses the tab that talks to the servers, and tells the others how that goes.
+ * Talks to the servers while this tab leads, and tells the other tabs how that goes.
  *
- * Every tab asks for one Web Lock, and its holder *leads*. The browser releases the lock when that tab closes or
- * crashes. A leader whose login has expired releases it too, because another tab may have a newer login.
+ * A leader whose login has expired resigns, because another tab may have a newer login.
  */
 
 import { KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
 import { Download, type FeedStatus } from "./download.js";
+import { Leadership } from "./leadership.js";
 import { type Reason, shownBranch, toReason } from "./row.js";
 import { asKnotError, type Session, type SyncOptions } from "./session.js";
-import { isSameQuery, type Store } from "./store.js";
+import { DRAINING, isSameQuery, type Store } from "./store.js";
 import { Upload } from "./upload.js";
 
 /** A lagging server can refuse a valid login, so a paused tab tries again. */
@@ -28,7 +28,7 @@ export class Sync {
   readonly #channel: BroadcastChannel;
   #status: Announcement;
   #error: KnotError | undefined;
-  #isLeading = false;
+  readonly #leadership: Leadership;
 
   /** Runs until the store closes. */
   constructor(
@@ -37,24 +37,42 @@ export class Sync {
     readonly options: SyncOptions,
   ) {
     this.#status = { state: "stale", server: route.current };
+    this.#leadership = new Leadership(store);
     this.#channel = new BroadcastChannel(`${store.name}/status`);
     this.#channel.onmessage = ({ data }: MessageEvent<Announcement | "ask">) => {
-      if (data === "ask" && this.#isLeading) this.#channel.postMessage(this.#status);
-      if (data !== "ask" && !this.#isLeading) this.#show(data);
+      if (this.#leadership.isLeading) {
+        if (data === "ask") this.#channel.postMessage(this.#status);
+      } else if (data !== "ask") {
+        this.#leadership.handleAnswer();
+        this.#show(data);
+      }
     };
-    this.#channel.postMessage("ask");
+
+    void this.#leadership.watch(
+      () => this.#channel.postMessage("ask"),
+      () => this.#onSilence(),
+    );
     void this.#run();
   }
 
   get status(): FeedStatus & { server: string } {
-    return { state: this.#status.state, server: this.#status.server, error: this.#error };
+    const { state, server } = this.#status;
+    if (this.store.blockage && state !== "paused") return { state: "stale", server, error: this.store.blockage };
+    return { state, server, error: this.#error };
+  }
+
+  #onSilence(): void {
+    const { state, server } = this.#status;
+    if (state === "paused") return;
+    const error = new KnotError("unavailable", "the tab that talks to the servers does not respond");
+    this.#show({ state: "stale", server, reason: toReason(error) });
   }
 
   async #run(): Promise<void> {
     const signal = this.store.closed;
     try {
       while (!signal.aborted) {
-        await navigator.locks.request(this.store.name, { signal }, () => this.#lead());
+        await this.#leadership.hold((deposed) => this.#lead(deposed));
         await pause(PAUSED_RETRY_MS, signal);
       }
     } catch (error) {
@@ -63,30 +81,27 @@ export class Sync {
     this.#channel.close();
   }
 
-  /** Returns when the login has expired, or the store has closed. */
-  async #lead(): Promise<void> {
+  /** Returns when the login has expired, or the signal has aborted. */
+  async #lead(deposed: AbortSignal): Promise<void> {
     const { store, route } = this;
     await store.refresh();
     // The feed must come from a server that holds what earlier leaders have written.
     const awaited = store.editedRows().map((row) => shownBranch(row)?.receipt?.causalToken ?? "");
     for (const token of [...awaited, store.header.causalToken]) route.cluster.ledger.import(token);
 
-    this.#isLeading = true;
     try {
-      while (!store.closed.aborted) await this.#runSession();
+      while (!deposed.aborted) await this.#runSession(deposed);
     } catch (error) {
       if (!(error instanceof KnotError) || error.kind !== "unauthenticated") throw error;
       // Only this tab pauses. The next one takes the lock, and tries its own login.
       this.#show({ state: "paused", server: route.current, reason: toReason(error) });
-    } finally {
-      this.#isLeading = false;
     }
   }
 
-  async #runSession(): Promise<void> {
+  async #runSession(deposed: AbortSignal): Promise<void> {
     const { store, options } = this;
     const ended = new AbortController();
-    const signal = AbortSignal.any([store.closed, ended.signal]);
+    const signal = AbortSignal.any([deposed, ended.signal]);
     const session = { store, options, signal, route: this.route.fork() };
 
     // Starting over spares the wait for a timeout, or for the next retry.
@@ -152,7 +167,7 @@ export class Sync {
       for (const key of draft.committed.keys()) {
         draft.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
       }
-    });
+    }, DRAINING);
   }
 
   #announce({ route, signal }: Session, { state, error }: FeedStatus): void {
@@ -163,6 +178,7 @@ export class Sync {
   }
 
   #show(status: Announcement): void {
+    if (JSON.stringify(status) === JSON.stringify(this.#status)) return;
     const { reason } = status;
     this.#status = status;
     this.#error = reason && new KnotError(reason.kind, reason.message, reason);

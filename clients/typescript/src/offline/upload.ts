@@ -13,9 +13,10 @@ import { isFromKnot, KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
 import { type BatchWrite, encodeWrite, type Outcomes, sendBatch } from "./batch.js";
+import { isStoreFull } from "./reserve.js";
 import { accept, refuse, toReason } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import type { Draft } from "./store.js";
+import { type Draft, DRAINING } from "./store.js";
 
 /** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
 const BATCH_WRITES_MAX = 56;
@@ -149,8 +150,13 @@ export class Upload {
 
     try {
       // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
-      await (this.#main.keys.size > 0 ? store.defer(change) : store.flush(change));
+      await (this.#main.keys.size > 0 ? store.defer(change, DRAINING) : store.flush(change, DRAINING));
     } catch (error) {
+      if (isStoreFull(error) && outcomes.size > 1) {
+        // The reserve may have room for one row at a time.
+        for (const outcome of outcomes) await this.#settle(new Map([outcome]));
+        return;
+      }
       for (const { key } of outcomes.keys()) failures.set(key, asKnotError(error));
     }
 

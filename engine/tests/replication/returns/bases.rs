@@ -101,6 +101,17 @@ fn the_lost_attempt_of_a_move_does_not_undo_a_later_move() {
 }
 
 #[test]
+fn an_element_that_returns_from_a_conflict_keeps_its_place() {
+    let edits = [(0, Verb::RemoveFirst), (2, Verb::EditFirst), (1, Verb::Insert), (1, Verb::ReplaceFirst)];
+    let histories = [History::new(&edits)];
+    let merged = run_concurrently(&histories).pop().unwrap();
+    for route in Route::ALL {
+        let based = run_with_bases(&histories, route).pop().flatten().unwrap();
+        assert_eq!(based.check_based(&merged, &histories[0]), Ok(()), "{based}");
+    }
+}
+
+#[test]
 fn the_lost_attempts_of_a_recreation_do_not_undo_a_later_delete() {
     let (mut cluster, ids) = partitioned_cluster(&[History::new(&[])]);
     let request = |edit: Edit| EditRequest::new(ids[0].clone(), edit);

@@ -118,7 +118,11 @@ impl Reading {
     }
 
     fn check_values(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
-        let is_order_free = history.nodes_with(&PLACING).len() > 1;
+        // Two sides that write equal arrays both place its elements, so a move in one array competes with the other.
+        let is_moved_in_twin = history.len() > 3
+            && history.nodes_with(&[Verb::ReplaceList]).len() > 1
+            && !history.nodes_with(&[Verb::MoveFirst]).is_empty();
+        let is_order_free = history.nodes_with(&PLACING).len() > 1 || is_moved_in_twin;
         let [own, expected] = [self, merged].map(|reading| reading.undisputed(is_order_free));
         ensure(own == expected, "the values differ")?;
 

@@ -247,6 +247,13 @@ impl<'a> Counterparts<'a> {
         slots
     }
 
+    /// An insertion of an old element that holds a conflict.
+    pub(super) fn disputed_slot(&mut self, slot: Serial) -> Option<Serial> {
+        let slots = self.slots(slot);
+        let stranded = self.tree().stranded_values(&slots).next()?;
+        Some(self.tree().slot_of(stranded))
+    }
+
     /// The live insertions of the element that an old marker has moved, and its current markers.
     pub(super) fn moved_element(&mut self, marker: Serial) -> (Serials, Serials) {
         let old = self.old.tree();
@@ -261,8 +268,9 @@ impl<'a> Counterparts<'a> {
     pub(super) fn position(&mut self, position: Serial) -> Option<Serial> {
         let old = self.old.tree();
         if old.marker(position).is_none() {
+            // A removed element that has left a conflict counts, because a later edit can bring it back in that place.
             let insertions = self.live_slots(position);
-            return self.first_in_array(old.container(position), &insertions);
+            return self.first_in_array(old.container(position), &insertions).or_else(|| self.disputed_slot(position));
         }
 
         let (_, mut markers) = self.moved_element(position);

@@ -436,10 +436,7 @@ impl<'a> Translation<'a> {
             return Some(Target { container, key: OpKey::Element(id) });
         }
 
-        let slots = self.found.slots(slot);
-        let live = self.found.shown_slot(slot);
-        let kept =
-            live.or_else(|| self.present.stranded_values(&slots).next().map(|value| self.present.slot_of(value)));
+        let kept = self.found.shown_slot(slot).or_else(|| self.found.disputed_slot(slot));
         kept.map(|slot| self.present.target(slot))
     }
 

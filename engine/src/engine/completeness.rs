@@ -152,15 +152,9 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn completeness(&self, scope: &Scope, now: Instant) -> Completeness {
         let scope = &self.scopes[scope_index(scope)];
-        let mut gaps: Vec<Gap> = self.gaps_to_down_members(scope).collect();
-        let mut holds_last_reports = true;
-
-        for member in self.expected_peers_of(scope) {
-            holds_last_reports &= member.status == Status::Alive && self.holds_last_report(&member, scope);
-            if let Some(cause) = self.gap_to_live_member(&member, scope) {
-                gaps.push(Gap { member: member.record.node, cause });
-            }
-        }
+        let gaps = self.gaps(scope).collect();
+        let is_held = |member: Member| member.status == Status::Alive && self.holds_last_report(&member, scope);
+        let holds_last_reports = self.expected_peers_of(scope).all(is_held);
 
         let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !self.follows_origin;
         Completeness { stage: self.stage(now), gaps, holds_last_reports, is_detached_leaf }
@@ -194,12 +188,11 @@ impl<D: Document> Engine<D> {
             || self.scopes.iter().any(|scope| self.completeness(scope, now).is_behind())
     }
 
-    /// Whether this node may lack writes that a member has taken before it went down.
+    /// Whether this node may lack writes of a member, which need not count as down yet.
     #[doc(hidden)]
     #[must_use]
     pub fn may_lack_last_writes(&self, member: &NodeId) -> bool {
-        let Some(missing) = self.departures().get(member) else { return false };
-        self.scopes.iter().any(|scope| self.gap_to_down_member(&missing.record, scope).is_some())
+        self.scopes.iter().any(|scope| self.gaps(scope).any(|gap| gap.member == *member))
     }
 
     /// The zone that may lose documents if a member is removed: its present zone, or else a former one. The member may
@@ -350,6 +343,19 @@ impl<D: Document> Engine<D> {
         self.gaps_to_down_members(&self.scopes[ZONE_SCOPE]).any(|gap| gap.cause == Cause::Behind)
     }
 
+    fn gaps<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Gap> {
+        let to_live_members = self.expected_peers_of(scope).filter_map(|member| {
+            let cause = self.gap_to_live_member(&member, scope)?;
+            Some(Gap { member: member.record.node, cause })
+        });
+        self.gaps_to_down_members(scope).chain(to_live_members)
+    }
+
+    /// Whether this node has no stream to a member that answers. Streams outlast a partition for a while.
+    fn is_isolated(&self) -> bool {
+        !self.sessions.peers().any(|(peer, _)| self.membership.is_alive(&peer))
+    }
+
     fn gaps_to_down_members<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Gap> {
         let missing = self.departures().missing().filter_map(|missing| {
             let cause = self.gap_to_down_member(&missing.record, scope)?;
@@ -372,7 +378,7 @@ impl<D: Document> Engine<D> {
         let run = MemberRun::from(member);
         if self.replica.holds_last_writes(scope, run) {
             // Without any peer, this node would not hear that the member is running again.
-            return if self.streams() == 0 { Some(Cause::Unconfirmed) } else { None };
+            return if self.is_isolated() { Some(Cause::Unconfirmed) } else { None };
         }
 
         // Some server has seen the member go down if this node has its last global writes. So this node was away, and
@@ -405,7 +411,11 @@ impl<D: Document> Engine<D> {
         let is_unfetched = self.is_new_to(scope) && self.has_never_fetched(node, scope);
         if last_writes.is_following(&self.repair, node, scope) {
             // A copy of a peer that has lost data lacks that data too, and has no report of the damage.
-            return if is_unfetched && self.retainer.peer_has_losses(node, scope) { Some(Cause::Behind) } else { None };
+            if is_unfetched && self.retainer.peer_has_losses(node, scope) {
+                return Some(Cause::Behind);
+            }
+            let is_unreachable = member.status == Status::Suspect && self.is_isolated();
+            return if is_unreachable { Some(Cause::Unconfirmed) } else { None };
         }
         if last_writes.is_owed(node, scope) {
             // The gap stays open while this node fetches from the member that has returned.

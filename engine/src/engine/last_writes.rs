@@ -10,7 +10,12 @@
 //!
 //! What the node holds is stored, together with the member's incarnation. A member that runs again has another one.
 //!
-//! No node can know of the writes that a member takes in its last moments, or while it reaches no other server.
+//! No node can know of the writes that a member takes in its last moments, or behind a partition that still lasts.
+//!
+//! # Absences
+//!
+//! A node was *away* if it was suspended, or if its peers have accused it. It learns that only afterwards, and until
+//! then takes itself for a follower. So case 1 also needs contact with the member after the node's last absence.
 //!
 //! # Partitions
 //!
@@ -41,6 +46,8 @@ use crate::time::Instant;
 
 /// A suspended node hears of its own failure, and of the failures that it has missed, within this time of each other.
 const NEWS_WITHIN: Duration = Duration::from_secs(2);
+/// A member that went down this long before this node hears an accusation may have done so while the node was away.
+const ACCUSATION_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct LastWrites {
@@ -48,7 +55,9 @@ pub(super) struct LastWrites {
     scopes: [ScopeWrites; 2],
     /// The members that have failed in this run.
     failures: BTreeMap<NodeId, Failure>,
-    /// When each connected peer has connected.
+    /// When this node has seen each member fail or stop.
+    down_at: BTreeMap<NodeId, Instant>,
+    /// When the latest session of each peer has opened.
     connected_at: BTreeMap<NodeId, Instant>,
     /// The count of changes to the departures at the last [`LastWrites::refresh`]. `None` forces the next one.
     refreshed_at: Option<u64>,
@@ -81,8 +90,8 @@ impl LastWrites {
 
     /// Call it before repair forgets the session.
     pub(super) fn handle_session_closed(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, peer: NodeId) {
-        self.connected_at.remove(&peer);
         if cx.membership.record(&peer).is_none() {
+            self.connected_at.remove(&peer);
             return;
         }
 
@@ -117,6 +126,11 @@ impl LastWrites {
 
     /// Call it when this node has refuted an accusation.
     pub(super) fn handle_refutation(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        if cx.membership.was_away_at(now) == Some(now) {
+            let is_recent = |down_at: &Instant| now.since(*down_at) <= ACCUSATION_WITHIN;
+            cx.replica.forget_last_writes(|node| self.down_at.get(node).is_some_and(is_recent));
+            self.mark_stale();
+        }
         if cx.membership.declared_down_at() == Some(now) {
             self.doubt(cx, |failure| now.since(failure.declared) <= NEWS_WITHIN);
         }
@@ -177,6 +191,9 @@ impl LastWrites {
 
         let is_known = |node: &NodeId| membership.record(node).is_some() || membership.departures().get(node).is_some();
         self.failures.retain(|node, _| is_known(node));
+        self.down_at.retain(|node, _| is_known(node));
+        self.connected_at.retain(|node, _| is_known(node) || cx.sessions.of(*node).is_some());
+
         let rumoured: BTreeSet<NodeId> = cx.replica.rumours().keys().copied().collect();
         cx.replica.forget_last_writes(|node| !is_known(node) && !rumoured.contains(node));
 
@@ -192,11 +209,14 @@ impl LastWrites {
     fn on_member_down(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, change: &MemberChange) {
         let node = change.node;
         let now = change.at;
-        let was_away = cx.membership.declared_down_at().is_some_and(|at| now.since(at) <= NEWS_WITHIN);
-        if change.to == Status::Failed || was_away {
-            let last_seen = cx.membership.member(&node).and_then(|member| member.last_seen).unwrap_or(now);
-            self.failures.insert(node, Failure { last_seen, declared: now, is_doubted: was_away });
+        let last_seen = cx.membership.member(&node).and_then(|member| member.last_seen).unwrap_or(now);
+        self.down_at.insert(node, now);
+
+        let is_doubted = cx.membership.declared_down_at().is_some_and(|at| now.since(at) <= NEWS_WITHIN);
+        if change.to == Status::Failed || is_doubted {
+            self.failures.insert(node, Failure { last_seen, declared: now, is_doubted });
         }
+        let was_away = cx.membership.was_away_at(now).is_some_and(|at| !self.has_met_since(node, last_seen, at));
 
         // A retired member is no longer missing.
         let Some(missing) = cx.membership.departures().get(&node) else { return };
@@ -223,8 +243,16 @@ impl LastWrites {
         }
     }
 
+    /// Whether this node has had contact with a member after the absence of which it learned at `returned`.
+    fn has_met_since(&self, member: NodeId, last_seen: Instant, returned: Instant) -> bool {
+        // The first messages after an absence may have waited in a buffer, unless their session is new.
+        let has_new_session = self.connected_at.get(&member).is_some_and(|opened| *opened + NEWS_WITHIN >= returned);
+        has_new_session || last_seen > returned + NEWS_WITHIN
+    }
+
     fn on_member_up(&mut self, cx: &mut Context<'_, impl Document>, change: &MemberChange) {
         let node = change.node;
+        self.down_at.remove(&node);
         for writes in &mut self.scopes {
             writes.followed.remove(&node);
             if writes.lacked.values().any(|member| member.node == node) {

@@ -51,6 +51,8 @@ use crate::sometimes;
 use crate::time::{Instant, Wall};
 
 const TIMERS_PER_CALL_MAX: usize = 65_536;
+/// A timer that fires this late shows that the process was suspended.
+const SUSPENDED_AFTER: Duration = Duration::from_secs(3);
 /// The sequence number of a ping that belongs to no probe.
 const UNAWAITED_SEQ: u32 = u32::MAX;
 /// A shorter session counts as a failed attempt, so that incompatible peers back off.
@@ -81,6 +83,8 @@ pub struct Membership {
     departures_taken: u64,
     /// When this node last heard that it had been declared failed, or been retired, while it was running.
     declared_down_at: Option<Instant>,
+    /// See [`Self::was_away_at`].
+    was_away_at: Option<Instant>,
 }
 
 impl Membership {
@@ -106,6 +110,7 @@ impl Membership {
             dirty: true,
             departures_taken: 0,
             declared_down_at: None,
+            was_away_at: None,
         };
 
         let first = machine.core.jitter(machine.core.config.probe_interval);
@@ -310,6 +315,8 @@ impl Membership {
 
     /// Fires the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.was_away_at = self.was_away_at(now);
+
         for _ in 0..TIMERS_PER_CALL_MAX {
             let Some(timer) = self.core.timers.pop_due(now) else {
                 return;
@@ -498,6 +505,13 @@ impl Membership {
 
     pub(crate) const fn declared_down_at(&self) -> Option<Instant> {
         self.declared_down_at
+    }
+
+    /// When this node last learned that it had been away: it was accused, or its process was suspended.
+    pub(crate) fn was_away_at(&self, now: Instant) -> Option<Instant> {
+        // A process that resumes may handle messages before its timers.
+        let is_resuming = self.poll_timeout().is_some_and(|(due, _)| due + SUSPENDED_AFTER < now);
+        if is_resuming { Some(now) } else { self.was_away_at }
     }
 
     pub(crate) fn strangers(&self) -> usize {

@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     pub(super) failed_retention: Option<Duration>,
     /// These nodes start in another zone than "au".
     pub(super) abroad: BTreeSet<usize>,
+    /// The timers of this node do not fire. Partition it too, so that no message reaches it.
+    pub(super) suspended: Option<usize>,
     /// Delays and counts the frames between the two zones.
     pub(super) link: Option<Link>,
     /// The group of each partitioned node. It reaches only that group.
@@ -69,6 +71,7 @@ impl Cluster {
             full_mesh: None,
             failed_retention: None,
             abroad: BTreeSet::new(),
+            suspended: None,
             link: None,
             partitioned,
             streams,
@@ -167,7 +170,8 @@ impl Cluster {
                 return;
             }
             let due = |(at, node): (usize, &Node)| Some((node.engine.poll_deadline()?.0, at));
-            let timeout = self.nodes.iter().enumerate().filter_map(due).min().map(|(at, node)| (at, Some(node)));
+            let running = self.nodes.iter().enumerate().filter(|(node, _)| self.suspended != Some(*node));
+            let timeout = running.filter_map(due).min().map(|(at, node)| (at, Some(node)));
             let arrival = self.link.as_ref().and_then(Link::next_arrival).map(|at| (at, None));
             let Some((at, node)) = timeout.into_iter().chain(arrival).min().filter(|(at, _)| *at <= end) else {
                 self.now = end;

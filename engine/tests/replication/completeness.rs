@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use knot_engine::Table;
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::membership::Status;
 use knot_measure::sampled;
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id};
@@ -78,6 +79,61 @@ fn a_server_that_was_away_is_behind_the_member_that_outlived_it() {
     }
 }
 
+/// Server 0 is away for that long. Server 1 takes a write meanwhile, and goes down just before server 0 is back.
+/// Returns whether server 2 has noticed the absence.
+fn go_down_during_absence(cluster: &mut Cluster, seconds: u64, is_graceful: bool) -> bool {
+    cluster.partition(&[0]);
+    cluster.patch(1, &id(zone(), "order"), json!({"n": 1}));
+    cluster.run(seconds * 1_000);
+    if is_graceful {
+        cluster.nodes[1].engine.leave(false, cluster.now);
+        cluster.run(100);
+    }
+    let is_noticed = cluster.nodes[2]
+        .engine
+        .members()
+        .any(|member| member.record.node == cluster.nodes[0].engine.me().record.node && member.status != Status::Alive);
+
+    cluster.suspended = None;
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    is_noticed
+}
+
+#[test]
+fn a_server_does_not_vouch_for_a_member_that_went_down_while_it_was_suspended_or_accused() {
+    for seconds in [5, 6, 7, 8, 10, 12, 15, 20, 60] {
+        for (suspended, is_graceful) in [(Some(0), false), (Some(0), true), (None, false), (None, true)] {
+            let mut cluster = cluster(3);
+            cluster.suspended = suspended;
+            let case = format!("{seconds} s, suspended: {suspended:?}, graceful: {is_graceful}");
+
+            assert!(go_down_during_absence(&mut cluster, seconds, is_graceful), "{case}");
+            assert_ne!(answers(&cluster, 0)[1], "complete", "{case}");
+
+            // After a partition, both sides have been accused, so server 2 may not vouch either.
+            if suspended.is_some() {
+                assert_eq!(answers(&cluster, 0), ["complete", "behind"], "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_server_vouches_again_for_a_member_that_it_has_met_since_its_suspension() {
+    let mut cluster = cluster(3);
+    cluster.suspended = Some(0);
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    cluster.suspended = None;
+    cluster.heal();
+    cluster.run(5_000);
+
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
 #[test]
 fn a_force_leave_gives_the_missed_writes_up() {
     let mut cluster = cluster(3);
@@ -108,11 +164,11 @@ fn servers_that_have_stopped_together_cannot_tell() {
     cluster.split(&[&[0], &[1], &[2]]);
     [0, 2].into_iter().for_each(|node| cluster.restart(node));
     cluster.partition(&[1]);
-    cluster.run(DETECTION_MS);
 
-    assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
+    // The lost member counts as suspect at first, and as failed later.
     let lost = cluster.nodes[1].engine.me().record.node;
-    assert!(cluster.nodes[2].engine.may_lack_last_writes(&lost));
+    cluster.run_watching(DETECTION_MS, &mut |cluster| assert!(cluster.nodes[2].engine.may_lack_last_writes(&lost)));
+    assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
     assert!(!cluster.nodes[0].engine.is_partial(cluster.now));
 }
 
@@ -120,6 +176,12 @@ fn servers_that_have_stopped_together_cannot_tell() {
 fn a_server_without_peers_cannot_tell() {
     let mut cluster = cluster(3);
     cluster.partition(&[0]);
+    let is_alone = |cluster: &Cluster| {
+        cluster.nodes[0].engine.members().filter(|member| member.status == Status::Alive).count() == 1
+    };
+    cluster.run_until(DETECTION_MS, is_alone);
+    assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
+
     cluster.run(DETECTION_MS);
     assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
 }
@@ -220,7 +282,10 @@ fn move_with_the_only_copy() -> Cluster {
 fn a_server_that_was_away_is_behind_a_member_that_has_moved_out_of_its_zone() {
     for is_mover_down in [false, true] {
         let mut cluster = move_with_the_only_copy();
-        cluster.partition(if is_mover_down { &[1] } else { &[] });
+        let down: &[usize] = if is_mover_down { &[1] } else { &[] };
+        cluster.split(&[&[0], down]);
+        cluster.run(DETECTION_MS);
+        cluster.partition(down);
         cluster.run(DETECTION_MS);
         cluster.restart(0);
         cluster.start(3, Disk::new());

@@ -224,6 +224,9 @@ impl Membership {
         let must_refute = claimed > own || (is_accusation && claimed == own);
         planted!(self.core.faults, AccusationIgnored, let must_refute = claimed > own);
         if must_refute {
+            if is_accusation {
+                self.was_away_at = Some(now);
+            }
             if update.standing().status > Status::Suspect {
                 self.declared_down_at = Some(now);
             }

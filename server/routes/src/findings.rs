@@ -138,7 +138,7 @@ fn check_server(status: &ServerStatus, found: &mut Findings) {
         let next = "df -h; writes resume when space is freed";
         found.add(Kind::DiskFull, "the disk is full: this server rejects writes", next);
     } else if let Some(room) = status.store.as_ref().and_then(scarce_room) {
-        let message = format!("the disk is nearly full: writes fail after {} MB more", room / 1_000_000);
+        let message = format!("the disk is nearly full: writes fail within {} MB", room / 1_000_000 + 1);
         found.add(Kind::DiskFilling, message, "df -h; free some space, or run knot store compact");
     }
     if status.store.as_ref().is_some_and(|store| store.converting && store.failed_conversions > 0) {

@@ -36,7 +36,7 @@ const CARRIED_PREFIX: &str = "kept:";
 /// A carried form and an error page omit these fields.
 const SECRETS: [&str; 5] = ["password", "again", "present", "code", "ticket"];
 /// The user does not type these fields, so an error page does not list them as unsaved input.
-const INTERNAL_FIELDS: [&str; 7] = ["action", "base", "etag", "was", "template", "next", "kind"];
+const INTERNAL_FIELDS: [&str; 6] = ["action", "etag", "was", "template", "next", "kind"];
 
 /// Limits the memory that long forms take together. One permit stands for one KiB.
 #[derive(Clone, Debug)]

@@ -39,7 +39,9 @@ class Knot {
 
   edit(key, field, value, asPatch) {
     if (asPatch) return this.mirror.patch(key, [{ op: "add", path: `/${field}`, value }]);
-    return this.mirror.merge(key, { [field]: value });
+
+    // A merge that removes a field does not combine with a patch.
+    return this.mirror.merge(key, { [field]: value, absent: null });
   }
 
   editOnServer(key, patch) {

@@ -127,9 +127,9 @@ impl LastWrites {
     /// Call it when this node has refuted an accusation.
     pub(super) fn handle_refutation(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if cx.membership.was_away_at(now) == Some(now) {
-            let is_recent = |down_at: &Instant| now.since(*down_at) <= ACCUSATION_WITHIN;
-            cx.replica.forget_last_writes(|node| self.down_at.get(node).is_some_and(is_recent));
-            self.mark_stale();
+            let recent = self.down_at.iter().filter(|(_, down_at)| now.since(**down_at) <= ACCUSATION_WITHIN);
+            let members = recent.map(|(node, _)| *node).collect();
+            self.stop_vouching(cx, &members);
         }
         if cx.membership.declared_down_at() == Some(now) {
             self.doubt(cx, |failure| now.since(failure.declared) <= NEWS_WITHIN);
@@ -280,7 +280,15 @@ impl LastWrites {
             }
         }
 
-        cx.replica.forget_last_writes(|node| doubted.contains(node));
+        self.stop_vouching(cx, &doubted);
+    }
+
+    fn stop_vouching(&mut self, cx: &mut Context<'_, impl Document>, members: &BTreeSet<NodeId>) {
+        cx.replica.forget_last_writes(|node| members.contains(node));
+        let departures = cx.membership.departures();
+        for missing in members.iter().filter_map(|node| departures.get(node)) {
+            moves::reopen(cx, &missing.record);
+        }
         self.mark_stale();
     }
 

@@ -66,6 +66,17 @@ pub(super) fn close_in_advance(cx: &mut Context<'_, impl Document>, member: &Rec
     store(cx, member.node, &member.zone, closed);
 }
 
+/// Undoes [`close_in_advance`] for a member that is still down. No report has named that move yet.
+pub(super) fn reopen(cx: &mut Context<'_, impl Document>, member: &Record) {
+    let mut moves = cx.replica.moves().clone();
+    if let Some(known) = moves.known.get_mut(&(member.node, ZoneHash::new(&member.zone)))
+        && known.last_start == member.incarnation.starts
+    {
+        known.is_closed = false;
+        cx.replica.set_moves(moves);
+    }
+}
+
 /// The claims that this node adds to its global report.
 pub(super) fn claims<'a>(
     membership: &'a Membership,

@@ -115,6 +115,12 @@ fn a_server_does_not_vouch_for_a_member_that_went_down_while_it_was_suspended_or
             if suspended.is_some() {
                 assert_eq!(answers(&cluster, 0), ["complete", "behind"], "{case}");
             }
+
+            // Nor has server 0 closed the member's move in advance.
+            change_zone(&mut cluster, 1);
+            cluster.heal();
+            cluster.run(DETECTION_MS);
+            assert_eq!(answers(&cluster, 0), ["complete", "behind"], "{case}, moved");
         }
     }
 }

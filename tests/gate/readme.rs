@@ -63,10 +63,10 @@ fn http_api_examples_run() {
     ] {
         assert!(output.contains(shown), "the examples do not show {shown}:\n{output}");
     }
-    // Expected errors: one failed precondition, three requests for the unknown n3.
+    // Expected errors: one failed precondition, three requests for the unknown n3, and one write of a batch.
     let refused: Vec<&str> = output.lines().filter(|line| line.contains("\"error\":")).collect();
     let count = |words: &str| output.matches(words).count();
-    let counts = (count("\"error\":"), count("no such member"), count("no such server is evicted"));
-    assert_eq!(counts, (4, 2, 1), "{refused:#?}");
+    let counts = (refused.len(), count("no such member"), count("no such server is evicted"));
+    assert_eq!(counts, (5, 2, 1), "{refused:#?}");
     assert!(server.wait_for_exit().success(), "the last example retires it");
 }

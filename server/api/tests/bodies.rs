@@ -46,6 +46,7 @@ fn the_schema_keeps_its_published_form() {
     }
     let properties = json!({
         "auth": {"enum": ["required", "wrong_password", "joining", "code_required", "wrong_code", "factor_required"]},
+        "base": {"enum": ["behind", "gone", "edited"]},
         "causal": {"enum": ["invalid", "behind", "busy"]},
         "error": {"type": "string"},
         "etag": {"type": ["string", "null"]},

@@ -63,15 +63,15 @@ export async function live(page, shoot) {
   check((await page.getByLabel("JSON").inputValue()) === '{"typed": true}', "what was typed is gone");
   await page.getByText("has changed since you started editing").waitFor();
   await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("merged with a concurrent change").waitFor();
+  await page.getByText("merged with the changes since you opened it").waitFor();
   await page.locator("summary", { hasText: "Edit" }).click();
   await page.getByLabel("JSON").fill('{"to": "mine"}');
   await api(0, "PATCH", "/api/documents/plans/trip", { to: "theirs" }, undefined, MERGE);
   await page.getByText("has changed since you started editing").waitFor();
   await page.getByRole("button", { name: "Save" }).click();
-  await page.getByRole("alert").getByText("Another user changed the same fields").waitFor();
+  await page.getByText("Conflict", { exact: true }).waitFor();
   await shoot("document-disputed");
-  await page.getByLabel("Keep yours").check();
+  await page.locator("summary", { hasText: "Edit" }).click();
   await page.getByLabel("JSON").fill('{\n  "to": "Rome",\n}');
   await page.getByRole("button", { name: "Save" }).click();
   await page.getByRole("alert").getByText("line 3").waitFor();

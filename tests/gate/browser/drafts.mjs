@@ -45,21 +45,18 @@ export async function drafts() {
   await page.goto(there);
   check((await page.getByText("You have an unsaved draft").count()) === 0, "what was saved is offered as a draft");
 
-  // Restoring a conflicting draft prompts again.
+  // A restored draft keeps its base, so it conflicts with a later write.
   const document = `${urls[0]}/documents/global/drafts/one`;
   await page.goto(document);
   await page.locator("summary", { hasText: "Edit" }).click();
   await page.getByLabel("JSON").fill('{"to": "mine"}');
   await api(0, "PUT", "/api/documents/drafts/one", { to: "theirs" });
-  await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("Another user changed the same fields").waitFor();
   await page.goto(document);
   await page.getByRole("button", { name: "Restore draft" }).click();
   await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("Another user changed the same fields").waitFor();
-  await page.getByLabel("Use theirs").check();
-  await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("Document saved").waitFor();
+  const theirs = page.locator(".side-by", { hasText: "theirs" });
+  await theirs.getByRole("button").click();
+  await theirs.waitFor({ state: "detached" });
 
   // The history has what the first draft said.
   await page.getByRole("group", { name: "History" }).getByRole("button", { name: "Restore" }).last().click();

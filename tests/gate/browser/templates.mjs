@@ -92,6 +92,11 @@ export async function disputes(page, shoot) {
   await page.getByRole("alert").getByText("Somebody else has changed description").waitFor();
   await page.locator("#n-description").getByText("theirs", { exact: true }).waitFor();
   await shoot("template-disputed");
+
+  // Restoring a conflicting draft prompts again.
+  await page.goto(page.url());
+  await page.getByRole("button", { name: "Restore draft" }).click();
+  await page.getByRole("button", { name: "Save" }).first().click();
   await page.getByLabel("Keep yours").check();
   await page.getByRole("button", { name: "Save" }).first().click();
   await page.getByText("Template updated").waitFor();

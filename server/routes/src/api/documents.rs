@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use futures_util::{FutureExt, TryFutureExt};
 use knot_api::build;
 use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
@@ -186,17 +187,21 @@ async fn edit(
 }
 
 /// Writes one document, for a request of its own or for a [batch](super::batch).
-pub(super) async fn submit(
+///
+/// As an `async fn`, it would keep a second copy of its arguments in the future of each request.
+pub(super) fn submit(
     api: &Api,
     by: &Access,
     base: Option<BaseVersion>,
     request: EditRequest,
     options: WriteOptions<'_>,
-) -> Result<BasedWritten, ApiError> {
-    Ok(match base {
-        Some(base) => Box::pin(api.documents.write_on(by, base, request, options)).await?,
-        None => BasedWritten { written: api.documents.write(by, request, options).await?, next_base: None },
-    })
+) -> impl Future<Output = Result<BasedWritten, ApiError>> {
+    let without_base = |written| BasedWritten { written, next_base: None };
+    let write = match base {
+        Some(base) => Box::pin(api.documents.write_on(by, base, request, options)).left_future(),
+        None => api.documents.write(by, request, options).map_ok(without_base).right_future(),
+    };
+    write.err_into()
 }
 
 #[cfg(feature = "planted")]

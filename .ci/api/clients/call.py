@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 
 from knot_client import AuthenticatedClient
+from knot_client.api.automerge import get_api_automerge_collection_key as get_file
 from knot_client.api.documents import delete_api_documents_collection_key as delete
-from knot_client.api.documents import get_api_automerge_collection_key as get_file
 from knot_client.api.documents import get_api_documents_collection_key as get
 from knot_client.api.documents import patch_api_documents_collection_key as patch
 from knot_client.api.documents import put_api_documents_collection_key as put

@@ -69,7 +69,7 @@ pub struct EditQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub recreate: bool,
-    /// Send this with the header Knot-Base. Releases that would ignore the header then refuse the write.
+    /// Makes a release that ignores Knot-Base refuse the write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub require_base: bool,
@@ -102,7 +102,7 @@ pub struct WriteResult {
     /// For an increment, the counter's value on this server right after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total: Option<i64>,
-    /// With Knot-Base: the client's version, which is that base with this edit alone. It is the base of a further edit.
+    /// With Knot-Base: the base of this client's next edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,
 }

@@ -26,7 +26,7 @@ pub(super) fn operations() -> [Operation; 2] {
         "`whole`, or why the file has only one change: `trimmed`, `too-long`, `withheld` or `invalid`.";
 
     ["/api/automerge/{collection}/{key}", "/api/zones/{zone}/automerge/{collection}/{key}"].map(|path| {
-        op::get(path, "Documents", "Read a document as an Automerge file", Needs::Collection, get)
+        op::get(path, "Automerge", "Read a document as an Automerge file", Needs::Collection, get)
             .gives_as::<BinaryFile>(MEDIA_TYPE)
             .gives_header("ETag", "The document's version, in quotes.")
             .gives_header("Knot-History", HISTORY)

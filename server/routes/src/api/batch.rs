@@ -32,7 +32,7 @@ pub(super) const ZONE_PATH: &str = "/api/zones/{zone}/batch/{collection}";
 
 pub(super) fn operations() -> [Operation; 2] {
     [PATH, ZONE_PATH].map(|path| {
-        op::post(path, "Documents", "Send several writes in one request", Needs::Collection, post)
+        op::post(path, "Batches", "Send several writes in one request", Needs::Collection, post)
             .query::<BatchQuery>()
             .takes::<BatchRequest>()
             .gives::<BatchResponse>()

@@ -145,10 +145,7 @@ fn request_headers(operation: &Operation) -> Vec<Value> {
         key["schema"]["pattern"] = format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX).into();
         headers.push(key);
 
-        let mut base = header(
-            "Knot-Base",
-            "The ETag of the version that the client has edited, or `none`. The edit merges with all writes since.",
-        );
+        let mut base = header("Knot-Base", "The ETag of the edited version, or `none`. Later writes merge.");
         base["schema"]["pattern"] = "^(none|[0-9a-f]{32}|\"[0-9a-f]{32}\")$".into();
         headers.push(base);
     }

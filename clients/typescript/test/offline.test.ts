@@ -6,7 +6,7 @@ import { mkdtempSync, readlinkSync } from "node:fs";
 import { after, test } from "node:test";
 import { Client, type Collection, type Login } from "knot-client";
 import type { Edit } from "knot-client/offline";
-import type { BrowserContext, Page } from "playwright-core";
+import type { BrowserContext, CDPSession, Page } from "playwright-core";
 import { type Doc, EVERYWHERE, type Fault, PASSWORD } from "./scenarios/rig.js";
 import { launch, launchWithProfile } from "./support/chromium.js";
 import { DEADLINE_MS, Servers } from "./support/cluster.js";
@@ -79,6 +79,23 @@ async function openOffline(device: Device, login = ann): Promise<Page> {
   await synced(page);
   device.disconnect();
   return page;
+}
+
+/** The override lasts as long as the session that has set it, so each page keeps one. */
+const sessions = new WeakMap<Page, CDPSession>();
+
+async function setQuota(page: Page, quotaSize: number): Promise<void> {
+  const tools = sessions.get(page) ?? (await page.context().newCDPSession(page));
+  sessions.set(page, tools);
+  await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize });
+}
+
+/** Acts like garbage that exceeds the reserve. The store must have less than 800 kB of space. */
+async function refuseEveryPut(page: Page): Promise<void> {
+  await setQuota(page, 1);
+  // Chromium reads the quota again only when a write exceeds the space that it has cached.
+  const text = createHash("shake128", { outputLength: 600_000 }).digest("base64");
+  assert.equal(await write(page, "large", { type: "put", value: { text } }), "storage");
 }
 
 const shown = (page: Page) => page.evaluate(() => Object.fromEntries(mirror));
@@ -187,6 +204,87 @@ check("a store that is full to the brim still discards, deletes and sends", asyn
   // Chromium frees deleted records at a time of its own, so only a larger quota is sure to make room.
   await tools.send("Storage.overrideQuotaForOrigin", { origin, quotaSize: 10 * RESERVE_BYTES });
   assert.equal(await put(1), "ok");
+});
+
+check("an outbox that fills the store turns into synced documents", async ({ addDevice }) => {
+  const device = await addDevice(servers.urls.slice(0, 1), await launchWithProfile(mkdtempSync("profile-")));
+  const page = await device.context.newPage();
+  // The documents exceed the reserve, so the store cannot hold them twice.
+  await setQuota(page, RESERVE_BYTES + 5_500_000);
+  await synced(await device.open(ann, page));
+  device.disconnect();
+
+  const keys = Array.from({ length: 10 }, (_, n) => `k${n}`);
+  for (const key of keys) {
+    const text = createHash("shake128", { outputLength: 375_000 }).update(key).digest("base64");
+    assert.equal(await write(page, key, { type: "put", value: { text } }), "ok");
+  }
+
+  await device.connect();
+  assert.deepEqual(Object.keys(await synced(page)).sort(), keys);
+});
+
+check("a store that refuses every put still discards, and sends each write once", async ({ docs, addDevice }) => {
+  await docs.setSchema({ properties: { n: { type: "integer" } } });
+  for (const key of ["a", "kept"]) await docs.put(key, { n: 0, list: [] }, EVERYWHERE);
+  const device = await addDevice(servers.urls, await launchWithProfile(mkdtempSync("profile-")));
+  const page = await device.context.newPage();
+  await setQuota(page, RESERVE_BYTES + 500_000);
+  await device.open(ann, page);
+  for (const n of ["first", "second", "third"]) {
+    await page.evaluate((n) => mirror.put("refused", { n }), n);
+    await synced(page);
+  }
+
+  device.disconnect();
+  await page.evaluate(async () => {
+    await mirror.increment("a", "/n", 1);
+    await mirror.patch("a", [{ op: "add", path: "/list/-", value: "x" }]);
+    await mirror.increment("a", "/n", 10);
+    await Promise.all([mirror.put("bad", { n: "one" }), mirror.merge("bad", { n: 1 }), mirror.delete("kept")]);
+    await Promise.all(Array.from({ length: 60 }, (_, n) => mirror.put(`k${n}`, { n })));
+  });
+
+  await refuseEveryPut(page);
+  const other = await device.open(ann, undefined, { query: { prefix: "k" } });
+  assert.equal(await other.evaluate(() => mirror.query.prefix), undefined);
+
+  // The leader must hear of each discard, although no revision counts them.
+  const unsent = await other.evaluate(() => mirror.unsent());
+  for (const { id } of unsent.filter(({ key, value }) => ["kept", "k0"].includes(key) || value?.n === "second")) {
+    await other.evaluate((id) => mirror.discard(id), id);
+    await page.evaluate((id) => mirror.until(() => mirror.unsent().every((each) => each.id !== id)), id);
+  }
+  await other.close();
+
+  const feed = await docs.mirror();
+  await device.connect();
+  await feed.until(() => feed.get("a")?.n === 11 && feed.size === 61).finally(() => feed.close());
+  await page.evaluate(() => mirror.until(() => mirror.error?.kind === "storage"));
+
+  // The reload forgets what was sent. A new increment must not combine with the sent one.
+  device.disconnect();
+  await device.open(ann, page);
+  await setQuota(page, RESERVE_BYTES + 700_000);
+  assert.equal(await write(page, "a", { type: "increment", pointer: "/n", by: 100 }), "ok");
+  await device.connect();
+  const all = await synced(page);
+  assert.deepEqual(all.a, { n: 111, list: ["x"] });
+  assert.deepEqual([all.kept?.n, all.k0, Object.keys(all).length], [0, undefined, 61]);
+  const refused = await page.evaluate(() => mirror.unsent().map(({ value }) => value?.n));
+  assert.deepEqual(refused, [1, "first", "third"]);
+
+  // Without a reload, the leader stores the outcomes as soon as they fit, and sends nothing again.
+  device.disconnect();
+  await page.evaluate(() => Promise.all([1, 2, 3].map((by) => mirror.increment("kept", "/n", by))));
+  await refuseEveryPut(page);
+  const later = await docs.mirror();
+  await device.connect();
+  await later.until(() => later.get("kept")?.n === 6).finally(() => later.close());
+  const attempts = device.writes;
+  await setQuota(page, 10 * RESERVE_BYTES);
+  assert.equal((await synced(page)).kept?.n, 6);
+  assert.equal(device.writes, attempts);
 });
 
 check("laws 3, 4: offline edits build on each other, and clash only with others", async ({ docs, device }) => {
@@ -499,6 +597,29 @@ check("law 9: a revoked share leaves the store, except for a refused write", asy
   for (let reads = 0; (await stored(page)).includes("secret"); reads++) assert.ok(reads < 5000, "the secret stays");
   const [refused] = await page.evaluate(() => mirror.unsent());
   assert.deepEqual([refused?.value, refused?.reason?.kind], [{ mine: true }, "forbidden"]);
+});
+
+check("law 9: a revoked share leaves a store that refuses every put", async ({ docs, addDevice }) => {
+  const device = await addDevice(servers.urls, await launchWithProfile(mkdtempSync("profile-")));
+  const giver = clientOf(ann);
+  const { collection } = device;
+  const share = (prefix: string) => giver.share({ user: "bob", collection, prefix, access: "write" });
+  const revoked = await share("s");
+  await share("k");
+  for (const key of ["secret", "kept"]) await docs.put(key, {}, EVERYWHERE);
+  const page = await device.context.newPage();
+  await setQuota(page, RESERVE_BYTES + 500_000);
+  await device.open(bob, page);
+  await page.evaluate(() => mirror.until(() => mirror.size === 2));
+
+  await refuseEveryPut(page);
+  await giver.revokeShare(revoked);
+  await page.evaluate(() => mirror.until(() => mirror.size === 1 && !mirror.isLoaded));
+  assert.doesNotMatch(await stored(page), /secret/);
+
+  await share("s");
+  await setQuota(page, 10 * RESERVE_BYTES);
+  await page.evaluate(() => mirror.until(() => mirror.size === 2 && mirror.isLoaded));
 });
 
 check("law 9: the documents leave the store if the feed is forbidden", async ({ device }) => {

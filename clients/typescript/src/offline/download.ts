@@ -11,9 +11,10 @@ import { isFromKnot, type KnotError } from "../error.js";
 import { Follower } from "../feed.js";
 import { backOff, pause } from "../pacing.js";
 import { QueryResult, type Reported } from "../result.js";
-import { awaitedReceipt, catchUp, type Row } from "./row.js";
+import { isStoreFull } from "./reserve.js";
+import { awaitedReceipt, catchUp, hasQueuedEdits, type Row } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { type Draft, type FeedName, isSameQuery, type OfflineQuery } from "./store.js";
+import { type Draft, DRAINING, type FeedName, isSameQuery, type OfflineQuery, type UpdateOptions } from "./store.js";
 
 /** How long an accepted write waits for its etag before the feed reconnects. */
 const ETAG_WAIT_MS = 250;
@@ -46,6 +47,8 @@ export class Download {
   #position: string | undefined;
   #isConnecting = true;
   #retries = 0;
+  /** The last commit has not fit. */
+  #isStoreFull = false;
 
   constructor(
     readonly session: Session,
@@ -78,7 +81,7 @@ export class Download {
 
   async #follow(signal: AbortSignal): Promise<void> {
     const { store, route, options } = this.session;
-    const since = store.header.positions[this.feed];
+    const since = store.positions[this.feed];
     this.#position = since;
     const result = new QueryResult(options, since === undefined ? undefined : this.#storedDocuments());
     const query = { ...this.#query, since, ...(this.feed === "conflicted" && { conflicts: true }) };
@@ -95,7 +98,7 @@ export class Download {
         if (step.event && "key" in step.event) progress.keys.add(step.event.key);
       }
 
-      // The store never holds part of a snapshot.
+      // Part of a snapshot is no result.
       if (result.isLive) {
         if (!(await this.#save(result.documents, progress))) return;
         progress = { keys: new Set(), isReset: false };
@@ -139,36 +142,78 @@ export class Download {
     const { store, route } = this.session;
     let isCurrent = false;
     const change = (draft: Draft) => {
-      isCurrent = isSameQuery(draft.header.query, this.#query) && draft.header.positions[feed] === this.#position;
+      isCurrent = isSameQuery(draft.header.query, this.#query) && draft.positions[feed] === this.#position;
       if (!isCurrent) return;
 
       for (const key of isReset ? [...draft.committed.keys(), ...keys] : keys) {
-        const document = documents.get(key);
-        draft.update(key, (row) => (row[feed]?.etag === document?.etag ? row : { ...row, [feed]: document }));
+        draft.update(key, (row) => withDocument(row, feed, documents.get(key)));
       }
       if (feed === "remote") {
         for (const { key } of store.editedRows()) {
-          draft.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds), isReset));
+          draft.update(key, (row) => expireMergedBranch(catchUp(row, this.#coveredIds), isReset));
         }
       }
 
       draft.clearsLog ||= isReset;
-      if (position !== draft.header.positions[feed]) {
-        const positions = { ...draft.header.positions, [feed]: position };
-        draft.header = { ...draft.header, positions, causalToken: route.cluster.ledger.exportLatest() };
+      if (position !== draft.positions[feed]) {
+        draft.positions = { ...draft.positions, [feed]: position };
+        draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
       }
     };
 
     const options = { mayUseReserve: this.#mayUseReserve(documents, keys) };
-    await (feed === "remote" ? store.flush(change, options) : store.update(change, options));
+    try {
+      if (this.#isStoreFull) await this.#makeRoom(documents, isReset);
+      await (feed === "remote" ? store.flush(change, options) : store.update(change, options));
+      this.#isStoreFull = false;
+    } catch (error) {
+      this.#isStoreFull = isStoreFull(error);
+      throw error;
+    }
     this.#position = position;
     return isCurrent;
+  }
+
+  /**
+   * Stores the parts of a result that a full store should not wait for. Erasing lost documents needs no space. A sent
+   * document replaces its branch, so it needs only its own space for a moment, if it has a commit to itself.
+   */
+  async #makeRoom(documents: ReadonlyMap<string, Reported<object>>, isReset: boolean): Promise<void> {
+    const { store } = this.session;
+    if (isReset) {
+      const lost = [...store.rows.keys()].filter((key) => !documents.has(key));
+      await this.#savePart(documents, lost, DRAINING);
+    }
+    if (this.feed !== "remote") return;
+
+    for (const row of store.editedRows()) {
+      if (row.branch && !hasQueuedEdits(row)) await this.#savePart(documents, [row.key], DRAINING);
+    }
+    // Chromium counts what a failed commit has written, so a small commit should fail before the large one does.
+    for (const { key } of store.editedRows().filter(hasQueuedEdits)) await this.#savePart(documents, [key]);
+  }
+
+  /** Afterwards the stored documents are the result at no position, so the feed starts over. */
+  #savePart(documents: ReadonlyMap<string, Reported<object>>, keys: string[], options?: UpdateOptions): Promise<void> {
+    const { feed } = this;
+    return this.session.store.update((draft) => {
+      const isSuperseded = ![this.#position, undefined].includes(draft.positions[feed]);
+      if (isSuperseded || !isSameQuery(draft.header.query, this.#query)) return;
+
+      for (const key of keys) {
+        draft.update(key, (row) => withDocument(row, feed, documents.get(key)));
+        if (feed === "remote") draft.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
+      }
+      if (!keys.some((key) => draft.changed.has(key))) return;
+      draft.positions = { ...draft.positions, [feed]: undefined };
+      draft.clearsLog ||= keys.some((key) => !documents.has(key));
+    }, options);
   }
 
   /** The feed may always remove documents from a full store. Once the outbox is empty, it may finish its writes too. */
   #mayUseReserve(documents: ReadonlyMap<string, Reported<object>>, keys: ReadonlySet<string>): boolean {
     const { store } = this.session;
-    const isOutboxEmpty = !store.editedRows().some((row) => row.branch?.queue[0]);
+    const isOutboxEmpty = !store.editedRows().some(hasQueuedEdits);
     return [...keys].every((key) => {
       const row = store.rows.get(key);
       const document = documents.get(key);
@@ -189,7 +234,7 @@ export class Download {
   }
 
   #isOutboxLong(): boolean {
-    return this.session.store.editedRows().filter((row) => row.branch?.queue[0]).length > LONG_OUTBOX_DOCUMENTS;
+    return this.session.store.editedRows().filter(hasQueuedEdits).length > LONG_OUTBOX_DOCUMENTS;
   }
 
   #awaitedIds(): Set<string> {
@@ -206,9 +251,17 @@ export class Download {
   }
 }
 
-function dropMergedBranch(row: Row, isReset: boolean): Row {
+function withDocument(row: Row, feed: FeedName, document: Reported<object> | undefined): Row {
+  return row[feed]?.etag === document?.etag ? row : { ...row, [feed]: document };
+}
+
+function dropMergedBranch(row: Row): Row {
+  return row.branch?.mergedAtMs === undefined ? row : { ...row, branch: undefined };
+}
+
+function expireMergedBranch(row: Row, isReset: boolean): Row {
   if (row.branch?.mergedAtMs === undefined) return row;
   const mayBeRevoked = isReset && !row.remote;
   const isOld = Math.abs(Date.now() - row.branch.mergedAtMs) > MERGED_KEPT_MS;
-  return mayBeRevoked || isOld ? { ...row, branch: undefined } : row;
+  return mayBeRevoked || isOld ? dropMergedBranch(row) : row;
 }

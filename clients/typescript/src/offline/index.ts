@@ -4,7 +4,8 @@
  *     any tab     mirror.ts --- write --->  store.ts  <--- documents --- download.ts  \  the leading tab,
  *                           <-- read -----  IndexedDB ---- outbox -----> upload.ts    /  chosen in sync.ts
  *
- * `row.ts` has the state of one document, and `edits.ts` computes the effect of a write. Neither does I/O.
+ * `row.ts` has the state of one document, `records.ts` its stored form, and `edits.ts` computes the effect of a write.
+ * None of them does I/O.
  *
  * @module
  */

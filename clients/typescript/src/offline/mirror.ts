@@ -8,7 +8,8 @@ import { decodeJson, encodeJson } from "../json.js";
 import { headerValue, segment } from "../request.js";
 import { resultLimits } from "../result.js";
 import type { Edit } from "./edits.js";
-import { discard, enqueue, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
+import { isStoreFull } from "./reserve.js";
+import { discard, discardBranch, enqueue, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
 import type { SyncOptions } from "./session.js";
 import { type Draft, DRAINING, erase, type OfflineQuery, Store, type UnsentInCollection } from "./store.js";
 import { Sync } from "./sync.js";
@@ -71,7 +72,7 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
 
   /** Whether the store holds a complete result of the query, however old. */
   get isLoaded(): boolean {
-    return this.#store.header.positions.remote !== undefined;
+    return this.#store.positions.remote !== undefined;
   }
 
   get query(): OfflineQuery {
@@ -142,7 +143,14 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   async discard(id: string): Promise<void> {
     const key = this.unsent().find((unsent) => unsent.id === id)?.key;
     if (key === undefined) return;
-    await this.#store.update((draft) => draft.update(key, (row) => discard(row, id)), DRAINING);
+
+    try {
+      await this.#store.update((draft) => draft.update(key, (row) => discard(row, id)), DRAINING);
+    } catch (error) {
+      if (!isStoreFull(error)) throw error;
+      // Keeping the accepted edits of a branch needs space, but deleting all of it does not.
+      await this.#store.update((draft) => draft.update(key, (row) => discardBranch(row, id)), DRAINING);
+    }
   }
 
   /** Changes the query in all tabs. The old documents stay until the new result is complete. */

@@ -1,7 +1,10 @@
 /**
- * Even a commit that frees space needs some, so a full store could never record that a write was sent. Each database
- * therefore has a *reserve*, a record of padding. If an update that drains the store does not fit, the store deletes the
- * reserve and retries. Any other update must restore the reserve in its own transaction, so it cannot take that space.
+ * A full store refuses every put, and deleting small records frees no space until Chromium compacts its files. So it
+ * could not record that a write was sent, nor take a delete. Each database therefore has a *reserve*: a record of
+ * padding that is large enough for a file of its own, which the browser frees at once.
+ *
+ * If an update that drains the store does not fit, the store deletes the reserve and retries. Any other update must
+ * restore the reserve in its own transaction, so it cannot take that space.
  */
 
 import { KnotError } from "../error.js";

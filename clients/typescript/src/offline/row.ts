@@ -15,7 +15,7 @@ import { KnotError } from "../error.js";
 import type { Reported } from "../result.js";
 import { applyEdit, combineEdits, type Edit } from "./edits.js";
 
-/** Each write stores its whole row again. */
+/** Each write stores its whole branch again. */
 const EDITS_MAX = 10_000;
 
 export interface Row {
@@ -25,7 +25,10 @@ export interface Row {
   /** From the feed of the documents with conflicts. */
   readonly conflicted?: Reported<object>;
   readonly branch?: Branch;
-  readonly refused?: readonly Unsent[];
+  /** No tab has sent the branch's last edit, so the next write may combine with it. Never true of the first edit. */
+  readonly isLastEditOpen?: boolean;
+  /** Oldest first. */
+  readonly refused?: readonly Refusal[];
 }
 
 export interface Branch {
@@ -72,6 +75,11 @@ export interface Unsent<T = object> {
   reason?: Reason;
 }
 
+interface Refusal extends Unsent {
+  /** In Unix milliseconds. */
+  refusedAtMs: number;
+}
+
 export function toReason({ kind, message, status, body }: KnotError): Reason {
   return { kind, message, status, body };
 }
@@ -83,6 +91,10 @@ export function shownBranch({ branch }: Row): Branch | undefined {
 
 export function shownValue(row: Row): object | undefined {
   return (shownBranch(row) ?? row.remote)?.value;
+}
+
+export function hasQueuedEdits({ branch }: Row): boolean {
+  return Boolean(branch?.queue.length);
 }
 
 /** The last receipt of a branch that waits only for the feed. */
@@ -101,13 +113,17 @@ export function enqueue(row: Row, seen: Row, next: QueuedEdit): Row {
   const branch = branchFor(row, seen, next);
   const value = applyEdit(branch.value, next.edit);
 
-  // The first edit may have been sent, so it must stay as it is. No later one has.
-  const last = branch.queue.length > 1 ? branch.queue.at(-1) : undefined;
+  const last = row.isLastEditOpen ? branch.queue.at(-1) : undefined;
   const combined = last && combineEdits(last.edit, next.edit);
   const queue = combined ? [...branch.queue.slice(0, -1), { id: next.id, edit: combined }] : [...branch.queue, next];
   if (queue.length > EDITS_MAX) throw new KnotError("too-large", `the document has ${EDITS_MAX} unsent writes`);
 
-  return { ...row, branch: { ...branch, queue, value, mergedAtMs: undefined } };
+  return { ...row, branch: { ...branch, queue, value, mergedAtMs: undefined }, isLastEditOpen: queue.length > 1 };
+}
+
+/** Stops writes from combining with the last edit, so that it may be sent. */
+export function seal(row: Row): Row {
+  return row.isLastEditOpen ? { ...row, isLastEditOpen: false } : row;
 }
 
 /** A server has taken the first queued edit. */
@@ -116,24 +132,31 @@ export function accept(row: Row, receipt: Receipt): Row {
   if (!row.branch || first?.id !== receipt.editId) return row;
 
   const baseValue = applyEdit(row.branch.baseValue, first.edit);
-  return catchUp({ ...row, branch: { ...row.branch, base: receipt.base, baseValue, queue, receipt } });
+  const accepted = { ...row, branch: { ...row.branch, base: receipt.base, baseValue, queue, receipt } };
+  return catchUp(queue.length > 1 ? accepted : seal(accepted));
 }
 
 /** A server has refused the first queued edit, and so the others have no base. */
 export function refuse(row: Row, editId: string, reason: Reason): Row {
   const pending = pendingOf(row);
   if (pending?.id !== editId) return row;
-  return { ...discard(row, editId), refused: [...(row.refused ?? []), { ...pending, reason }] };
+  const refusal = { ...pending, reason, refusedAtMs: Date.now() };
+  return { ...discard(row, editId), refused: [...(row.refused ?? []), refusal] };
 }
 
 /** Drops the pending or refused writes with this {@link Unsent.id}. */
 export function discard(row: Row, id: string): Row {
   const { branch } = row;
   if (branch?.queue[0]?.id !== id) return { ...row, refused: row.refused?.filter((unsent) => unsent.id !== id) };
-  if (!branch.receipt) return { ...row, branch: undefined };
+  if (!branch.receipt) return discardBranch(row, id);
 
   // The accepted edits stay visible. The new root stops a tab that still shows the dropped ones from building on them.
-  return catchUp({ ...row, branch: { ...branch, root: id, queue: [], value: branch.baseValue } });
+  return catchUp({ ...seal(row), branch: { ...branch, root: id, queue: [], value: branch.baseValue } });
+}
+
+/** Drops the pending writes with this id, and also hides the accepted ones before them until the feed has those. */
+export function discardBranch(row: Row, id: string): Row {
+  return row.branch?.queue[0]?.id === id ? { ...seal(row), branch: undefined } : row;
 }
 
 /** Returns to the server's version if that has all writes of the branch. The feed is known to have `coveredIds`. */

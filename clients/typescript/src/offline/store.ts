@@ -4,12 +4,16 @@
  * Every commit has a *revision* number, and a log names the keys that the latest revisions have changed. A transaction
  * first rereads what other tabs have changed, so updates are plain functions of current rows. Memory changes only after
  * the commit. A message between tabs merely starts a transaction, so losing one loses no data.
+ *
+ * A full store cannot write a new revision number. A commit that only deletes records then erases the log instead. A
+ * tab that misses the entry of its own revision thus knows that records may be gone.
  */
 
 import { KnotError } from "../error.js";
 import type { FeedQuery, Subject } from "../feed.js";
 import { type DBSchema, deleteDB, type IDBPDatabase, type IDBPTransaction, openDB } from "../idb/index.js";
 import { Observers } from "../observers.js";
+import { countRecords, diffRecords, joinRecords, type RecordChange } from "./records.js";
 import { isStoreFull, padding } from "./reserve.js";
 import { type Row, type Unsent, unsentOf } from "./row.js";
 
@@ -19,7 +23,8 @@ const LOGGED_REVISIONS = 128;
 const DEFERRAL_MAX_MS = 400;
 /** How long a transaction waits for its turn before the store reports that. */
 const BLOCKED_AFTER_MS = 3000;
-const TABLES = ["headers", "rows", "log", "reserve"] as const;
+const TABLES = ["headers", "positions", "rows", "log", "reserve"] as const;
+const FEEDS = ["remote", "conflicted"] as const;
 const RESERVE_KEY = 0;
 
 export interface UpdateOptions {
@@ -33,14 +38,16 @@ export const DRAINING: UpdateOptions = { mayUseReserve: true };
 export type OfflineQuery = Pick<FeedQuery, "prefix" | "where">;
 
 /** A feed, named after the field of the rows that it fills. */
-export type FeedName = "remote" | "conflicted";
+export type FeedName = (typeof FEEDS)[number];
 
-/** What the store keeps of a collection besides its rows. */
+/** Where each feed resumes. They are no part of the header, so that a full store can delete them. */
+export type Positions = Readonly<Partial<Record<FeedName, string>>>;
+
+/** What the store keeps of a collection besides its rows and positions. */
 export interface Header {
   readonly subject: Subject;
   readonly revision: number;
   readonly query: OfflineQuery;
-  readonly positions: Partial<Record<FeedName, string>>;
   /** Of the latest accepted writes. */
   readonly causalToken: string;
 }
@@ -48,7 +55,8 @@ export interface Header {
 /** Each key, except that of the reserve, begins with the collection's path. */
 interface Schema extends DBSchema {
   headers: { key: string; value: Header };
-  rows: { key: [string, string]; value: Row };
+  positions: { key: [string, FeedName]; value: string };
+  rows: { key: [path: string, key: string, name: string]; value: Row };
   log: { key: [string, number]; value: string[] };
   reserve: { key: number; value: ArrayBuffer };
 }
@@ -72,12 +80,17 @@ export class Draft {
   constructor(
     readonly committed: ReadonlyMap<string, Row>,
     public header: Header,
+    public positions: Positions,
   ) {}
 
   update(key: string, change: (row: Row) => Row): void {
     const before = this.changed.get(key) ?? this.committed.get(key) ?? { key };
     const after = change(before);
     if (after !== before) this.changed.set(key, after);
+  }
+
+  changedRecords(): RecordChange[] {
+    return [...this.changed].flatMap(([key, row]) => diffRecords(this.committed.get(key) ?? { key }, row));
   }
 }
 
@@ -92,6 +105,7 @@ export class Store {
   readonly #rows = new Map<string, Row>();
   readonly #edited = new Map<string, Row>();
   #header: Header;
+  #positions: Positions = {};
   readonly #updates: Update[] = [];
   readonly #deferred: Update[] = [];
   #isCommitting = false;
@@ -101,7 +115,7 @@ export class Store {
     this.name = database.name + subject.path;
     this.#database = database;
     this.#path = subject.path;
-    this.#header = { subject, revision: 0, query: {}, positions: {}, causalToken: "" };
+    this.#header = { subject, revision: 0, query: {}, causalToken: "" };
 
     this.#channel = new BroadcastChannel(this.name);
     // If this fails, the next transaction reads the same changes.
@@ -116,6 +130,8 @@ export class Store {
       await store.select(query);
       return store;
     } catch (error) {
+      // A full store keeps its earlier query, because it must open to send its outbox.
+      if (isStoreFull(error) && store.header.revision > 0) return store;
       store.close(storageError(error));
       throw error;
     }
@@ -133,6 +149,10 @@ export class Store {
 
   get header(): Header {
     return this.#header;
+  }
+
+  get positions(): Positions {
+    return this.#positions;
   }
 
   get rows(): ReadonlyMap<string, Row> {
@@ -179,7 +199,8 @@ export class Store {
     const query = { prefix, where };
     return this.update((draft) => {
       if (draft.header.revision > 0 && isSameQuery(query, draft.header.query)) return;
-      draft.header = { ...draft.header, query, positions: {} };
+      draft.header = { ...draft.header, query };
+      draft.positions = {};
     }, DRAINING);
   }
 
@@ -222,14 +243,14 @@ export class Store {
     try {
       // A full store still allows a transaction that only deletes.
       await transact(this.#database, (transaction) => transaction.objectStore("reserve").clear());
-      await this.#commit([update]);
+      await this.#commit([update], { isFull: true });
       update.resolve();
     } catch (error) {
       update.reject(storageError(error));
     }
   }
 
-  async #commit(updates: Update[]): Promise<void> {
+  async #commit(updates: Update[], { isFull = false } = {}): Promise<void> {
     const needsReserve = updates.some((update) => !update.mayUseReserve);
     this.closed.throwIfAborted();
     const draft = await transact(this.#database, async (transaction) => {
@@ -240,7 +261,7 @@ export class Store {
       ]);
       if (hasChanged) this.observers.notify();
 
-      const draft = new Draft(this.#rows, this.#header);
+      const draft = new Draft(this.#rows, this.#header, this.#positions);
       for (const update of updates) {
         try {
           update.change(draft);
@@ -249,16 +270,28 @@ export class Store {
           update.reject(error);
         }
       }
-      if (draft.changed.size === 0 && draft.header === this.#header) return undefined;
+      const keepsHeader = draft.header === this.#header;
+      if (draft.changed.size === 0 && keepsHeader && draft.positions === this.#positions) return undefined;
 
-      draft.header = { ...draft.header, revision: draft.header.revision + 1 };
-      await this.#write(transaction, draft);
+      const records = draft.changedRecords();
+      const moved = FEEDS.filter((feed) => draft.positions[feed] !== this.#positions[feed]);
+      const hasPuts = records.some(({ record }) => record) || moved.some((feed) => draft.positions[feed] !== undefined);
+      // Other tabs notice such a commit by the number of records, so it must delete one.
+      const skipsRevision = isFull && keepsHeader && !hasPuts && records.length > 0;
+      if (!skipsRevision) draft.header = { ...draft.header, revision: draft.header.revision + 1 };
+
+      await Promise.all([
+        this.#writeRecords(transaction, records),
+        ...moved.map((feed) => this.#writePosition(transaction, feed, draft.positions[feed])),
+        skipsRevision ? this.#clearLog(transaction) : this.#writeRevision(transaction, draft),
+      ]);
       if (needsReserve && reserveKey === undefined) await reserve.put(padding(), RESERVE_KEY);
       return draft;
     });
     if (!draft) return;
 
     this.#header = draft.header;
+    this.#positions = draft.positions;
     for (const row of draft.changed.values()) this.#remember(row);
     this.#channel.postMessage(null);
     this.observers.notify();
@@ -284,48 +317,77 @@ export class Store {
 
   /** Returns whether another tab has committed anything. */
   async #readChanges(transaction: Transaction): Promise<boolean> {
+    const path = this.#path;
     const known = this.#header.revision;
-    const header = await transaction.objectStore("headers").get(this.#path);
-    if (!header && known > 0) throw erased();
-    if (!header || header.revision === known) return false;
-
     const table = transaction.objectStore("rows");
-    const log = known === 0 ? [] : await transaction.objectStore("log").getAll(rangeOf(this.#path, known + 1));
+    const log = transaction.objectStore("log");
+    const [header, knownEntry] = await Promise.all([
+      transaction.objectStore("headers").get(path),
+      log.getKey([path, known]),
+    ]);
+    if (!header && known > 0) throw erased();
+    if (!header) return false;
+
+    // Within one revision, records can only vanish, so their number tells whether any has.
+    if (header.revision === known && (knownEntry || (await table.count(rangeOf(path))) === this.#countRecords())) {
+      return false;
+    }
+
+    const positions = transaction.objectStore("positions");
+    const [remote, conflicted] = await Promise.all(FEEDS.map((feed) => positions.get([path, feed])));
+
     let rows: Row[];
-    if (log.length === header.revision - known) {
-      const keys = [...new Set(log.flat())];
-      rows = await Promise.all(keys.map(async (key) => (await table.get([this.#path, key])) ?? { key }));
+    if (knownEntry) {
+      const entries = await log.getAll(IDBKeyRange.bound([path, known + 1], [path, header.revision]));
+      const read = async (key: string) => joinRecords(await table.getAll(rangeOf(path, key)))[0] ?? { key };
+      rows = await Promise.all([...new Set(entries.flat())].map(read));
     } else {
-      rows = await table.getAll(rangeOf(this.#path));
+      rows = joinRecords(await table.getAll(rangeOf(path)));
       this.#rows.clear();
       this.#edited.clear();
     }
 
     this.#header = header;
+    this.#positions = { remote, conflicted };
     for (const row of rows) this.#remember(row);
     return true;
   }
 
-  async #write(transaction: Transaction, { header, changed, clearsLog }: Draft): Promise<void> {
+  #countRecords(): number {
+    return [...this.#rows.values()].reduce((sum, row) => sum + countRecords(row), 0);
+  }
+
+  async #writeRecords(transaction: Transaction, changes: RecordChange[]): Promise<void> {
+    const table = transaction.objectStore("rows");
+    await Promise.all(
+      changes.map(({ key, name, record }) =>
+        record ? table.put(record, [this.#path, key, name]) : table.delete([this.#path, key, name]),
+      ),
+    );
+  }
+
+  async #writePosition(transaction: Transaction, feed: FeedName, position: string | undefined): Promise<void> {
+    const table = transaction.objectStore("positions");
+    await (position === undefined ? table.delete([this.#path, feed]) : table.put(position, [this.#path, feed]));
+  }
+
+  /** The log loses only its oldest entries, so a tab that finds the entry of its revision also finds all later ones. */
+  async #writeRevision(transaction: Transaction, { header, changed, clearsLog }: Draft): Promise<void> {
     const path = this.#path;
-    const requests: Promise<unknown>[] = [transaction.objectStore("headers").put(header, path)];
-
-    const rows = transaction.objectStore("rows");
-    for (const [key, row] of changed)
-      requests.push(isEmpty(row) ? rows.delete([path, key]) : rows.put(row, [path, key]));
-
     const log = transaction.objectStore("log");
-    if (clearsLog) {
-      requests.push(log.delete(rangeOf(path)));
-    } else {
-      requests.push(log.put([...changed.keys()], [path, header.revision]));
-      requests.push(log.delete([path, header.revision - LOGGED_REVISIONS]));
-    }
-    await Promise.all(requests);
+    await Promise.all([
+      transaction.objectStore("headers").put(header, path),
+      clearsLog ? this.#clearLog(transaction) : log.delete([path, header.revision - LOGGED_REVISIONS]),
+      log.put(clearsLog ? [] : [...changed.keys()], [path, header.revision]),
+    ]);
+  }
+
+  #clearLog(transaction: Transaction): Promise<void> {
+    return transaction.objectStore("log").delete(rangeOf(this.#path));
   }
 
   #remember(row: Row): void {
-    if (isEmpty(row)) this.#rows.delete(row.key);
+    if (countRecords(row) === 0) this.#rows.delete(row.key);
     else this.#rows.set(row.key, row);
 
     if (isEdited(row)) this.#edited.set(row.key, row);
@@ -358,7 +420,7 @@ async function readUnsent(transaction: Transaction): Promise<UnsentInCollection[
   const found = [];
   for (const { subject } of await transaction.objectStore("headers").getAll()) {
     const { collection, zone, path } = subject;
-    const rows = await transaction.objectStore("rows").getAll(rangeOf(path));
+    const rows = joinRecords(await transaction.objectStore("rows").getAll(rangeOf(path)));
     for (const unsent of rows.flatMap(unsentOf)) found.push({ ...unsent, collection, zone });
   }
   return found;
@@ -369,11 +431,9 @@ async function openDatabase(userId: string): Promise<IDBPDatabase<Schema>> {
   if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
   try {
     if (!("locks" in navigator)) throw new Error("the page has no Web Locks; serve it over HTTPS");
-    return await openDB<Schema>(`knot/${userId}`, 2, {
+    return await openDB<Schema>(`knot/${userId}`, 1, {
       upgrade(database) {
-        for (const table of TABLES) {
-          if (!database.objectStoreNames.contains(table)) database.createObjectStore(table);
-        }
+        for (const table of TABLES) database.createObjectStore(table);
       },
     });
   } catch (error) {
@@ -397,17 +457,13 @@ async function transact<T>(database: IDBPDatabase<Schema>, work: (transaction: T
   }
 }
 
-/** IndexedDB sorts numbers before strings, and strings before arrays. */
-function rangeOf(path: string, firstRevision = 0): IDBKeyRange {
-  return IDBKeyRange.bound([path, firstRevision], [path, []]);
+/** The keys that begin with these elements. IndexedDB sorts numbers and strings before arrays. */
+function rangeOf(...prefix: string[]): IDBKeyRange {
+  return IDBKeyRange.bound(prefix, [...prefix, []]);
 }
 
 function isEdited(row: Row): boolean {
   return row.branch !== undefined || Boolean(row.refused?.length);
-}
-
-function isEmpty(row: Row): boolean {
-  return !row.remote && !row.conflicted && !isEdited(row);
 }
 
 function erased(): KnotError {

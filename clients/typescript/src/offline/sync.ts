@@ -9,9 +9,10 @@ import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
 import { Download, type FeedStatus } from "./download.js";
 import { Leadership } from "./leadership.js";
+import { isStoreFull } from "./reserve.js";
 import { type Reason, shownBranch, toReason } from "./row.js";
 import { asKnotError, type Session, type SyncOptions } from "./session.js";
-import { DRAINING, isSameQuery, type Store } from "./store.js";
+import { type Draft, DRAINING, isSameQuery, type Store } from "./store.js";
 import { Upload } from "./upload.js";
 
 /** A lagging server can refuse a valid login, so a paused tab tries again. */
@@ -160,14 +161,20 @@ export class Sync {
   }
 
   /** No feed would update the conflicts that a tab with other options has stored. */
-  #forgetConflicts(): Promise<void> {
-    return this.store.update((draft) => {
-      const { conflicted, ...positions } = draft.header.positions;
-      if (conflicted !== undefined) draft.header = { ...draft.header, positions };
+  async #forgetConflicts(): Promise<void> {
+    const change = (draft: Draft) => {
+      if (draft.positions.conflicted !== undefined) draft.positions = { ...draft.positions, conflicted: undefined };
       for (const key of draft.committed.keys()) {
         draft.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
       }
-    }, DRAINING);
+    };
+
+    try {
+      await this.store.update(change, DRAINING);
+    } catch (error) {
+      // A full store must still send its outbox. The next session tries again.
+      if (!isStoreFull(error)) throw error;
+    }
   }
 
   #announce({ route, signal }: Session, { state, error }: FeedStatus): void {

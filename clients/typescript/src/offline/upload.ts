@@ -1,6 +1,6 @@
 /**
- * Sends the outbox in batches. A batch has the first queued edit of each of its documents, and the outcome of an edit is
- * on disk before the next edit of that document leaves.
+ * Sends the outbox in batches. A batch has one edit of each of its documents, and the next edit of a document leaves
+ * only after the outcome of the previous one.
  *
  * A batch takes as long as its slowest write, which can wait seconds for its base. So documents wait in two *lanes*,
  * each with requests of its own:
@@ -13,10 +13,8 @@ import { isFromKnot, KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
 import { type BatchWrite, encodeWrite, type Outcomes, sendBatch } from "./batch.js";
-import { isStoreFull } from "./reserve.js";
-import { accept, refuse, toReason } from "./row.js";
+import { type FinalOutcome, Outbox } from "./outbox.js";
 import { asKnotError, type Session } from "./session.js";
-import { type Draft, DRAINING } from "./store.js";
 
 /** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
 const BATCH_WRITES_MAX = 56;
@@ -42,9 +40,10 @@ class Lane {
 }
 
 export class Upload {
+  readonly #outbox: Outbox;
   readonly #main: Lane;
   readonly #retries: Lane;
-  /** The documents whose first edit is under way, each with the number of times that it has failed alone. */
+  /** The documents with an edit under way, each with the number of times that it has failed alone. */
   readonly #active = new Map<string, number>();
   /** Why the last attempt for each of those documents has failed. */
   readonly #errors = new Map<string, KnotError>();
@@ -53,6 +52,7 @@ export class Upload {
     readonly session: Session,
     readonly onError: (error: KnotError | undefined) => void,
   ) {
+    this.#outbox = new Outbox(session, () => this.#announce());
     this.#main = new Lane(session.route, MAIN_REQUESTS);
     this.#retries = new Lane(session.route.fork(), 1);
   }
@@ -66,7 +66,7 @@ export class Upload {
   }
 
   #findEdits(): void {
-    const rows = this.session.store.editedRows().filter((row) => row.branch?.queue[0] && !this.#active.has(row.key));
+    const rows = this.session.store.editedRows().filter(({ key }) => !this.#active.has(key) && this.#outbox.next(key));
     rows.sort((one, other) => (one.branch?.createdAtMs ?? 0) - (other.branch?.createdAtMs ?? 0));
     for (const { key } of rows) {
       this.#active.set(key, 0);
@@ -87,14 +87,14 @@ export class Upload {
     const writes: BatchWrite[] = [];
     let length = 0;
     for (const key of lane.keys) {
-      const branch = this.session.store.rows.get(key)?.branch;
-      if (!branch?.queue[0]) {
+      const next = this.#outbox.next(key);
+      if (!next) {
         // The application has discarded the edits while they waited.
         this.#finish(key);
-      } else if (branch.base === undefined) {
-        void this.#settle(new Map([[{ key, editId: branch.queue[0].id }, baseGone()]]));
+      } else if (next.base === undefined) {
+        void this.#settle(new Map([[{ key, editId: next.id }, baseGone()]]));
       } else {
-        const write = encodeWrite(key, branch.base, branch.queue[0]);
+        const write = encodeWrite(key, next.base, next);
         length += write.json.length;
         if (writes.length >= lane.writesMax || (writes.length > 0 && length > BATCH_LENGTH_MAX)) break;
         writes.push(write);
@@ -135,36 +135,18 @@ export class Upload {
     for (const { key } of writes) lane.keys.add(key);
   }
 
-  /** Stores the final outcomes in one transaction, and retries the other writes. */
+  /** Records the final outcomes, and retries the other writes. */
   async #settle(outcomes: Outcomes): Promise<void> {
-    const { store, route } = this.session;
-    const failures = new Map<string, KnotError>();
-    const change = (draft: Draft) => {
-      for (const [{ key, editId }, outcome] of outcomes) {
-        if (!(outcome instanceof KnotError)) draft.update(key, (row) => accept(row, outcome));
-        else if (isRefusal(outcome)) draft.update(key, (row) => refuse(row, editId, toReason(outcome)));
-        else failures.set(key, outcome);
-      }
-      draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
-    };
-
-    try {
-      // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
-      await (this.#main.keys.size > 0 ? store.defer(change, DRAINING) : store.flush(change, DRAINING));
-    } catch (error) {
-      if (isStoreFull(error) && outcomes.size > 1) {
-        // The reserve may have room for one row at a time.
-        for (const outcome of outcomes) await this.#settle(new Map([outcome]));
-        return;
-      }
-      for (const { key } of outcomes.keys()) failures.set(key, asKnotError(error));
+    const finals: FinalOutcome[] = [];
+    for (const [{ key, editId }, outcome] of outcomes) {
+      if (outcome instanceof KnotError && !isRefusal(outcome)) void this.#retry(key, outcome);
+      else finals.push({ key, editId, outcome });
     }
 
-    for (const { key } of outcomes.keys()) {
-      const failure = failures.get(key);
-      if (failure) void this.#retry(key, failure);
-      else this.#finish(key);
-    }
+    // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
+    const mayDefer = this.#main.keys.size > 0;
+    await this.#outbox.record(finals, mayDefer);
+    for (const { key } of finals) this.#finish(key);
     this.#findEdits();
   }
 
@@ -188,7 +170,11 @@ export class Upload {
   #report(key: string, error: KnotError | undefined): void {
     if (error) this.#errors.set(key, error);
     else if (!this.#errors.delete(key)) return;
-    this.onError(error ?? this.#errors.values().next().value);
+    this.#announce(error);
+  }
+
+  #announce(latest?: KnotError): void {
+    this.onError(latest ?? this.#errors.values().next().value ?? this.#outbox.error);
   }
 }
 

@@ -1,0 +1,127 @@
+/**
+ * Tells the upload which edit of a document is next, and stores the outcomes.
+ *
+ * Sending never waits for space. If the store cannot take an outcome, it stays in memory, and the document's next edit
+ * leaves all the same. A leader that lacks those outcomes sends the edits again, and their idempotency keys make them
+ * count once. That requires a sent edit to stay as it is, so the outbox first seals the edits that are still open.
+ */
+
+import { KnotError } from "../error.js";
+import { backOff } from "../pacing.js";
+import { accept, type QueuedEdit, type Receipt, refuse, type Row, seal, toReason } from "./row.js";
+import { asKnotError, type Session } from "./session.js";
+import { type Draft, DRAINING } from "./store.js";
+
+/** A server has accepted or refused the edit for good. */
+export interface FinalOutcome {
+  readonly key: string;
+  readonly editId: string;
+  readonly outcome: Receipt | KnotError;
+}
+
+export interface NextEdit extends QueuedEdit {
+  /** Missing if the server could not name it. */
+  readonly base: string | undefined;
+}
+
+export class Outbox {
+  /** The outcomes that the store lacks, by key and then by the edit's id, in the order of the edits. */
+  readonly #unstored = new Map<string, Map<string, FinalOutcome>>();
+  #error: KnotError | undefined;
+
+  constructor(
+    readonly session: Session,
+    readonly onErrorChange: () => void,
+  ) {}
+
+  /** Set while outcomes wait for the store. */
+  get error(): KnotError | undefined {
+    return this.#error;
+  }
+
+  /** The first edit of the document that has no outcome, if it may leave now. */
+  next(key: string): NextEdit | undefined {
+    const row = this.session.store.rows.get(key);
+    if (!row?.branch) return undefined;
+
+    const { queue } = row.branch;
+    let { base } = row.branch;
+    for (const queued of queue) {
+      const outcome = this.#unstored.get(key)?.get(queued.id)?.outcome;
+      if (!outcome) return row.isLastEditOpen && queued === queue.at(-1) ? undefined : { ...queued, base };
+      if (outcome instanceof KnotError) return undefined;
+      base = outcome.base;
+    }
+    return undefined;
+  }
+
+  /** Resolves once the outcomes are on disk, or wait in memory. With `mayDefer`, they share the feed's next commit. */
+  async record(outcomes: readonly FinalOutcome[], mayDefer: boolean): Promise<void> {
+    const { store } = this.session;
+    // The outcomes of one document must reach the store in order.
+    if (this.#error) {
+      this.#keep(outcomes, this.#error);
+      return;
+    }
+
+    const change = (draft: Draft) => this.#apply(draft, outcomes);
+    try {
+      await (mayDefer ? store.defer(change, DRAINING) : store.flush(change, DRAINING));
+    } catch (error) {
+      this.#keep(outcomes, asKnotError(error));
+    }
+  }
+
+  #keep(outcomes: readonly FinalOutcome[], error: KnotError): void {
+    for (const final of outcomes) {
+      const ofDocument = this.#unstored.get(final.key) ?? new Map<string, FinalOutcome>();
+      this.#unstored.set(final.key, ofDocument.set(final.editId, final));
+    }
+    if (!this.#error) void this.#retryStoring(error);
+  }
+
+  async #retryStoring(error: KnotError): Promise<void> {
+    const { store, signal } = this.session;
+    this.#error = error;
+    this.onErrorChange();
+
+    let failures = 0;
+    while (this.#unstored.size > 0 && !signal.aborted) {
+      try {
+        await store.update((draft) => {
+          for (const { key } of store.editedRows()) draft.update(key, seal);
+        }, DRAINING);
+        await this.#storeEachDocument();
+      } catch {
+        await backOff(failures++, signal);
+      }
+    }
+
+    this.#error = undefined;
+    this.onErrorChange();
+  }
+
+  /** Each document gets a transaction, because the store may have room for only one at a time. */
+  async #storeEachDocument(): Promise<void> {
+    for (const [key, ofDocument] of [...this.#unstored]) {
+      const outcomes = [...ofDocument.values()];
+      try {
+        await this.session.store.update((draft) => this.#apply(draft, outcomes), DRAINING);
+        for (const { editId } of outcomes) ofDocument.delete(editId);
+      } finally {
+        // A document that does not fit goes last, so that it blocks no smaller one.
+        this.#unstored.delete(key);
+        if (ofDocument.size > 0) this.#unstored.set(key, ofDocument);
+      }
+    }
+  }
+
+  #apply(draft: Draft, outcomes: readonly FinalOutcome[]): void {
+    for (const { key, editId, outcome } of outcomes) {
+      const settle = (row: Row) =>
+        outcome instanceof KnotError ? refuse(row, editId, toReason(outcome)) : accept(row, outcome);
+      draft.update(key, settle);
+    }
+    draft.header = { ...draft.header, causalToken: this.session.route.cluster.ledger.exportLatest() };
+  }
+}

@@ -351,6 +351,17 @@ check("a write can leave the query, and the query can change", async ({ docs, de
   assert.deepEqual(await synced(page), {});
   await page.evaluate(() => mirror.select({ prefix: "b" }).then(() => mirror.until(() => mirror.isLoaded)));
   assert.deepEqual(await shown(page), { b: { done: true } });
+
+  // The application reuses its array of conditions.
+  await page.evaluate(async () => {
+    const where = ["done.eq.true"];
+    await mirror.select({ where });
+    await mirror.until(() => mirror.isLoaded);
+    where[0] = "done.eq.false";
+    await mirror.select({ where });
+    await mirror.until(() => mirror.isLoaded);
+  });
+  assert.deepEqual(await shown(page), {});
 });
 
 check("law 5: a refused write stays with its reason, and blocks no other", async ({ docs, device }) => {

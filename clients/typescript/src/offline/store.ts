@@ -196,7 +196,8 @@ export class Store {
 
   /** Sets the query. The positions of the feeds are not valid for another one. */
   select({ prefix, where }: OfflineQuery): Promise<void> {
-    const query = { prefix, where };
+    // The caller may change its array of conditions later.
+    const query = structuredClone({ prefix, where });
     return this.update((draft) => {
       if (draft.header.revision > 0 && isSameQuery(query, draft.header.query)) return;
       draft.header = { ...draft.header, query };

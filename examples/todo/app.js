@@ -37,7 +37,7 @@ const page = {
 };
 /** The rows on the page, by key. A row is kept across renders, so that it keeps the focus. */
 const rows = /** @type {Map<string, ReturnType<typeof createRow>>} */ (new Map());
-/** The names of the users who share their lists with this one, by id. */
+/** The names of the owners of the lists shared with this user, by id. */
 const givers = /** @type {Map<string, string>} */ (new Map());
 /** @type {OfflineMirror<Todo> | undefined} */
 let mirror;
@@ -172,7 +172,7 @@ async function loadShares() {
 }
 
 /**
- * The name of the friend who owns this key. It is empty for the user's own items.
+ * The name of this key's owner. It is empty for the user's own items.
  * @param {string} key
  */
 function friendOf(key) {

@@ -30,7 +30,7 @@ export interface Entry<T> extends Versioned<T> {
   key: string;
   /** In RFC 3339. */
   modified: string;
-  /** With `conflicts: true`, the places that concurrent writes have set to different values, each winner first. */
+  /** With `conflicts: true`, the document's conflicts. */
   conflicts?: Conflict[];
 }
 

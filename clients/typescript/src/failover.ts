@@ -268,7 +268,8 @@ class Call {
   classify(error: KnotError): "final" | "no-effect" | "uncertain" {
     const { status, body } = error;
     if (error.kind === "invalid-causal-token") return "final";
-    if (body?.causal !== undefined || body?.auth === "joining" || status === 421 || lacksBase(error)) return "no-effect";
+    if (body?.causal !== undefined || body?.auth === "joining" || status === 421) return "no-effect";
+    if (lacksBase(error)) return "no-effect";
     if (status !== undefined && (status < 500 || (status === 507 && !this.isRead))) return "final";
     const isUnsent = !this.#wasSent || (error instanceof NoResponse && error.reason === "not-connected");
     return isUnsent ? "no-effect" : "uncertain";

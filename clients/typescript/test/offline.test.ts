@@ -582,7 +582,8 @@ check("law 8: users stay apart, and a logout says what is unsent", async ({ docs
   assert.deepEqual([await reaches(page, "ended"), device.writes], ["forbidden", attempts]);
 
   device.disconnect();
-  const [, other] = [await device.open(ann, page), await device.open(ann)];
+  await device.open(ann, page);
+  const other = await device.open(ann);
   assert.match(await stored(page), /secret/);
   await assert.rejects(page.evaluate((id) => offline.logout(knot, id, { discardUnsent: true }), ann.userId));
   assert.equal(await write(other, "c", { type: "put", value: { secret: 3 } }), "closed");

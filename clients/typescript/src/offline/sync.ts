@@ -179,13 +179,17 @@ export class Sync {
 
   #announce({ route, signal }: Session, { state, error }: FeedStatus): void {
     const status = { state, server: route.current, reason: error && toReason(error) };
-    if (signal.aborted || JSON.stringify(status) === JSON.stringify(this.#status)) return;
+    if (signal.aborted || this.#isShown(status)) return;
     this.#channel.postMessage(status);
     this.#show(status);
   }
 
+  #isShown(status: Announcement): boolean {
+    return JSON.stringify(status) === JSON.stringify(this.#status);
+  }
+
   #show(status: Announcement): void {
-    if (JSON.stringify(status) === JSON.stringify(this.#status)) return;
+    if (this.#isShown(status)) return;
     const { reason } = status;
     this.#status = status;
     this.#error = reason && new KnotError(reason.kind, reason.message, reason);

@@ -189,7 +189,7 @@ function baseGone(): KnotError {
   return new KnotError("conflict", error, { body: { error, hint, base: "gone" } });
 }
 
-/** An unknown outcome is no news here, because every edit is repeated. */
+/** The upload repeats every edit, so it reports the cause of an unknown outcome instead. */
 function lastFailure(thrown: unknown): KnotError {
   const error = asKnotError(thrown);
   return error.kind === "outcome-unknown" ? asKnotError(error.cause) : error;

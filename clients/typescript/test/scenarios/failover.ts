@@ -48,7 +48,8 @@ export const failover: Scenarios = {
   },
 
   "a repeated delete does not undo a later write": async ({ control, docs, urls }) => {
-    const [things, proxy] = [docs(urls[0]), await control.proxy(urls[0])];
+    const things = docs(urls[0]);
+    const proxy = await control.proxy(urls[0]);
     await things.put("a", { n: 1 });
     await control.fault(proxy, { writes: "halve-response" });
     const { idempotencyKey } = await fails("outcome-unknown", () => docs(proxy).delete("a"));

@@ -53,10 +53,8 @@ const ACCUSATION_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct LastWrites {
     /// One for the global scope, and one for that of the zone.
     scopes: [ScopeWrites; 2],
-    /// The members that have failed in this run.
-    failures: BTreeMap<NodeId, Failure>,
-    /// When this node has seen each member fail or stop.
-    down_at: BTreeMap<NodeId, Instant>,
+    /// The members that this node has seen fail or stop in this run, and that are still down.
+    silences: BTreeMap<NodeId, Silence>,
     /// When the latest session of each peer has opened.
     connected_at: BTreeMap<NodeId, Instant>,
     /// The count of changes to the departures at the last [`LastWrites::refresh`]. `None` forces the next one.
@@ -75,12 +73,21 @@ struct ScopeWrites {
     entries: RoundList,
 }
 
-/// The time in which a member was silent, and not yet known to have failed.
+/// The time in which a member was silent, and not yet known to be down.
 #[derive(Clone, Copy, Debug)]
-struct Failure {
+struct Silence {
     last_seen: Instant,
     declared: Instant,
-    is_doubted: bool,
+    cause: SilenceCause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SilenceCause {
+    /// The member has said goodbye.
+    Stopped,
+    Failed,
+    /// It may be a partition.
+    Doubted,
 }
 
 impl LastWrites {
@@ -127,7 +134,7 @@ impl LastWrites {
     /// Call it when this node has refuted an accusation.
     pub(super) fn handle_refutation(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if cx.membership.was_away_at(now) == Some(now) {
-            let recent = self.down_at.iter().filter(|(_, down_at)| now.since(**down_at) <= ACCUSATION_WITHIN);
+            let recent = self.silences.iter().filter(|(_, silence)| now.since(silence.declared) <= ACCUSATION_WITHIN);
             let members = recent.map(|(node, _)| *node).collect();
             self.stop_vouching(cx, &members);
         }
@@ -190,8 +197,7 @@ impl LastWrites {
         self.refreshed_at = Some(membership.departures().changes());
 
         let is_known = |node: &NodeId| membership.record(node).is_some() || membership.departures().get(node).is_some();
-        self.failures.retain(|node, _| is_known(node));
-        self.down_at.retain(|node, _| is_known(node));
+        self.silences.retain(|node, _| is_known(node));
         self.connected_at.retain(|node, _| is_known(node) || cx.sessions.of(*node).is_some());
 
         let rumoured: BTreeSet<NodeId> = cx.replica.rumours().keys().copied().collect();
@@ -210,12 +216,16 @@ impl LastWrites {
         let node = change.node;
         let now = change.at;
         let last_seen = cx.membership.member(&node).and_then(|member| member.last_seen).unwrap_or(now);
-        self.down_at.insert(node, now);
 
-        let is_doubted = cx.membership.declared_down_at().is_some_and(|at| now.since(at) <= NEWS_WITHIN);
-        if change.to == Status::Failed || is_doubted {
-            self.failures.insert(node, Failure { last_seen, declared: now, is_doubted });
-        }
+        let cause = if cx.membership.declared_down_at().is_some_and(|at| now.since(at) <= NEWS_WITHIN) {
+            SilenceCause::Doubted
+        } else if change.to == Status::Failed {
+            SilenceCause::Failed
+        } else {
+            SilenceCause::Stopped
+        };
+        let latest = Silence { last_seen, declared: now, cause };
+        self.silences.insert(node, latest);
         let was_away = cx.membership.was_away_at(now).is_some_and(|at| !self.has_met_since(node, last_seen, at));
 
         // A retired member is no longer missing.
@@ -235,11 +245,9 @@ impl LastWrites {
         }
 
         // This cannot wait for the partition to end, because the node may restart before that.
-        if let Some(latest) = self.failures.get(&node).copied()
-            && self.failures.values().filter(|failure| failure.overlaps(&latest)).count() > 1
-            && !is_majority_alive(cx.membership)
-        {
-            self.doubt(cx, |failure| failure.overlaps(&latest));
+        let together = self.silences.values().filter(|silence| silence.may_share_partition(&latest));
+        if together.count() > 1 && !is_majority_alive(cx.membership) {
+            self.doubt(cx, |failure| failure.may_share_partition(&latest));
         }
     }
 
@@ -252,7 +260,6 @@ impl LastWrites {
 
     fn on_member_up(&mut self, cx: &mut Context<'_, impl Document>, change: &MemberChange) {
         let node = change.node;
-        self.down_at.remove(&node);
         for writes in &mut self.scopes {
             writes.followed.remove(&node);
             if writes.lacked.values().any(|member| member.node == node) {
@@ -263,19 +270,19 @@ impl LastWrites {
         }
 
         // A member that returns without a restart was partitioned.
-        if let Some(partition) = self.failures.remove(&node)
+        if let Some(partition) = self.silences.remove(&node)
             && change.evidence == Evidence::Denied
         {
-            self.doubt(cx, |failure| failure.overlaps(&partition));
+            self.doubt(cx, |failure| failure.may_share_partition(&partition));
         }
     }
 
     /// Gives up the last writes of the members whose failure may have been a partition.
-    fn doubt(&mut self, cx: &mut Context<'_, impl Document>, is_suspicious: impl Fn(&Failure) -> bool) {
+    fn doubt(&mut self, cx: &mut Context<'_, impl Document>, is_suspicious: impl Fn(&Silence) -> bool) {
         let mut doubted = BTreeSet::new();
-        for (node, failure) in &mut self.failures {
-            if !failure.is_doubted && is_suspicious(failure) {
-                failure.is_doubted = true;
+        for (node, silence) in &mut self.silences {
+            if silence.cause == SilenceCause::Failed && is_suspicious(silence) {
+                silence.cause = SilenceCause::Doubted;
                 doubted.insert(*node);
             }
         }
@@ -301,16 +308,20 @@ impl LastWrites {
     ) -> impl Iterator<Item = MemberRun> + use<'a> {
         let lacked = &self.scopes[scope_index(scope)].lacked;
         let claimed = report.iter().filter_map(|(id, _)| lacked.get(id).copied());
-        claimed.filter(move |member| match self.failures.get(&member.node) {
-            Some(failure) if failure.is_doubted => self.connected_at.get(&from) > Some(&failure.last_seen),
+        claimed.filter(move |member| match self.silences.get(&member.node) {
+            Some(Silence { cause: SilenceCause::Doubted, last_seen, .. }) => {
+                self.connected_at.get(&from) > Some(last_seen)
+            }
             Some(_) | None => true,
         })
     }
 }
 
-impl Failure {
-    fn overlaps(&self, other: &Self) -> bool {
-        self.last_seen <= other.declared && other.last_seen <= self.declared
+impl Silence {
+    /// Whether both members fell silent at the same time, without a goodbye.
+    fn may_share_partition(&self, other: &Self) -> bool {
+        let overlaps = self.last_seen <= other.declared && other.last_seen <= self.declared;
+        overlaps && self.cause != SilenceCause::Stopped && other.cause != SilenceCause::Stopped
     }
 }
 

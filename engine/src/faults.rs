@@ -515,6 +515,8 @@ pub enum PromiseFault {
     LeafOutrunsExpiry,
     /// Counts itself as a copy of every member that goes down, even if it was away.
     AbsentServerVouches,
+    /// Applies an edit to the present version although it names another base.
+    BaseIgnored,
 }
 
 impl PromiseFault {
@@ -537,6 +539,7 @@ impl PromiseFault {
         ("modified_by_arrival", Self::ModifiedByArrival),
         ("leaf_outruns_expiry", Self::LeafOutrunsExpiry),
         ("absent_server_vouches", Self::AbsentServerVouches),
+        ("base_ignored", Self::BaseIgnored),
     ];
 }
 

@@ -94,6 +94,7 @@ impl<D: Document> Documents<D> {
         check_precondition(before.as_ref(), precondition)?;
 
         let is_deleted = before.as_ref().map(|record| record.deleted);
+        planted!(store.faults(), BaseIgnored, return check_existence(is_deleted, edit, recreates));
         match by.base {
             None => check_existence(is_deleted, edit, recreates),
             Some(EditBase::Present(base)) => {

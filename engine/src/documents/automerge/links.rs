@@ -19,10 +19,14 @@ use std::ops::RangeInclusive;
 
 use super::note::Note;
 use super::op::{Author, Id};
+use super::repeats::CORRECTION;
 use super::retries::{Receipt, Receipts};
 use crate::documents::lineage::{DERIVED_KEY, KeyHash, derived_key};
 
 type NameHash = [u8; 4];
+
+/// The name to which a [correction](super::doubles) links its moves. No change has the sequence number 0.
+pub(super) const CORRECTED_MOVES: (Author, u64) = ([0; size_of::<Author>()], 0);
 
 /// Ends the actor of every [branch change](super::replay::branch).
 const BRANCH_SUFFIX: &[u8; 8] = b"\0branch\0";
@@ -47,6 +51,11 @@ impl Original {
         let record = note.replays.as_ref()?;
         let request =
             note.receipt.or_else(|| record.keys.first().map(|&(key, edit)| Receipt::from_hashes(key, edit)))?;
+
+        // A correction can have a link too, but replays nothing.
+        if request.hashes() == (KeyHash::default(), CORRECTION) {
+            return None;
+        }
 
         // A document remembers for ever which actors it covers. A write with a base therefore covers none.
         let covered = record.first_original();

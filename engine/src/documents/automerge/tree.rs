@@ -53,7 +53,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
-pub(super) use self::digests::Tag;
+pub(super) use self::digests::{ElementKey, Tag};
 pub(super) use self::entry::{Datum, Flag, FlagSet, SharedEntries};
 use self::entry::{Label, Links, TreeEntry};
 pub(super) use self::layout::Layout;

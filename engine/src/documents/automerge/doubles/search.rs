@@ -3,7 +3,7 @@
 //! | Left behind | Example, after B and C have both replayed one late change |
 //! |---|---|
 //! | a stale value | It has added `x`. B removes `x`, and C's stays. |
-//! | a [stale move](moves) | It has moved `x`. B moves `x` again, and C's move can win. |
+//! | a [misplaced element](moves) | It has moved `x`. B moves `x` again, and C's move can win. |
 //! | a stale life | It has created the document. B deletes that and creates another, which unites with C's. |
 //! | a skipped write | It has written `x`. B skips it, because a later creation discards it, and C's `x` stays. |
 //! | a needless conflict | It has edited `x`. B removes `x`, and C's edit makes that a conflict. |
@@ -63,11 +63,11 @@ pub(in crate::documents::automerge) fn take_correction(
     search.find_needless_conflicts();
     search.find_repeated_copies();
 
-    let mut stale_moves = moves::find(state);
-    stale_moves.retain(|found| search.is_in_shown_container(found.stale) && may_remove(tree.id(found.stale)));
+    let mut misplaced = moves::find(state);
+    misplaced.retain(|found| search.is_in_shown_container(found.stale) && may_remove(tree.id(found.stale)));
     let mut found = search.found;
     found.retain(|value, _| may_remove(tree.id(*value)));
-    if found.is_empty() && stale_moves.is_empty() {
+    if found.is_empty() && misplaced.is_empty() {
         return None;
     }
 
@@ -81,8 +81,8 @@ pub(in crate::documents::automerge) fn take_correction(
             draft.keep_as_loser(&[value]);
         }
     }
-    for stale_move in stale_moves {
-        stale_move.correct(tree, &mut draft);
+    for element in misplaced {
+        element.correct(tree, &mut draft);
     }
     Some(draft.finish().into_correction())
 }

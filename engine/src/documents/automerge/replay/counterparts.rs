@@ -65,6 +65,7 @@ pub(super) struct Counterparts<'a> {
     /// For an old list, the number of each position of its counterparts in array order.
     orders: BTreeMap<Serial, BTreeMap<Serial, usize>>,
     unknown: UnknownElements<'a>,
+    corrected_moves: Vec<Link>,
 }
 
 /// What only a pass over a present list can find.
@@ -131,7 +132,7 @@ impl Trace {
 }
 
 impl<'a> Counterparts<'a> {
-    pub(super) const fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
+    pub(super) fn new(old: &'a OldLog, present: &'a DocumentState, traces: &'a mut Traces) -> Self {
         Self {
             old,
             present,
@@ -140,6 +141,7 @@ impl<'a> Counterparts<'a> {
             lists: BTreeMap::new(),
             orders: BTreeMap::new(),
             unknown: UnknownElements::new(present.trees.merged()),
+            corrected_moves: links::find(&present.receipts, links::CORRECTED_MOVES),
         }
     }
 
@@ -266,6 +268,10 @@ impl<'a> Counterparts<'a> {
 
     /// The counterpart of an insertion or marker, if a new position can follow it.
     pub(super) fn position(&mut self, position: Serial) -> Option<Serial> {
+        if let Some(corrected) = self.corrected_place(position) {
+            return Some(corrected);
+        }
+
         let old = self.old.tree();
         if old.marker(position).is_none() {
             // A removed element that has left a conflict counts, because a later edit can bring it back in that place.
@@ -383,6 +389,29 @@ impl<'a> Counterparts<'a> {
             markers.extend(insertions.iter().filter_map(|insertion| index.markers.get(insertion)).flatten());
         }
         markers.into_iter().collect()
+    }
+
+    /// The marker that shows the element of an old position, if a correction has written it.
+    fn corrected_place(&mut self, position: Serial) -> Option<Serial> {
+        if self.corrected_moves.is_empty() {
+            return None;
+        }
+
+        // A position that the element has left keeps its own counterpart.
+        let old = self.old.tree();
+        let list = old.container(position);
+        let markers = match old.marker(position) {
+            Some(_) if old.superseded_by(position).is_empty() => self.moved_element(position).1,
+            None if !old.has(position, Flag::Moved) => {
+                let insertions = self.live_slots(position);
+                self.current_markers(list, &insertions)
+            }
+            Some(_) | None => return None,
+        };
+
+        let shown = self.first_in_array(list, &markers)?;
+        let id = self.tree().id(shown);
+        self.corrected_moves.iter().any(|link| link.contains(id)).then_some(shown)
     }
 
     /// Of several present positions of one element, the one that shows it; see [`Layout`].

@@ -8,6 +8,7 @@
 //! [up to date](Drafted::plain_update), once for many such changes.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde_json::Value;
 
@@ -49,6 +50,8 @@ pub(in crate::documents::automerge) struct Drafted {
     has_insertions: bool,
     /// The late change to [link](links) to.
     original: Option<(Author, u64)>,
+    /// The counters of the moves that only correct the place of an element.
+    corrected_moves: Option<Range<u32>>,
     receipt: Option<Receipt>,
     record: ReplayRecord,
 }
@@ -143,16 +146,22 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns the id of the new position, which replaces the element's `markers`.
-    pub(in crate::documents::automerge) fn move_element(
-        &mut self,
-        insertions: &[Serial],
-        markers: &[Serial],
-        to: Target,
-    ) -> Id {
+    pub(super) fn move_element(&mut self, insertions: &[Serial], markers: &[Serial], to: Target) -> Id {
         let [insertions, supersedes] = [insertions, markers].map(|serials| self.state.trees.pool.ids(serials));
         let id = self.push_scratch(Atom::Null, OpRole::Copy(Vec::new()));
         self.drafted.written.role(id, OpRole::Move { insertions, supersedes, to });
         id
+    }
+
+    /// Like [`Draft::move_element`], for a move that no client has meant. Such moves must follow each other.
+    pub(in crate::documents::automerge) fn correct_place(
+        &mut self,
+        insertions: &[Serial],
+        markers: &[Serial],
+        to: Target,
+    ) {
+        let counter = self.move_element(insertions, markers, to).counter;
+        self.drafted.corrected_moves.get_or_insert(counter..counter).end = counter + 1;
     }
 
     pub(super) fn increment(&mut self, counter: Serial, by: i64) {
@@ -248,6 +257,7 @@ impl Drafted {
             life: None,
             has_insertions: false,
             original: None,
+            corrected_moves: None,
             receipt: None,
             record: ReplayRecord::default(),
         }
@@ -276,6 +286,10 @@ impl Drafted {
             let operations = links::keys(name, Id { counter: note.counter - count, author }, count + 1);
             let life = root.into_iter().flat_map(|root| links::keys(name, root, 1));
             record.keys.extend(operations.chain(life).map(|key| (key, DERIVED_KEY)));
+        }
+        if let Some(Range { start, end }) = self.corrected_moves {
+            let keys = links::keys(links::CORRECTED_MOVES, Id { counter: start, author }, end - start);
+            record.keys.extend(keys.map(|key| (key, DERIVED_KEY)));
         }
 
         let recreates = matches!(self.life, Some(NewLife::First | NewLife::Recreated));

@@ -41,7 +41,7 @@ pub(in crate::documents::automerge) enum Tag {
 
 /// Insertions with equal keys are one element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct ElementKey {
+pub(in crate::documents::automerge) struct ElementKey {
     identity: Digest,
     is_retired: bool,
 }
@@ -228,7 +228,7 @@ impl TreeRef<'_> {
         }
     }
 
-    pub(super) fn key(self, position: Serial) -> ElementKey {
+    pub(in crate::documents::automerge) fn key(self, position: Serial) -> ElementKey {
         ElementKey { identity: self.identity(position), is_retired: self.has(position, Flag::Retired) }
     }
 

@@ -110,6 +110,13 @@ impl IdempotencyKey {
         Self { hash, is_shared: true, ttl_ms: None, recorded: None }
     }
 
+    /// The hash of the client's key.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn hash(&self) -> [u8; 16] {
+        self.hash
+    }
+
     /// Makes the time to live that a request names a part of its edit, so a request with another one is no retry.
     #[must_use]
     pub fn with_ttl(self, ttl: Ttl) -> Self {

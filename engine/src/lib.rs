@@ -64,7 +64,7 @@ pub mod transfer {
     pub use crate::documents::replay::Additions;
     #[doc(hidden)]
     pub use crate::replication::{
-        AutomergeFile, BasedEdit, HistoryOmission, Rebase, Rebased, SharedHistory, SharedLog,
+        AutomergeFile, BasedEdit, Continuation, HistoryOmission, Preview, Rebase, Rebased, SharedHistory, SharedLog,
     };
     pub use crate::replication::{Discard, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
 }

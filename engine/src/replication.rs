@@ -51,8 +51,8 @@ mod store;
 
 pub use self::leaf::discard::Discard;
 pub use self::leaf::export::{
-    AutomergeFile, BasedEdit, Export, HistoryOmission, Holding, Rebase, Rebased, Rejection, Scan, SharedHistory,
-    SharedLog, StoredDocument,
+    AutomergeFile, BasedEdit, Continuation, Export, HistoryOmission, Holding, Preview, Rebase, Rebased, Rejection,
+    Scan, SharedHistory, SharedLog, StoredDocument,
 };
 pub use self::leaf::{Transfer, Unsent};
 pub(crate) use self::open::queue::QueuedEdit;

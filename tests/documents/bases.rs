@@ -142,6 +142,22 @@ fn schemas_and_quotas_judge_the_merged_value() {
 }
 
 #[test]
+fn schemas_and_quotas_judge_an_edit_of_a_removed_value() {
+    let server = standalone();
+    let admin = server.client();
+    let schema = json!({"properties": {"list": {"items": {"type": "string"}}}});
+    admin.put("/api/collections/todos/schema", &schema).expect(200);
+    let ann = ann_with(&admin, &grant("", 9, 100_000)).client;
+    let first = edit(&ann, "none", &json!({"list": []}));
+    ann.put(DOC, &json!({})).expect(200);
+
+    write(&ann, DOC, &first, &json!({"list": [1]})).expect(422);
+    assert_eq!(write(&ann, DOC, &first, &append(&"t".repeat(100_001))).expect(409).json()["quota"], "bytes");
+    edit(&ann, &first, &append("a"));
+    assert_eq!(read(&ann), json!([{}, ["/list"]]));
+}
+
+#[test]
 fn a_bad_header_or_a_missing_right_is_refused() {
     let server = standalone();
     let client = server.client();

@@ -68,6 +68,27 @@ fn the_repeat_of_a_delete_or_of_a_write_without_effect_undoes_nothing() {
 }
 
 #[test]
+fn the_repeat_of_a_delete_that_found_no_document_deletes_no_later_one() {
+    let [mut a, b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    let delete = |server: &Server, key: &str| server.client().request("DELETE", DOC, &[("idempotency-key", key)], None);
+
+    for (key, status) in [("missing", 404), ("deleted", 410)] {
+        delete(&a, key).expect(status);
+        a.client().get(DOC).expect(status);
+        a.kill();
+        a.restart();
+
+        a.client().put(DOC, &json!({"n": 1})).expect(201);
+        wait_until_equal([&a, &b], SPREAD_TIMEOUT);
+        for server in [&a, &b] {
+            delete(server, key).expect(status);
+            server.client().get(DOC).expect(200);
+        }
+        delete(&a, &format!("after-{key}")).expect(200);
+    }
+}
+
+#[test]
 fn a_write_without_effect_does_not_undo_a_concurrent_delete() {
     let [mut a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
     a.client().put(&format!("{DOC}?w=1"), &json!({})).expect(201);

@@ -197,3 +197,33 @@ fn a_leaving_server_leaves_the_changes_of_its_leaves_to_other_servers() {
     cluster.servers[1].restart();
     wait_until("the other server has it", || cluster.servers[1].client().get(&path("notes/mine")).status == 200);
 }
+
+#[test]
+fn an_offline_leaf_takes_a_batch_with_bases_and_keys() {
+    let mut cluster = Cluster::start(1, "30d");
+    let admin = cluster.admin();
+    let ann = cluster.user("ann");
+    let base = admin.put(&path("notes/a"), &json!({"list": ["a"]})).etag();
+    admin.put(&path("notes/a"), &json!({"list": ["x", "a"]})).expect(200);
+    let leaf = cluster.leaf(&ann);
+    wait_for_status(&leaf, "synced", true);
+    cluster.cut();
+
+    let batch = json!({"writes": [
+        {"key": "a", "kind": "put", "body": {"list": ["a", "b"]}, "base": base, "idempotency_key": "1"},
+        {"key": "b", "kind": "increment", "body": {"pointer": "/n", "by": 1}, "base": "none", "idempotency_key": "2"},
+        {"key": "c", "kind": "delete", "idempotency_key": "3"},
+    ]});
+    let send = || {
+        let answers = leaf.client().post("/api/batch/notes", &batch).expect(200).json()["answers"].take();
+        answers.as_array().unwrap().iter().map(|answer| answer["status"].clone()).collect::<Value>()
+    };
+    assert_eq!(send(), json!([200, 201, 404]));
+    leaf.client().put(&path("notes/c"), &json!({})).expect(201);
+    assert_eq!(send(), json!([200, 200, 404]));
+
+    cluster.connect(0);
+    knot(&leaf, "wait --in-sync --timeout 2m", 0);
+    let values = ["notes/a", "notes/b", "notes/c"].map(|name| admin.get(&path(name)).json());
+    assert_eq!(values, [json!({"list": ["x", "a", "b"]}), json!({"n": 1}), json!({})]);
+}

@@ -5,7 +5,8 @@
 //! | Module | Job |
 //! |---|---|
 //! | `write` | the one path of every write: rights, default deadlines and audit |
-//! | `based` | edits of an earlier version |
+//! | `based`, `kept_branches` | edits of an earlier version; the versions of clients that send many |
+//! | `missed_deletes` | the keys of deletes that have found no document |
 //! | `rules` | schemas and quotas, which depend on the result of a write |
 //! | `large`, `dry_run` | values that exceed one change; predictions of a bulk write |
 //! | `holdings` | which documents this server or leaf can answer for |
@@ -38,12 +39,14 @@ pub mod files;
 #[doc(hidden)]
 pub mod holdings;
 mod indexes;
+mod kept_branches;
 #[doc(hidden)]
 pub mod large;
 #[doc(hidden)]
 pub mod list;
 #[doc(hidden)]
 pub mod listed;
+mod missed_deletes;
 #[doc(hidden)]
 pub mod rules;
 #[doc(hidden)]
@@ -63,6 +66,7 @@ use self::holdings::Holdings;
 pub use self::indexes::Indexes;
 #[doc(hidden)]
 pub use self::indexes::{IndexState, IndexStatus};
+use self::kept_branches::KeptBranches;
 use self::rules::Rules;
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
@@ -77,6 +81,7 @@ pub struct DocumentWriter {
     rules: Arc<Rules>,
     /// Limits the jobs that rebuild the base of an edit.
     rebuilds: Arc<Semaphore>,
+    branches: Arc<KeptBranches>,
 }
 
 impl DocumentWriter {
@@ -85,7 +90,7 @@ impl DocumentWriter {
         let collections = Collections::new(store, audit);
         let rules = Arc::new(Rules::new(store, &collections));
         let rebuilds = Arc::new(Semaphore::new(based::REBUILDS_MAX));
-        Self { holdings, audit: audit.clone(), rules, collections, rebuilds }
+        Self { holdings, audit: audit.clone(), rules, collections, rebuilds, branches: Arc::default() }
     }
 
     #[doc(hidden)]

@@ -28,7 +28,7 @@ use serde_json::Value;
 
 pub use self::check::Rejection;
 pub use self::file::{AutomergeFile, HistoryOmission};
-pub use self::rebase::{BasedEdit, Rebase, Rebased};
+pub use self::rebase::{BasedEdit, Continuation, Preview, Rebase, Rebased};
 pub use self::shared::{SharedHistory, SharedLog};
 use super::Unsent;
 use crate::api::Etag;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, EditRefused, IdempotencyKey};
-use knot_engine::transfer::Rebased;
+use knot_engine::transfer::{Continuation, Rebased};
 use knot_engine::{BaseVersion, EditBase, EditError, EditOptions, EditRequest, Edited, Etag, Event, Query, Wall};
 use knot_testkit::disk::scan;
 use knot_testkit::draw::Draw;
@@ -25,7 +25,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) enum Route {
     /// To the server that has made the cluster's edits.
     OneServer,
-    /// Each to a server of its own. These have the cluster's edits, but cannot reach each other.
+    /// Each to a server of its own. These have the cluster's edits, but cannot reach each other, and keep no branch.
     OwnServers,
     /// Like `OneServer`, but each edit first goes to a partitioned server without the cluster's edits, whose response is lost.
     Retried,
@@ -51,6 +51,8 @@ struct Clients<'a> {
     id: &'a DocumentId,
     /// The version of each side.
     bases: [Etag; 3],
+    /// The branch of each side, as the server of its last response has kept it.
+    kept: [Option<Continuation>; 3],
     /// A server has refused a write that a merge would have taken, so the oracle does not apply.
     has_excuse: bool,
 }
@@ -127,26 +129,56 @@ fn the_lost_attempts_of_a_recreation_do_not_undo_a_later_delete() {
 }
 
 #[test]
-fn an_edit_keeps_the_order_of_elements_that_two_servers_have_placed() {
-    let (mut cluster, ids) = partitioned_cluster(&vec![History::new(&[]); 60]);
+fn a_list_keeps_its_order_however_many_of_its_edits_each_server_has_taken() {
+    const PARTITIONED_EDITS_MAX: usize = 6;
+    let (mut cluster, ids) = partitioned_cluster(&vec![History::new(&[]); knot_measure::sampled(1_000)]);
     let mut draw = Draw::new(1, "orders");
     let mut copies = Vec::new();
     for id in &ids {
         let mut list = start()["list"].as_array().unwrap().clone();
-        let mut bases = [cluster.nodes[0].engine.summary(id).unwrap().etag; 2];
-        for key in ["first", "second"] {
-            let request = EditRequest::new(id.clone(), edit_list(&mut list, key, &mut draw));
-            bases = [0, 1].map(|node| write(&mut cluster, node, request.clone(), bases[node], key).unwrap());
+        let first = cluster.nodes[0].engine.summary(id).unwrap().etag;
+
+        // Each server gets the client's edits up to some number, as if its last response were lost.
+        let taken = [(); 3].map(|()| draw.index(PARTITIONED_EDITS_MAX + 1));
+        let mut bases = [first; 3];
+        let mut kept = [None, None, None];
+        let mut latest = first;
+        for number in 0..taken.into_iter().max().unwrap() {
+            let key = number.to_string();
+            let request = EditRequest::new(id.clone(), edit_list(&mut list, &key, &mut draw));
+            for node in (0..3).filter(|node| number < taken[*node]) {
+                latest =
+                    write_on_kept(&mut cluster, node, request.clone(), bases[node], &key, &mut kept[node]).unwrap();
+                bases[node] = latest;
+            }
         }
-        copies.push((id, list, *draw.pick(&bases)));
+        copies.push((id, list, latest, taken));
+    }
+
+    // The first read of each server makes its correction, so these are concurrent too.
+    sync_and_split(&mut cluster);
+    let mut failures = Vec::new();
+    for (id, list, _, taken) in &copies {
+        for node in 0..3 {
+            let read = cluster.read(node, id).unwrap()["list"].take();
+            if read != json!(list) {
+                failures.push(format!("{id} after {taken:?} edits: {read} is not {}", json!(list)));
+            }
+        }
     }
 
     cluster.converge();
-    for (id, mut list, base) in copies {
-        let request = EditRequest::new(id.clone(), edit_list(&mut list, "third", &mut draw));
-        write(&mut cluster, 0, request, base, "third").unwrap();
-        assert_eq!(cluster.read(0, id).unwrap()["list"], json!(list), "{id}");
+    for (id, mut list, mut base, taken) in copies {
+        for key in ["next", "last"] {
+            let request = EditRequest::new(id.clone(), edit_list(&mut list, key, &mut draw));
+            base = write(&mut cluster, 0, request, base, key).unwrap();
+        }
+        let read = cluster.read(0, id).unwrap()["list"].take();
+        if read != json!(list) {
+            failures.push(format!("{id} after {taken:?} and further edits: {read} is not {}", json!(list)));
+        }
     }
+    assert!(failures.is_empty(), "{}\n{} reads are wrong", failures.join("\n"), failures.len());
 }
 
 #[test]
@@ -192,6 +224,27 @@ fn a_branch_outlives_snapshots_and_restarts_but_not_a_trim() {
 
     cluster.run(3 * EXPIRY_MS);
     assert_eq!(write(&mut cluster, 0, set(6), base, "6"), Err(Refusal::UnknownBase));
+}
+
+#[test]
+fn a_kept_branch_gives_the_version_that_a_rebuilt_one_would() {
+    let (mut cluster, ids) = partitioned_cluster(&[History::new(&[])]);
+    let mut base = cluster.nodes[0].engine.summary(&ids[0]).unwrap().etag;
+    let mut list = start()["list"].as_array().unwrap().clone();
+    let mut draw = Draw::new(1, "kept");
+    let mut kept = None;
+    for number in 0..60 {
+        for node in [0, 1] {
+            cluster.patch(node, &ids[0], json!({ format!("by {node}"): number }));
+        }
+
+        let key = number.to_string();
+        let request = EditRequest::new(ids[0].clone(), edit_list(&mut list, &key, &mut draw));
+        let rebuilt = write(&mut cluster, 1, request.clone(), base, &key).unwrap();
+        base = write_on_kept(&mut cluster, 0, request, base, &key, &mut kept).unwrap();
+        assert_eq!(base, rebuilt);
+    }
+    assert_eq!([0, 1].map(|node| cluster.read(node, &ids[0]).unwrap()["list"].take()), [json!(list), json!(list)]);
 }
 
 #[test]
@@ -253,7 +306,7 @@ fn run_with_bases(histories: &[History], route: Route) -> Vec<Option<Reading>> {
     let mut all_clients = Vec::new();
     for (history, id) in histories.iter().zip(&ids) {
         let first = cluster.nodes[CLUSTER].engine.summary(id).unwrap().etag;
-        all_clients.push(Clients { history, id, bases: [first; 3], has_excuse: false });
+        all_clients.push(Clients { history, id, bases: [first; 3], kept: Default::default(), has_excuse: false });
         send(&mut cluster, history, id, 0..history.first_late());
     }
     if route == Route::OwnServers {
@@ -286,7 +339,10 @@ impl Clients<'_> {
             }
 
             let node = if route == Route::OwnServers { side } else { CLUSTER };
-            match write(cluster, node, request, self.bases[side], &key) {
+            if route == Route::OwnServers {
+                self.kept[side] = None;
+            }
+            match write_on_kept(cluster, node, request, self.bases[side], &key, &mut self.kept[side]) {
                 Ok(next) => self.bases[side] = next,
                 Err(Refusal::LostDelete | Refusal::Edit(EditError::Refused(EditRefused::BaseReplaced))) => {
                     let has_other_side = self.history.nodes().take(step).any(|other| other != side);
@@ -304,6 +360,19 @@ impl Clients<'_> {
 
 /// Takes the steps of a driver. Returns the client's next base.
 fn write(cluster: &mut Cluster, node: usize, request: EditRequest, base: Etag, key: &str) -> Result<Etag, Refusal> {
+    write_on_kept(cluster, node, request, base, key, &mut None)
+}
+
+/// Like [`write`], for a driver that keeps the client's branch from one edit to the next.
+fn write_on_kept(
+    cluster: &mut Cluster,
+    node: usize,
+    request: EditRequest,
+    base: Etag,
+    key: &str,
+    kept: &mut Option<Continuation>,
+) -> Result<Etag, Refusal> {
+    let earlier = kept.take();
     let options = EditOptions::default().with_key(IdempotencyKey::new(key.as_bytes()));
     let submit = |cluster: &mut Cluster, base: EditBase| -> Result<Edited, Refusal> {
         let mut options = options.clone();
@@ -321,10 +390,17 @@ fn write(cluster: &mut Cluster, node: usize, request: EditRequest, base: Etag, k
     let edit = server.engine.based_edit(&request.document, request.edit.clone(), &options);
     let stored = server.engine.stored(&request.document);
     let present = stored.etag().unwrap();
-    let rebase = stored.rebase(&|query: &Query| Some(scan(&server.disk, query).0), BaseVersion::Etag(base), &edit);
+    let read = |query: &Query| Some(scan(&server.disk, query).0);
+    let rebase = stored.rebase(&read, BaseVersion::Etag(base), &edit, earlier).unwrap().ok_or(Refusal::UnknownBase)?;
+    let continuation = rebase.continuation();
 
-    match rebase.unwrap().ok_or(Refusal::UnknownBase)?.outcome.map_err(Refusal::Edit)? {
-        Rebased::Branch(branch, next) => submit(cluster, EditBase::Earlier(branch)).map(|_| next),
+    match rebase.outcome.map_err(Refusal::Edit)? {
+        Rebased::Branch(branch, next) => {
+            if submit(cluster, EditBase::Earlier(branch))?.changed {
+                *kept = continuation;
+            }
+            Ok(next)
+        }
         Rebased::Unchanged => Ok(base),
         Rebased::Deletes | Rebased::LosesDelete if stored.is_deleted() => Ok(present),
         Rebased::Deletes => submit(cluster, EditBase::Present(BaseVersion::Etag(present))).map(|edited| edited.etag),

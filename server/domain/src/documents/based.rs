@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::documents::{Branch, DocumentId, Edit, EditRefused};
-use knot_engine::transfer::{BasedEdit, Rebase, Rebased, Scan, StoredDocument};
+use knot_engine::transfer::{BasedEdit, Preview, Rebase, Rebased, Scan, StoredDocument};
 use knot_engine::{BaseVersion, EditBase, EditError, EditOptions, EditRequest, Edited, Etag};
 use knot_node::handle::{CausalContext, ServerEngine, Stopped};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::DocumentWriter;
 use super::error::DocumentError;
@@ -76,13 +76,13 @@ impl DocumentWriter {
         }
     }
 
-    /// The value that a document would have with a client's branch, for the rules that depend on it.
-    pub(super) async fn merged_value(
+    /// What a client's branch would make of a document, for the rules that depend on it.
+    pub(super) async fn preview(
         &self,
         id: &DocumentId,
         branch: Arc<Branch>,
-    ) -> Result<Result<Value, EditError>, Stopped> {
-        self.read_log(id, move |stored, scan| stored.merged_value(scan, &branch)).await
+    ) -> Result<Result<Preview, EditError>, Stopped> {
+        self.read_log(id, move |stored, scan| stored.preview(scan, &branch)).await
     }
 
     /// Runs a job on the document's durable changes.
@@ -126,7 +126,9 @@ impl BasedWrite<'_, '_> {
     async fn merge(mut self) -> Result<BasedWritten, DocumentError> {
         let edit = self.based_edit().await?;
         let key = edit.key();
-        let (stored, Rebase { trunk, outcome }) = self.await_base(edit).await?;
+        let (stored, rebase) = self.await_base(edit).await?;
+        let continuation = rebase.continuation();
+        let Rebase { trunk, outcome, .. } = rebase;
         if !trunk.is_empty() {
             check_version(self.writer.holdings.handle(), self.by, &stored.id, &trunk).await?;
         }
@@ -134,12 +136,13 @@ impl BasedWrite<'_, '_> {
         match outcome? {
             Rebased::Branch(branch, etag) => {
                 self.options.key = Some(key);
-                match self.submit(EditBase::Earlier(branch), Some(etag)).await {
-                    Err(DocumentError::Edit(EditError::Refused(EditRefused::BaseReplaced))) => {
-                        Err(BaseError::Gone.into())
-                    }
-                    outcome => outcome,
+                let based = self.replay(branch, etag).await?;
+                if let Some(continuation) = continuation
+                    && based.written.edited.changed
+                {
+                    self.writer.branches.keep(stored.id, etag, continuation);
                 }
+                Ok(based)
             }
             Rebased::Unchanged => self.leave_unchanged(&stored).await,
             Rebased::Deletes | Rebased::LosesDelete if stored.is_deleted() => {
@@ -150,12 +153,20 @@ impl BasedWrite<'_, '_> {
         }
     }
 
+    async fn replay(&mut self, branch: Arc<Branch>, branch_etag: Etag) -> Result<BasedWritten, DocumentError> {
+        match self.submit(EditBase::Earlier(branch), Some(branch_etag)).await {
+            Err(DocumentError::Edit(EditError::Refused(EditRefused::BaseReplaced))) => Err(BaseError::Gone.into()),
+            outcome => outcome,
+        }
+    }
+
     /// Makes the edit on the base, as soon as this server holds that.
     async fn await_base(&self, edit: BasedEdit) -> Result<(StoredDocument, Rebase), DocumentError> {
         let edit = Arc::new(edit);
-        if let Some(found) = self.rebase(&edit).await? {
-            return Ok(found);
-        }
+        let mut searched = match self.rebase(&edit).await? {
+            (stored, Some(rebase)) => return Ok((stored, rebase)),
+            (stored, None) => stored.etag(),
+        };
 
         let handle = self.writer.holdings.handle();
         let began = handle.query(|_, now| now).await?;
@@ -167,8 +178,13 @@ impl BasedWrite<'_, '_> {
             // This must hold before the search, or the base could arrive in between.
             let id = self.request.document.clone();
             is_current = handle.query(move |engine, now| engine.is_current_as_of(id.scope(), began, now)).await?;
-            if let Some(found) = self.rebase(&edit).await? {
-                return Ok(found);
+
+            let present = handle.summary(self.request.document.clone()).await?.map(|summary| summary.etag);
+            if present != searched {
+                searched = match self.rebase(&edit).await? {
+                    (stored, Some(rebase)) => return Ok((stored, rebase)),
+                    (stored, None) => stored.etag(),
+                };
             }
 
             // A leaf has no peers to ask, so it gives its cluster all the time.
@@ -179,12 +195,17 @@ impl BasedWrite<'_, '_> {
         Err(if is_current { BaseError::Gone } else { BaseError::Behind }.into())
     }
 
-    async fn rebase(&self, edit: &Arc<BasedEdit>) -> Result<Option<(StoredDocument, Rebase)>, DocumentError> {
+    async fn rebase(&self, edit: &Arc<BasedEdit>) -> Result<(StoredDocument, Option<Rebase>), DocumentError> {
         let base = self.base;
         let edit = Arc::clone(edit);
+        let kept = match base {
+            BaseVersion::Etag(etag) => self.writer.branches.take(&self.request.document, etag),
+            BaseVersion::Absent => None,
+        };
+
         let rebase = move |stored: StoredDocument, scan: Scan<'_>| {
-            let found = stored.rebase(scan, base, &edit)?;
-            Ok(found.map(|rebase| (stored, rebase)))
+            let found = stored.rebase(scan, base, &edit, kept)?;
+            Ok((stored, found))
         };
         self.writer.read_log(&self.request.document, rebase).await?
     }
@@ -203,15 +224,20 @@ impl BasedWrite<'_, '_> {
         let next_base = if let BaseVersion::Etag(etag) = self.base { Some(etag) } else { None };
 
         // Such an edit undoes no delete, but the client's next one may. A renewal must learn that it has come too late.
-        let has_default_ttl = self.writer.collections.default_ttl(stored.id.collection()).await?.is_some();
-        let may_renew = has_default_ttl || matches!(self.options.deadline, Deadline::Given(_));
-        if stored.is_deleted() && !may_renew {
+        if stored.is_deleted() && !self.may_renew().await? {
             return Ok(BasedWritten { written: self.on_tombstone(stored)?, next_base });
         }
 
         let request = EditRequest { edit: Edit::JsonPatch(json!([])), ..self.request };
         let written = self.writer.write(self.by, request, WriteOptions { key: None, ..self.options }).await?;
         Ok(BasedWritten { written, next_base })
+    }
+
+    async fn may_renew(&self) -> Result<bool, Stopped> {
+        if matches!(self.options.deadline, Deadline::Given(_)) {
+            return Ok(true);
+        }
+        Ok(self.writer.collections.default_ttl(self.request.document.collection()).await?.is_some())
     }
 
     /// Deletes the version that the job has examined. If another change has come since, the client must ask again.

@@ -20,12 +20,13 @@ use knot_engine::transfer::{StoredDocument, Transfer};
 use knot_engine::{EditBase, EditError, EditOptions, EditRequest, Edited};
 use knot_formats::import::Counts;
 use knot_formats::names::is_addressable;
-use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission, Submitted};
+use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission};
 use tokio::sync::watch;
 
 use super::dry_run::DryRun;
 use super::error::DocumentError;
 use super::holdings::{Holdings, Upstream};
+use super::missed_deletes::KeyedDelete;
 use super::{DocumentWriter, large};
 use crate::accounts::{Access, Caller, OWN_COLLECTIONS};
 use crate::audit::EntryLifetime;
@@ -281,12 +282,40 @@ impl DocumentWriter {
         let action = if request.edit == Edit::Delete { Action::Delete } else { Action::Change };
 
         options.reports_total = true;
-        let Submitted { outcome, total, .. } =
-            self.holdings.handle().submit(request, Submission::Covered(options)).await?;
+        let (outcome, total) = match (action, options.key) {
+            // With a base, a repeat loses against a later document anyway.
+            (Action::Delete, Some(key)) if options.base.is_none() => {
+                (Box::pin(self.delete_once(by, request, options, key)).await?, None)
+            }
+            (Action::Delete | Action::Change, _) => {
+                let submitted = self.holdings.handle().submit(request, Submission::Covered(options)).await?;
+                (submitted.outcome, submitted.total)
+            }
+        };
         if outcome.as_ref().is_ok_and(|edited| edited.changed) && action.is_audited(by) {
             Box::pin(self.audit_edit(by, &id, action)).await;
         }
         Ok((outcome, total))
+    }
+
+    /// Deletes the document, unless an earlier attempt with this key has found none.
+    async fn delete_once(
+        &self,
+        by: &Caller,
+        request: EditRequest,
+        options: EditOptions,
+        key: IdempotencyKey,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
+        let handle = self.holdings.handle();
+        let delete = KeyedDelete::new(handle, by, &request.document, key);
+        if let Some(error) = delete.earlier_miss().await? {
+            return Ok(Err(error));
+        }
+
+        match handle.submit(request, Submission::Covered(options)).await?.outcome {
+            Ok(edited) => Ok(Ok(edited)),
+            Err(error) => Ok(Err(delete.record_if_missed(error).await?)),
+        }
     }
 
     /// Stores a leaf's changes, which the hub has checked against `before`. Returns false if the leaf must retry.

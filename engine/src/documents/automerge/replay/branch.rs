@@ -20,10 +20,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use data_encoding::BASE64_NOPAD;
+use serde_json::Value;
 
 use super::Permit;
 use super::counterparts::{Counterparts, SeenAttempts, Traces};
-use super::draft::Drafted;
 use super::fate::{self, Fate};
 use super::old_log::OldLog;
 use super::retried_puts::RetriedPuts;
@@ -57,12 +57,21 @@ const MERGED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Branch {
+    /// The client's version, with the last change.
+    document: AutomergeDocument,
     log: OldLog,
     last: Authored,
     receipt: Receipt,
     /// The branch before its last change, unless that is its only one.
     previous: Option<DocumentState>,
     seen_attempts: SeenAttempts,
+}
+
+/// The replay of a branch's last change.
+pub(crate) struct DraftedReplay {
+    pub(crate) plan: Plan,
+    /// The change has written into a removed value, which reads then list as a conflict.
+    pub(crate) is_stranded: bool,
 }
 
 /// An edit with all that identifies its request.
@@ -76,9 +85,12 @@ pub(crate) struct KeyedEdit<'a> {
 /// The version that a client has edited.
 pub(crate) struct ClientVersion {
     /// It includes the earlier changes of the client's branch.
-    pub(crate) document: AutomergeDocument,
-    /// The changes of the log that it lacks.
-    pub(crate) unseen: Vec<Bytes>,
+    document: AutomergeDocument,
+    /// The changes of the log that it lacks. After [`Branch::into_version`], only those that have arrived since.
+    unseen: Vec<Bytes>,
+    /// What the previous edit of the branch has computed, if that was kept.
+    log: Option<OldLog>,
+    seen_attempts: SeenAttempts,
 }
 
 impl KeyedEdit<'_> {
@@ -100,6 +112,14 @@ impl KeyedEdit<'_> {
 }
 
 impl ClientVersion {
+    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>) -> Self {
+        Self { document, unseen, log: None, seen_attempts: SeenAttempts::default() }
+    }
+
+    pub(crate) fn exists(&mut self) -> bool {
+        self.document.exists()
+    }
+
     /// Whether the log has no write that would beat the client's delete in a merge.
     pub(crate) fn has_seen_all_writes(&mut self) -> bool {
         let state = self.document.built.state();
@@ -113,10 +133,9 @@ impl ClientVersion {
         let previous = source.changes().last().is_some_and(|last| is_of_branch(&last.header)).then(|| state.clone());
         let is_deleted = !state.exists();
 
-        let mut seen_attempts = SeenAttempts::default();
         for chunk in self.unseen.iter().filter(|chunk| is_seen_attempt(state, chunk)) {
             let change = Encoded::read(chunk).expect("its note was read");
-            seen_attempts.insert(change.first, change.len());
+            self.seen_attempts.insert(change.first, change.len());
         }
 
         // Every server must make the same change, so it has no time.
@@ -133,8 +152,13 @@ impl ClientVersion {
             return Ok(None);
         };
 
-        let log = OldLog::new(&self.document, &is_of_branch).expect("the changes have just been applied");
-        Ok(Some(Branch { log, last, receipt, previous, seen_attempts }))
+        let Self { document, log, seen_attempts, .. } = self;
+        let log = match log {
+            Some(log) => log.with_last_change_of(&document),
+            None => OldLog::new(&document, &is_of_branch),
+        };
+        let log = log.expect("the changes have just been applied");
+        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts }))
     }
 }
 
@@ -144,6 +168,21 @@ impl Branch {
         self.last.header.hash
     }
 
+    /// The number of its changes.
+    pub(crate) fn len(&self) -> usize {
+        self.log.changes().len()
+    }
+
+    /// Estimates its memory in bytes: the document, and two more copies of its state.
+    pub(crate) fn weight(&self) -> usize {
+        self.document.weight() + 2 * self.log.state().weight()
+    }
+
+    /// The version for the client's next edit, which must be no delete. The log has gained the `newer` changes.
+    pub(crate) fn into_version(self, newer: Vec<Bytes>) -> ClientVersion {
+        ClientVersion { document: self.document, unseen: newer, log: Some(self.log), seen_attempts: self.seen_attempts }
+    }
+
     /// Whether the last change creates the document.
     pub(crate) fn creates(&self) -> bool {
         self.log.changes().last().is_some_and(|last| last.created.is_some())
@@ -151,11 +190,17 @@ impl Branch {
 
     /// The operations that replay the last change. They must be the document's next change.
     pub(crate) fn plan(&self, document: &mut AutomergeDocument) -> Result<Plan, EditRefused> {
-        let drafted = self.draft(document.built.state())?;
-        Ok(Plan::from_draft(drafted).with_key(self.receipt.key()))
+        self.draft(document).map(|replay| replay.plan)
     }
 
-    fn draft(&self, present: &DocumentState) -> Result<Drafted, EditRefused> {
+    /// The value of the client's version, with the last change.
+    pub(crate) fn value(&self) -> Value {
+        self.log.state().shown().value()
+    }
+
+    /// Like [`Branch::plan`], but also tells whether the edit will show.
+    pub(crate) fn draft(&self, document: &mut AutomergeDocument) -> Result<DraftedReplay, EditRefused> {
+        let present = &*document.built.state();
         let (change, earlier) = self.log.changes().split_last().expect("a branch has a change");
         if !change.added.is_empty() {
             self.check_size(present, change.added.len())?;
@@ -183,9 +228,12 @@ impl Branch {
 
         let retried_puts = RetriedPuts::default();
         let translation = Translation::new(change, counterparts, &permit, &retried_puts);
-        let (mut drafted, _copied) = translation.with_previous(self.previous.as_ref()).run();
+        let (mut drafted, copied) = translation.with_previous(self.previous.as_ref()).run();
         drafted.carry_original(change, &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)));
-        Ok(drafted)
+        Ok(DraftedReplay {
+            plan: Plan::from_draft(drafted).with_key(self.receipt.key()),
+            is_stranded: !copied.is_empty(),
+        })
     }
 
     /// The edit was checked only against the client's version, which stays small however many clients add to it.

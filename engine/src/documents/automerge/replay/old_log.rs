@@ -114,8 +114,17 @@ impl OldLog {
         }
 
         log.index_changes();
-        log.equivalents = repeats::equivalents(&log.state);
         Some(log)
+    }
+
+    /// Adds one more late change, which names no editor. The log must have all the document's other changes.
+    pub(super) fn with_last_change_of(mut self, document: &AutomergeDocument) -> Option<Self> {
+        let held = document.built.source().changes().last()?;
+        let (stamp, journal) = self.apply(held)?;
+        self.changes.push(LateChange::new(held, stamp, journal, self.tree())?);
+
+        self.index_changes();
+        Some(self)
     }
 
     pub(super) const fn state(&self) -> &DocumentState {
@@ -263,7 +272,11 @@ impl OldLog {
         }
     }
 
+    /// Derives all else from the state and the changes.
     fn index_changes(&mut self) {
+        self.equivalents = repeats::equivalents(&self.state);
+        self.removed_shapes = Mutex::default();
+
         // An empty change shares its counter with its successors, and must stay before them.
         self.changes.sort_by_key(|change| (change.first.counter, change.has_operations().then_some(change.actor())));
 

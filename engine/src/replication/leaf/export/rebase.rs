@@ -8,6 +8,7 @@
 //!
 //! The client's version consists of a version of the log, its *trunk*, and of the earlier changes of its branch.
 
+mod continuation;
 mod heads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::Value;
 
+pub use self::continuation::Continuation;
+use self::continuation::LogEnd;
 use super::{Scan, ScannedLog, StoredDocument};
 use crate::api::{BaseVersion, EditError, Etag, VERSION_BYTES_MAX};
 use crate::documents::lineage::ReplayRecord;
@@ -50,6 +53,7 @@ pub struct Rebase {
     pub trunk: Vec<ChangeHash>,
     /// Even an error tells something about the version, so first check that the client may read the trunk.
     pub outcome: Result<Rebased, EditError>,
+    read_until: Option<LogEnd>,
 }
 
 /// The driver's next step for an edit with an outdated base.
@@ -64,6 +68,15 @@ pub enum Rebased {
     Deletes,
     /// It is a delete that loses against a write which it has not seen.
     LosesDelete,
+}
+
+/// The values that an edit with an outdated base would store.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Preview {
+    pub merged: Value,
+    /// The client's own version, if the edit has written into a value that `merged` no longer has.
+    pub stranded: Option<Value>,
 }
 
 /// Where a client's version lies in a log.
@@ -85,7 +98,7 @@ impl BasedEdit {
     }
 
     fn apply_to(&self, mut version: ClientVersion, is_absent: bool) -> Result<Rebased, EditError> {
-        let is_deleted = if is_absent { None } else { Some(!version.document.exists()) };
+        let is_deleted = if is_absent { None } else { Some(!version.exists()) };
         check_existence(is_deleted, &self.edit, self.recreates)?;
         if self.edit == Edit::Delete {
             return Ok(if version.has_seen_all_writes() { Rebased::Deletes } else { Rebased::LosesDelete });
@@ -100,12 +113,23 @@ impl BasedEdit {
 #[doc(hidden)]
 impl StoredDocument {
     /// Makes an edit on the version that `base` names. Returns `None` if the log does not have that version.
-    pub fn rebase(&self, scan: Scan<'_>, base: BaseVersion, edit: &BasedEdit) -> Result<Option<Rebase>, EditError> {
+    ///
+    /// `kept` is that version, if the driver has kept it.
+    pub fn rebase(
+        &self,
+        scan: Scan<'_>,
+        base: BaseVersion,
+        edit: &BasedEdit,
+        kept: Option<Continuation>,
+    ) -> Result<Option<Rebase>, EditError> {
         without_panic(|| {
             let BaseVersion::Etag(base) = base else {
-                let version = ClientVersion { document: AutomergeDocument::new(&self.id), unseen: Vec::new() };
-                return Ok(Some(Rebase { trunk: Vec::new(), outcome: edit.apply_to(version, true) }));
+                let version = ClientVersion::new(AutomergeDocument::new(&self.id), Vec::new());
+                return Ok(Some(Rebase { trunk: Vec::new(), outcome: edit.apply_to(version, true), read_until: None }));
             };
+            if let Some(rebase) = kept.and_then(|kept| self.continue_branch(scan, kept, edit)) {
+                return Ok(Some(rebase));
+            }
 
             // A trim or a rebuild may just have replaced the rows.
             let mut logs = self.ever_longer_logs(scan).peekable();
@@ -120,8 +144,8 @@ impl StoredDocument {
         Some(etag(&[head]))
     }
 
-    /// The value that the stored document would have after the replay of a branch.
-    pub fn merged_value(&self, scan: Scan<'_>, branch: &Branch) -> Result<Value, EditError> {
+    /// What the replay of a branch would make of the stored document.
+    pub fn preview(&self, scan: Scan<'_>, branch: &Branch) -> Result<Preview, EditError> {
         without_panic(|| {
             let mut document = match self.record {
                 Some(_) => self.content::<AutomergeDocument>(scan).ok_or(EditError::Busy)?,
@@ -135,9 +159,9 @@ impl StoredDocument {
                 document.edit_signed(by, &Edit::empty(), false)?;
             }
 
-            let plan = branch.plan(&mut document)?;
-            document.edit_signed(by.with_plan(Some(&plan)), &Edit::empty(), false)?;
-            Ok(document.value())
+            let replay = branch.draft(&mut document)?;
+            document.edit_signed(by.with_plan(Some(&replay.plan)), &Edit::empty(), false)?;
+            Ok(Preview { merged: document.value(), stranded: replay.is_stranded.then(|| branch.value()) })
         })
     }
 }
@@ -167,8 +191,7 @@ impl StoredDocument {
             self.split_at(scan, scanned, &trunk)?
         };
         let trial = document.trial(&branch).ok().filter(|trial| trial.refused.is_empty())?;
-        let version =
-            ClientVersion { document: trial.document, unseen: unseen.iter().map(|it| it.chunk.clone()).collect() };
+        let version = ClientVersion::new(trial.document, unseen.iter().map(|change| change.chunk.clone()).collect());
 
         // A client that began without the document has seen nothing of what a snapshot hides.
         let has_hidden_writes = trunk.is_empty() && (scanned.snapshot.is_some() || scanned.stored.base.is_some());
@@ -180,7 +203,7 @@ impl StoredDocument {
         if !trunk.is_empty() {
             trunk.extend(silent_successors(&unseen));
         }
-        Some(Rebase { trunk, outcome })
+        Some(Rebase { trunk, outcome, read_until: self.end_of(scanned) })
     }
 
     /// Builds the version with these heads, and returns it with the applied changes that it lacks.

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{DocumentId, Edit};
+use knot_engine::transfer::Preview;
 use knot_engine::{
     BaseVersion, EditBase, EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError,
 };
@@ -223,17 +224,39 @@ impl Rounds<'_, '_> {
         rules: &DocumentRules,
         current: &Current,
     ) -> Result<Result<Growth, DocumentError>, Stopped> {
-        let edit = match &self.options.base {
-            Some(EditBase::Earlier(branch)) => match self.writer.merged_value(&rules.id, Arc::clone(branch)).await? {
-                Ok(merged) => &Edit::Put(merged),
-                Err(error) => return Ok(Err(error.into())),
+        match &self.options.base {
+            Some(EditBase::Earlier(branch)) => match self.writer.preview(&rules.id, Arc::clone(branch)).await? {
+                Ok(preview) => self.check_preview(rules, current, preview).await,
+                Err(error) => Ok(Err(error.into())),
             },
             Some(EditBase::Present(base)) if !base.is_present(etag_of(current), current.is_ok()) => {
-                return Ok(Err(EditError::BaseOutdated.into()));
+                Ok(Err(EditError::BaseOutdated.into()))
             }
-            Some(EditBase::Present(_)) | None => &self.waiting[0].edit,
-        };
+            Some(EditBase::Present(_)) | None => self.check_edit(rules, current, &self.waiting[0].edit).await,
+        }
+    }
 
+    /// An edit of a removed value is stored only as a conflict, so the merged value would pass any rule. The client's own
+    /// version must then pass too, as it would on a server that had not seen the removal.
+    async fn check_preview(
+        &self,
+        rules: &DocumentRules,
+        current: &Current,
+        Preview { merged, stranded }: Preview,
+    ) -> Result<Result<Growth, DocumentError>, Stopped> {
+        let verdict = self.check_edit(rules, current, &Edit::Put(merged)).await?;
+        let (Ok(growth), Some(own_version)) = (&verdict, stranded) else { return Ok(verdict) };
+
+        let own_verdict = self.check_edit(rules, current, &Edit::Put(own_version)).await?;
+        Ok(own_verdict.map(|own| Growth { bytes: own.bytes.max(growth.bytes), ..*growth }))
+    }
+
+    async fn check_edit(
+        &self,
+        rules: &DocumentRules,
+        current: &Current,
+        edit: &Edit,
+    ) -> Result<Result<Growth, DocumentError>, Stopped> {
         match self.start_of(edit, current) {
             Ok(before) => self.writer.rules.check_edit(rules, before, edit).await,
             Err(error) => Ok(Err(error.into())),

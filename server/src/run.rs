@@ -300,6 +300,7 @@ fn start_spaces(
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, url, platform.wall.clone());
     let agent = settings.nomad.as_ref().map(|given| nomad::agent(given, platform.network.clone())).transpose()?;
+    let spaces = spaces.with_addressing(settings.addressing());
     let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));
 
     if let Some(source) = containers {

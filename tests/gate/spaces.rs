@@ -1,6 +1,7 @@
 //! The lifecycle of spaces over HTTP, on Podman.
 
 mod lifecycle;
+mod networks;
 
 use std::time::Duration;
 
@@ -44,8 +45,13 @@ fn spaces_run_where_assigned_and_move_on_request() {
     act(&ann, &web, "start", &json!({})).expect(200);
     let runs = wait_for_state(&ann, &web, "running");
     act(&ann, &db, "start", &json!({})).expect(200);
-    let other = wait_for_state(&ann, &db, "running");
-    assert_ne!(runs["node_id"], other["node_id"], "the second goes where less is to be carried");
+    assert_eq!(wait_for_state(&ann, &db, "running")["node_id"], runs["node_id"], "an owner's spaces stay together");
+
+    let (_, bob) = user(&us, "bob", &json!({}));
+    let of_bob = create_space(&bob, "db", &id, &json!({"zone": "gb"}));
+    act(&bob, &of_bob, "start", &json!({})).expect(200);
+    let other = wait_for_state(&bob, &of_bob, "running");
+    assert_ne!(runs["node_id"], other["node_id"], "another owner's go to the least loaded server");
     let containers =
         |space: &str| podman.run(&["ps", "--all", "--quiet", "--filter", &format!("label=knot.space={space}")]);
     let first = containers(&web);

@@ -1,9 +1,13 @@
 //! Deterministic placement of spaces on servers.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::record::{SpaceRecord, Wanted};
 use crate::templates::{NOMAD, Platform, Template};
+
+/// A server has no room for its owners' further spaces while it runs this many more spaces than another.
+const IMBALANCE_MAX: u64 = 8;
 
 /// A server that [`place`] considers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +24,51 @@ pub struct Candidate {
     pub runtime: Option<Platform>,
     /// See [`loads`].
     pub load: u64,
+}
+
+/// The other spaces of each server, as they matter for placing one space.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Occupancy(BTreeMap<String, SpaceCounts>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SpaceCounts {
+    /// Stopped spaces count too, because they will start where their volumes are.
+    assigned: u64,
+    running: u64,
+    of_same_owner: u64,
+    running_of_same_owner: u64,
+}
+
+impl Occupancy {
+    /// Counts the spaces other than `placed`.
+    pub fn new<'a>(placed: &SpaceRecord, records: impl IntoIterator<Item = &'a SpaceRecord>) -> Self {
+        let mut by_server: BTreeMap<String, SpaceCounts> = BTreeMap::new();
+        for record in records.into_iter().filter(|record| record.id != placed.id && record.wanted != Wanted::Deleted) {
+            let is_running = record.wanted == Wanted::Running;
+            let has_same_owner = record.user_id == placed.user_id;
+
+            let counts = by_server.entry(record.node_id.clone()).or_default();
+            counts.assigned += 1;
+            counts.running += u64::from(is_running);
+            counts.of_same_owner += u64::from(has_same_owner);
+            counts.running_of_same_owner += u64::from(has_same_owner && is_running);
+        }
+        Self(by_server)
+    }
+
+    /// Prefers the server with the owner's other spaces, because only there can they reach each other.
+    fn choose<'a>(&self, eligible: Vec<&'a Candidate>) -> Option<&'a Candidate> {
+        let counts_of = |candidate: &Candidate| self.0.get(&candidate.node_id).copied().unwrap_or_default();
+        let fewest_running = eligible.iter().map(|candidate| counts_of(candidate).running).min()?;
+
+        eligible.into_iter().min_by_key(|&candidate| {
+            let counts = counts_of(candidate);
+            let has_room = counts.running < fewest_running + IMBALANCE_MAX;
+            let own_spaces = if has_room { (counts.running_of_same_owner, counts.of_same_owner) } else { (0, 0) };
+            (Reverse(own_spaces), candidate.load, counts.assigned, &candidate.node_id)
+        })
+    }
 }
 
 /// Why placement failed. Server lists are empty if the caller may not see them.
@@ -120,6 +169,18 @@ pub fn place<'a>(
     candidates: &'a [Candidate],
     requested: Option<&str>,
 ) -> Result<&'a Candidate, Unplaceable> {
+    place_among(template, zone, candidates, requested, &Occupancy::default())
+}
+
+/// Like [`place`], but keeps the spaces of one owner together while their server has room.
+#[doc(hidden)]
+pub fn place_among<'a>(
+    template: &Template,
+    zone: &str,
+    candidates: &'a [Candidate],
+    requested: Option<&str>,
+    occupancy: &Occupancy,
+) -> Result<&'a Candidate, Unplaceable> {
     if !template.is_allowed_in(zone) {
         let zones = template.zones.join(", ");
         return Err(Unplaceable::Zone { template: template.name.clone(), zone: zone.to_owned(), zones });
@@ -149,8 +210,7 @@ pub fn place<'a>(
         let chosen = eligible.iter().find(|candidate| candidate.node_id == requested || candidate.name == requested);
         return chosen.copied().ok_or_else(|| Unplaceable::NotThisOne(requested.to_owned(), names(&eligible)));
     }
-    let least_loaded = eligible.into_iter().min_by_key(|candidate| (candidate.load, &candidate.node_id));
-    Ok(least_loaded.expect("one is able"))
+    Ok(occupancy.choose(eligible).expect("one is eligible"))
 }
 
 /// What a template needs: its name in errors, and the values of [`Candidate::runtime`] that provide it.
@@ -228,6 +288,29 @@ mod tests {
                 assert_eq!(placed.name, chosen, "{platform} {requested:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_spaces_of_an_owner_stay_together_while_there_is_room() {
+        let mut records: Vec<SpaceRecord> = Vec::new();
+        let mut start = |owner: &str, wanted: Wanted| {
+            let mut candidates = ["a", "b"].map(|name| candidate(name, "gb", true, Some(Platform::Podman), 0));
+            for candidate in &mut candidates {
+                candidate.load = loads(&records, |_| 0).get(candidate.node_id.as_str()).copied().unwrap_or(0);
+            }
+
+            let id = records.len().to_string();
+            let mut record = SpaceRecord { id, user_id: owner.to_owned(), wanted, ..SpaceRecord::default() };
+            let occupancy = Occupancy::new(&record, &records);
+            let chosen = place_among(&template("podman", &[]), "gb", &candidates, None, &occupancy).unwrap();
+            record.node_id.clone_from(&chosen.node_id);
+            records.push(record);
+            chosen.name.clone()
+        };
+
+        assert_eq!([start("ann", Wanted::Stopped), start("bob", Wanted::Stopped)], ["a", "b"]);
+        let servers: String = (0..10).map(|_| start("bob", Wanted::Running)).collect();
+        assert_eq!(servers, "bbbbbbbbab");
     }
 
     #[test]

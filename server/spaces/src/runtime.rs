@@ -14,11 +14,14 @@ mod error;
 mod find;
 mod images;
 mod networks;
+mod os;
 mod ports;
 mod read;
 mod remains;
 mod request;
 mod strays;
+#[doc(hidden)]
+pub mod subnets;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -264,7 +267,8 @@ impl Runtime {
         if containers >= CONTAINERS_MAX {
             return Err(RuntimeError::TooMany { found: containers });
         }
-        let network_guard = if has_own_network { Some(self.ensure_network(&spec.network).await?) } else { None };
+        let network_guard =
+            if has_own_network { Some(self.ensure_network(&spec.network, &options.addressing).await?) } else { None };
         let id = self.create(start, options).await?;
         drop(network_guard);
 

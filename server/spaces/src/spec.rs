@@ -3,6 +3,7 @@
 //! The result has two parts: `ContainerSpec` is a released type that cannot gain fields, so later settings are in
 //! `Options`. `Facts` holds the values of the template's references.
 
+use crate::runtime::subnets::Addressing;
 use crate::templates::{
     Bind, Complaint, Device, Facts, HIDDEN, Job, JobFile, NOMAD, PortMapping, PortRule, Template, VolumeNames, bind,
     cpus, device, memory, port_rules,
@@ -73,6 +74,11 @@ pub struct Options {
     pub(crate) volume_names: VolumeNames,
     /// Selects the network of a job that names none.
     pub(crate) owner_id: String,
+    /// The container's name in its owner's network.
+    pub(crate) space_name: String,
+    /// Where that network goes, if it has to be created.
+    #[doc(hidden)]
+    pub addressing: Addressing,
     /// A Nomad job file, which takes the place of all other settings.
     pub(crate) job_file: Option<JobFile>,
 }
@@ -126,6 +132,8 @@ fn from_job(job: Job, template: &Template, facts: &Facts, volume_names: VolumeNa
         stop_signal: job.stop_signal,
         volume_names,
         owner_id: facts.user_id.clone(),
+        space_name: facts.space_name.clone(),
+        addressing: Addressing::default(),
         job_file: None,
     };
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use knot_domain::accounts::{SignOnSettings, UserLimits};
+use knot_domain::spaces::runtime::subnets::{Addressing, NetworkRange};
 use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
 
@@ -79,6 +80,7 @@ pub struct Settings {
     pub abandoned_zones: Vec<String>,
     /// Further host names and addresses for a certificate that knot creates.
     pub certificate_names: Vec<String>,
+    pub(crate) network_range: NetworkRange,
     pub(crate) log_limits: LogLimits,
     pub(crate) nomad: Option<NomadSettings>,
     /// The file that was read, if any.
@@ -134,6 +136,10 @@ impl Settings {
             slow_request: given.duration("server.slow_request", parse_duration)?.unwrap_or(SLOW_REQUEST),
             abandoned_zones: given.texts("server.abandoned_zones", zone_name)?.unwrap_or_default(),
             certificate_names: given.texts("server.tls.names", certificate_name)?.unwrap_or_default(),
+            network_range: match given.get("server.spaces.network_range") {
+                Some(raw) => raw.check(NetworkRange::parse)?,
+                None => NetworkRange::default(),
+            },
             log_limits: log::read(&given)?,
             signup_role: given
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
@@ -169,6 +175,17 @@ impl Settings {
         Limits { document_cache_bytes, log_cache_bytes, ..defaults }
     }
 
+    /// The range for the networks of spaces, and the configured peers that those must avoid.
+    pub(crate) fn addressing(&self) -> Addressing {
+        let seeds = self.config.cluster.iter().flat_map(|cluster| &cluster.peers).map(|peer| peer.host());
+        let origins = self.config.origin.iter().map(|origin| &origin.server.at.host);
+
+        let mut addressing = Addressing::default();
+        addressing.range = self.network_range;
+        addressing.peers = seeds.chain(origins).map(|peer| peer.host().to_owned()).collect();
+        addressing
+    }
+
     /// The keys that are set, and that [`Settings::config`] alone does not hold.
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
@@ -187,6 +204,7 @@ impl Settings {
             metrics_listen,
             slow_request,
             abandoned_zones,
+            network_range,
             // A program that keeps only the configuration sets up its own log.
             certificate_names: _,
             log_limits: _,
@@ -214,6 +232,7 @@ impl Settings {
             ("metrics_listen", metrics_listen.is_some()),
             ("slow_request", *slow_request != SLOW_REQUEST),
             ("abandoned_zones", !abandoned_zones.is_empty()),
+            ("network_range", *network_range != NetworkRange::default()),
         ];
         keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
     }
@@ -278,6 +297,7 @@ impl From<Config> for Settings {
             slow_request: SLOW_REQUEST,
             abandoned_zones: Vec::new(),
             certificate_names: Vec::new(),
+            network_range: NetworkRange::default(),
             log_limits: LogLimits::default(),
             nomad: None,
             source: None,
@@ -333,6 +353,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.accounts.argon2_passes" "KNOT_ACCOUNTS_ARGON2_PASSES" Number "Argon2 passes (1)",
     "server.accounts.reveal_tokens" "KNOT_ACCOUNTS_REVEAL_TOKENS" Flag "let users reveal tokens with their password (false)",
     "server.accounts.login_history" "KNOT_ACCOUNTS_LOGIN_HISTORY" Text "how long the audit log keeps logins (as history)",
+    "server.spaces.network_range" "KNOT_SPACES_NETWORK_RANGE" Text "addresses for the networks of spaces (198.19.0.0/16)",
     "server.spaces.runtime" "KNOT_SPACES_RUNTIME" Text "container runtime: \"auto\", \"none\" or a socket's path (auto)",
     "server.timezone" "KNOT_TIMEZONE" Text "the time zone that templates see as .server.timezone (the machine's)",
     "server.wildcard_domain" "KNOT_WILDCARD_DOMAIN" Text "the domain of web ports, as *.spaces.example.com (none, *.localhost on loopback)",

@@ -26,6 +26,7 @@ use knot_spaces::agent::{Container, Here, Knowledge, Reports, Seen, Step, decide
 use knot_spaces::containers::{Containers, Hosting};
 use knot_spaces::nomad::{Agent, Nomad};
 use knot_spaces::record::{SPACES, SpaceRecord, State, Wanted};
+use knot_spaces::runtime::subnets::Addressing;
 use knot_spaces::runtime::{Missing, Owner, Runtime, sockets};
 use knot_spaces::server_variables::ServerVariables;
 use tokio::sync::broadcast::error::RecvError;
@@ -92,6 +93,7 @@ pub(super) struct HostOptions {
     /// The server publishes no facts.
     pub(super) is_alone: bool,
     pub(super) variables: ServerVariables,
+    pub(super) addressing: Addressing,
     /// Takes the place of the sockets in `source`.
     pub(super) nomad: Option<Arc<Agent>>,
 }
@@ -131,7 +133,7 @@ impl Host {
         options: HostOptions,
     ) -> Self {
         let SpacesParts { store, clock, offers, defects, .. } = parts;
-        let HostOptions { source, cluster, is_alone, variables, nomad } = options;
+        let HostOptions { source, cluster, is_alone, variables, addressing, nomad } = options;
         if matches!(&source, Source::Runtime(sockets, _) if *sockets != Sockets::None || nomad.is_some()) {
             local.begin_search();
         }
@@ -143,7 +145,7 @@ impl Host {
             records: records.clone(),
             facts: FactsPublisher::new(store.records(), clock, offers, local, &source, is_alone),
             countdowns: Countdowns::new(clock, local, &variables.timezone),
-            workers: Arc::new(Workers::new(store, clock, defects, local, records, variables)),
+            workers: Arc::new(Workers::new(store, clock, defects, local, records, variables, addressing)),
             source,
             nomad,
             owner: Owner { cluster, node_id: local.node_id().to_owned() },

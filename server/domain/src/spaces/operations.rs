@@ -13,7 +13,7 @@ use std::time::Duration;
 use knot_engine::documents::Scope;
 use knot_spaces::auto_stop::StopCause;
 use knot_spaces::choices::{Audience, POSTPONEMENT_MS_MAX, Postponement};
-use knot_spaces::placement::{Unplaceable, place};
+use knot_spaces::placement::{Occupancy, Unplaceable, place_among};
 use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 use serde_json::json;
 
@@ -218,7 +218,8 @@ impl Operations {
             Target::Server(server) => Some(server),
         };
         let candidates = servers.candidates(&self.local, &directory, &record.id);
-        let chosen = place(template, &record.zone, &candidates, requested.as_deref())
+        let occupancy = Occupancy::new(&record, directory.spaces().records().values());
+        let chosen = place_among(template, &record.zone, &candidates, requested.as_deref(), &occupancy)
             .map_err(|error| Refusal::Unplaceable(servers.explained(error, &self.local, &directory)))?;
 
         // Moving leaves the volumes behind, so a guest needs the template's consent.

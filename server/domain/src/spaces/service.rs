@@ -23,6 +23,7 @@ use knot_node::handle::{Stopped, WallClock};
 use knot_spaces::choices::Audience;
 use knot_spaces::containers::Hosting;
 use knot_spaces::nomad::Agent;
+use knot_spaces::runtime::subnets::Addressing;
 use knot_spaces::server_variables::ServerVariables;
 
 use super::SpacesParts;
@@ -42,6 +43,7 @@ pub struct Spaces {
     /// The lower parts, from which [`Spaces::host`] builds the reconciliation loop.
     parts: SpacesParts,
     variables: ServerVariables,
+    addressing: Addressing,
     local: Arc<LocalServer>,
     records: Arc<SpaceStore>,
     operations: Operations,
@@ -81,6 +83,7 @@ impl Spaces {
             nomad: None,
             entry_server,
             variables: ServerVariables::default(),
+            addressing: Addressing::default(),
             parts,
             local,
             records,
@@ -94,6 +97,13 @@ impl Spaces {
     #[must_use]
     pub fn with_server_variables(self, variables: ServerVariables) -> Self {
         Self { web_ports: self.web_ports.with_domain(&variables.wildcard_domain), variables, ..self }
+    }
+
+    /// Says where the owners' networks may be.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_addressing(self, addressing: Addressing) -> Self {
+        Self { addressing, ..self }
     }
 
     /// Hands this server's spaces to Nomad, in place of a local runtime.
@@ -124,8 +134,14 @@ impl Spaces {
     /// Runs local spaces until shutdown. `cluster` labels their containers. If `is_alone`, the server publishes no
     /// facts.
     pub async fn host(self: Arc<Self>, source: Source, cluster: String, is_alone: bool) {
-        let options =
-            HostOptions { source, cluster, is_alone, variables: self.variables.clone(), nomad: self.nomad.clone() };
+        let options = HostOptions {
+            source,
+            cluster,
+            is_alone,
+            variables: self.variables.clone(),
+            addressing: self.addressing.clone(),
+            nomad: self.nomad.clone(),
+        };
         let _ = Host::new(&self.parts, &self.local, &self.records, options).run().await;
     }
 

@@ -105,6 +105,15 @@ pub enum RuntimeError {
         /// A space id, or empty.
         owner: String,
     },
+    /// The range for the networks of owners is used up.
+    #[error(
+        "other networks, the server's routes or its peers take all addresses of {range}: set `network_range` in [server.spaces] to a free range"
+    )]
+    #[non_exhaustive]
+    NoSubnet {
+        /// The configured range.
+        range: String,
+    },
     /// The server has reached [`CONTAINERS_MAX`].
     #[error("this server has {found} containers and the limit is {CONTAINERS_MAX}: remove spaces, or add servers")]
     TooMany {

@@ -1,25 +1,49 @@
 //! One network for each owner, so that the spaces of different users cannot reach each other.
 //!
 //! Docker isolates its bridge networks from each other. Since release 4.2, Podman does the same for those that are
-//! created through this API. Each network takes a subnet from a small pool, so unused ones are removed before a new one
-//! is created.
+//! created through this API. Each network takes a [subnet](super::subnets) from a limited range, so unused ones are
+//! removed before a new one is created.
 
+use ipnet::Ipv4Net;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::RwLockReadGuard;
 
 use super::client::{Call, encoded};
 use super::read::{Phase, Summary};
+use super::subnets::Addressing;
 use super::{CALL_TIMEOUT, LABEL_CLUSTER, LABEL_NETWORK, LABEL_NODE, LOG_TARGET, Runtime, RuntimeError, optional};
-use crate::templates::Platform;
 
 pub(crate) const NETWORK_PREFIX: &str = "knot-owner-";
 const NODE_ID_CHARS: usize = 8;
+/// How many subnets one start offers to the runtime, which may know of a use that this server cannot see.
+const SUBNET_ATTEMPTS_MAX: usize = 16;
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
 struct Network {
     name: String,
+    #[serde(rename = "IPAM")]
+    addresses: Option<NetworkAddresses>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct NetworkAddresses {
+    config: Option<Vec<AddressPool>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AddressPool {
+    subnet: String,
+}
+
+impl Network {
+    fn subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        let pools = self.addresses.iter().flat_map(|addresses| addresses.config.iter().flatten());
+        pools.filter_map(|pool| pool.subnet.parse().ok())
+    }
 }
 
 impl Runtime {
@@ -30,17 +54,49 @@ impl Runtime {
     }
 
     /// Creates the network if it is missing. It is not pruned while the returned guard is held.
-    pub(super) async fn ensure_network(&self, name: &str) -> Result<RwLockReadGuard<'_, ()>, RuntimeError> {
+    pub(super) async fn ensure_network(
+        &self,
+        name: &str,
+        addressing: &Addressing,
+    ) -> Result<RwLockReadGuard<'_, ()>, RuntimeError> {
         let guard = self.network_lock.write().await;
-        let found = self.client.execute(Call::get(format!("/networks/{}", encoded(name))));
-        if optional(self.within("inspect a network", CALL_TIMEOUT, found).await)?.is_none() {
-            self.prune_networks().await?;
-            let labels = json!({LABEL_CLUSTER: self.owner.cluster, LABEL_NODE: self.owner.node_id});
-            let body = json!({"Name": name, "Driver": "bridge", "CheckDuplicate": true, "Labels": labels});
-            let created = self.client.execute(Call::post("/networks/create").with_body(body));
-            self.within("create the owner's network", CALL_TIMEOUT, created).await.map_err(explain)?;
+        let found = self.client.read::<Network>(Call::get(format!("/networks/{}", encoded(name))));
+        let found = optional(self.within("inspect a network", CALL_TIMEOUT, found).await)?;
+        if found.is_some_and(|network| network.subnets().all(|subnet| addressing.range.contains(&subnet))) {
+            return Ok(guard.downgrade());
+        }
+
+        // A network from another range is replaced, unless the owner's other spaces are running in it.
+        self.prune_networks().await?;
+        let listed = self.client.read::<Option<Vec<Network>>>(Call::get("/networks"));
+        let networks = self.within("list networks", CALL_TIMEOUT, listed).await?.unwrap_or_default();
+        if networks.iter().all(|network| network.name != name) {
+            let mut taken = addressing.taken().await;
+            taken.extend(networks.iter().flat_map(Network::subnets));
+            self.create_network(name, addressing, taken).await?;
         }
         Ok(guard.downgrade())
+    }
+
+    async fn create_network(
+        &self,
+        name: &str,
+        addressing: &Addressing,
+        taken: Vec<Ipv4Net>,
+    ) -> Result<(), RuntimeError> {
+        let labels = json!({LABEL_CLUSTER: self.owner.cluster, LABEL_NODE: self.owner.node_id});
+        for subnet in addressing.range.free_subnets(taken).take(SUBNET_ATTEMPTS_MAX) {
+            let pool = json!({"Subnet": subnet.to_string()});
+            let body = json!({
+                "Name": name, "Driver": "bridge", "CheckDuplicate": true, "Labels": labels, "IPAM": {"Config": [pool]},
+            });
+            let created = self.client.execute(Call::post("/networks/create").with_body(body));
+            match self.within("create the owner's network", CALL_TIMEOUT, created).await {
+                Err(RuntimeError::Refused { message, .. }) if is_subnet_in_use(&message) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(RuntimeError::NoSubnet { range: addressing.range.to_string() })
     }
 
     /// Prunes the networks. A failure is harmless, because the next new network repeats this.
@@ -51,40 +107,37 @@ impl Runtime {
         }
     }
 
-    /// Removes this server's networks that no container uses. The caller holds the write lock.
+    /// Removes this server's networks in which no container runs. The caller holds the write lock.
     async fn prune_networks(&self) -> Result<(), RuntimeError> {
         let own = [format!("{LABEL_NODE}={}", self.owner.node_id)];
         let networks: Option<Vec<Network>> = self.listing("list networks", "/networks?", &own).await?;
         let containers = self.containers(None).await?;
 
         let own_prefix = self.network_of("");
-        for Network { name } in networks.into_iter().flatten() {
-            if !name.starts_with(&own_prefix) || containers.iter().any(|container| self.uses_network(container, &name))
-            {
-                continue;
+        for Network { name, .. } in networks.into_iter().flatten() {
+            let members: Vec<&Summary> = containers.iter().filter(|it| it.label(LABEL_NETWORK) == name).collect();
+            let is_used = members.iter().any(|member| matches!(member.phase(), Phase::Created | Phase::Running));
+            if name.starts_with(&own_prefix) && !is_used {
+                self.remove_network(&name, &members).await;
             }
-
-            // The runtime refuses if another program has joined it.
-            let removed = self.client.execute(Call::delete(format!("/networks/{}", encoded(&name))));
-            let _ = self.within("remove a network", CALL_TIMEOUT, removed).await;
         }
         Ok(())
     }
 
-    fn uses_network(&self, container: &Summary, name: &str) -> bool {
-        // Podman keeps the network of a stopped container.
-        let is_attached =
-            self.platform == Platform::Podman || matches!(container.phase(), Phase::Created | Phase::Running);
-        is_attached && container.label(LABEL_NETWORK) == name
+    /// The runtime refuses if another program has joined the network, which then stays.
+    async fn remove_network(&self, name: &str, stopped: &[&Summary]) {
+        let path = format!("/networks/{}", encoded(name));
+
+        // Podman keeps a network for its stopped containers. They never run again, because each start creates a new one.
+        for container in stopped {
+            let call = Call::post(format!("{path}/disconnect")).with_body(json!({"Container": container.id}));
+            let _ = self.within("disconnect a container", CALL_TIMEOUT, self.client.execute(call)).await;
+        }
+        let _ = self.within("remove a network", CALL_TIMEOUT, self.client.execute(Call::delete(path))).await;
     }
 }
 
-/// Adds a hint if Docker has run out of subnets.
-fn explain(mut error: RuntimeError) -> RuntimeError {
-    if let RuntimeError::Refused { message, .. } = &mut error
-        && message.contains("address pool")
-    {
-        message.push_str("; set `default-address-pools` in Docker's daemon.json, as docs/spaces/spaces.md shows");
-    }
-    error
+/// Recognises the refusals of Docker and of Podman.
+fn is_subnet_in_use(message: &str) -> bool {
+    message.contains("overlap") || (message.contains("subnet") && message.contains("already used"))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::NETWORK_PREFIX;
 use super::images::unambiguous;
 use crate::spec::{ContainerSpec, Options};
 use crate::templates::{Bind, Device, PortRule, Protocol, range_text};
@@ -55,7 +56,16 @@ pub(super) fn body(
         ("ExposedPorts", exposed.into()),
         ("Labels", labels),
         ("HostConfig", host),
+        ("NetworkingConfig", networking(spec, options)),
     ])
+}
+
+/// Lets the owner's other spaces find this one by its name. In a shared network, the names of two owners could clash.
+fn networking(spec: &ContainerSpec, options: &Options) -> Value {
+    if !spec.network.starts_with(NETWORK_PREFIX) || options.space_name.is_empty() {
+        return Value::Null;
+    }
+    json!({"EndpointsConfig": {&spec.network: {"Aliases": [options.space_name]}}})
 }
 
 /// Builds an object without the empty values, which would override the image's defaults. For example, `Entrypoint: []`

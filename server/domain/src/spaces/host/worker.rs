@@ -6,11 +6,14 @@
 
 use std::sync::Arc;
 
+use knot_node::endpoint::Endpoint;
+use knot_node::handle::{ServerEngine, Stopped};
 use knot_spaces::agent::{self, Container, Seen, Step};
 use knot_spaces::containers::{Containers, Hosting};
 use knot_spaces::notes::{Failure, Notes, PlannedStop};
 use knot_spaces::record::{ERROR_BYTES_MAX, Report, SPACE_STATES, SpaceRecord, State};
 use knot_spaces::records;
+use knot_spaces::runtime::subnets::Addressing;
 use knot_spaces::runtime::{Progress, RuntimeError, Start};
 use knot_spaces::server_variables::ServerVariables;
 use knot_spaces::spec::ContainerSpec;
@@ -63,6 +66,8 @@ pub(super) struct Workers {
     local: Arc<LocalServer>,
     records: Arc<SpaceStore>,
     specs: Specs,
+    /// Its peers are those of the configuration.
+    addressing: Addressing,
     /// Limits concurrent pulls.
     pull_permits: Semaphore,
 }
@@ -83,6 +88,7 @@ impl Workers {
         local: &Arc<LocalServer>,
         records: &Arc<SpaceStore>,
         variables: ServerVariables,
+        addressing: Addressing,
     ) -> Self {
         Self {
             store: store.clone(),
@@ -91,6 +97,7 @@ impl Workers {
             local: local.clone(),
             records: records.clone(),
             specs: Specs::new(store, clock, local, variables),
+            addressing,
             pull_permits: Semaphore::new(PULLS_MAX),
         }
     }
@@ -200,7 +207,7 @@ impl Worker {
         let Self { shared, record, .. } = self;
         let started = SpaceRecord { generation, ..record.clone() };
         let is_first_boot = self.is_first_boot();
-        let (spec, options) = match shared.specs.resolve(record, is_first_boot).await {
+        let (spec, mut options) = match shared.specs.resolve(record, is_first_boot).await {
             Ok(spec) => spec,
             Err(error) => return self.fail(runtime, &started, &error).await,
         };
@@ -208,6 +215,10 @@ impl Worker {
         self.report(agent::starting(&started)).await?;
         if let Err(error) = self.pull(runtime, &spec).await {
             return self.fail(runtime, &started, &error.to_string()).await;
+        }
+
+        if runtime.runtime().is_some() {
+            options.addressing = self.addressing().await.map_err(AccountError::from)?;
         }
 
         shared.store.caught_up().await.map_err(AccountError::from)?;
@@ -218,6 +229,22 @@ impl Worker {
             Ok(_) => Ok(Outcome::Done),
             Err(error) => self.fail(runtime, &started, &error.to_string()).await,
         }
+    }
+
+    /// The configured range and peers, with the addresses of all members.
+    async fn addressing(&self) -> Result<Addressing, Stopped> {
+        let advertised = |engine: &ServerEngine, _| {
+            let mut hosts = Vec::new();
+            for member in engine.members() {
+                let endpoints = member.record.addresses.iter().filter_map(|address| address.0.parse::<Endpoint>().ok());
+                hosts.extend(endpoints.map(|endpoint| endpoint.host().host().to_owned()));
+            }
+            hosts
+        };
+
+        let mut addressing = self.shared.addressing.clone();
+        addressing.peers.extend(self.shared.store.handle().query(advertised).await?);
+        Ok(addressing)
     }
 
     /// Waits for a permit and pulls the image, unless the start is no longer wanted by then.

@@ -1,8 +1,10 @@
 //! Failures, volumes, ports and auto-stop, seen through a server that does not host the spaces.
 
 use std::path::Path;
+use std::thread;
 
 use serde_json::{Value, json};
+use steps::operate::Shell;
 use steps::spaces::{act, create_space, servers, space, template, text, user};
 use support::cluster::SPREAD_TIMEOUT;
 use support::podman::{BUSYBOX, IMAGE, Podman};
@@ -86,14 +88,24 @@ fn spaces_fail_openly_and_stop_on_time() {
     world.servers[0].kill();
     world.servers[0].restart();
 
+    let shell = Shell::on(&world.servers[0]);
+    let mut command = shell.command(&format!("knot wait && knot space exec timed -- {BUSYBOX} sleep 600"));
+    let waiting = thread::spawn(move || command.output().unwrap());
+
     a_failure_is_kept_for_the_owner(&world);
     let running = a_space_outlives_its_name_and_its_template(&world);
     a_failed_restart_leaves_nothing_running(&world);
     a_shell_runs_with_a_terminal_and_an_init_process(&world);
     a_schedule_limits_starts_and_runs(&world);
+    a_silent_command_keeps_its_space_and_learns_of_a_crash(&world);
 
     let stopped = wait_for_state(&world.ann, &timed, "stopped");
     assert_eq!(stopped["reason"], "it was stopped because of its template's maximum uptime");
+    let told = String::from_utf8(waiting.join().unwrap().stderr).unwrap();
+    assert!(
+        told.contains("this space stops in") && told.contains("was stopped because of its template's max"),
+        "{told}"
+    );
     assert_eq!((&stopped["auto_stop"], &stopped["last_failure"]), (&Value::Null, &Value::Null));
     assert_eq!(world.container(&timed), "");
     // A count that began anew after the restart would differ by at least 30 s.
@@ -209,6 +221,22 @@ fn a_schedule_limits_starts_and_runs(world: &World) {
     assert!(reason.contains("schedule does not allow it to run until") && reason.contains("day 12:00am ("), "{reason}");
     let (_, open) = world.create("open", &script(WAIT), schedule(|ahead| ahead != 4));
     assert_eq!(world.start(&open, "running")["auto_stop"]["cause"], "schedule");
+}
+
+fn a_silent_command_keeps_its_space_and_learns_of_a_crash(world: &World) {
+    let (_, id) = world.create("idle", &script(WAIT), json!({"idle_timeout": 1}));
+    world.start(&id, "running");
+    let stop_at = || space(&world.ann, &id)["auto_stop"]["at"].as_i64();
+    let first = wait_for("the idle stop", CONTAINER_TIMEOUT, stop_at);
+
+    let shell = Shell::on(&world.servers[0]);
+    let mut command = shell.command(&format!("knot space exec idle -- {BUSYBOX} sleep 600"));
+    let waiting = thread::spawn(move || command.output().unwrap());
+    wait_for("a later idle stop", CONTAINER_TIMEOUT, || stop_at().filter(|at| *at > first + 12_000));
+
+    world.podman.run(&["kill", &world.container(&id)]);
+    let told = String::from_utf8(waiting.join().unwrap().stderr).unwrap();
+    assert!(told.contains("the space has stopped"), "{told}");
 }
 
 fn without_its_runtime_a_server_claims_nothing(world: &mut World, id: &str) {

@@ -92,6 +92,18 @@ impl Conditions {
         self.coming_stop(&directory, directory.spaces().records().get(space_id)?)
     }
 
+    /// Why this run of a space ends, if a user or a limit of its template has asked for that.
+    pub(super) fn why_stopped(&self, space_id: &str, generation: u64) -> Option<String> {
+        let directory = self.store.directory();
+        let record = directory.spaces().records().get(space_id)?;
+        if record.wanted != Wanted::Running || record.generation != generation {
+            return Some("the space was stopped or restarted".to_owned());
+        }
+
+        let stop = planned_stop(&directory, record).filter(|stop| stop.is_due)?;
+        Some(format!("the space was stopped because of {}", stop.cause.words()))
+    }
+
     pub(super) fn runtime_problem(&self) -> Option<String> {
         let directory = self.store.directory();
         let lost = lost_runtime(&self.local, &directory, self.local.node_id())?;

@@ -264,7 +264,7 @@ async fn relay(
                 // The client has disconnected. The braces drop its link and its slot before the long wait.
                 let Request { space_id, identity, open } = { client }.request;
                 let next = tokio::select! {
-                    next = terminal.await_client(output) => next,
+                    next = terminal.await_client(output, || server.local.record_traffic(&space_id)) => next,
                     _ = server.rights.right_lost(&identity, &space_id, &open) => None,
                 };
                 let Some(next) = next else { return Ending { client: None, outcome } };

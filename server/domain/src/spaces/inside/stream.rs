@@ -16,8 +16,10 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use knot_api::inside::{Control, Event, Open, Reason, STDERR, STDOUT};
+use knot_spaces::agent::{Container, Seen};
+use knot_spaces::auto_stop::StopCause;
+use knot_spaces::containers::Hosting;
 use knot_spaces::inside::{CHUNK_BYTES_MAX, Chunk, Input, Output, Process};
-use knot_spaces::record::Wanted;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
@@ -29,11 +31,16 @@ use super::resize::Resizer;
 use super::warnings::Warnings;
 use crate::spaces::condition::AutoStop;
 
-const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a stream looks for a coming auto-stop, and a silent command counts as traffic.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// A runtime reports that a container has ended only after its commands have.
+const CONTAINER_END_DELAY: Duration = Duration::from_secs(1);
 /// The exit code after `SIGKILL`, with which the commands of a container end when it stops.
 const KILLED: i64 = 137;
 /// The exit code after `SIGHUP`, which the commands of a user get first when the user loses the right.
 const HUNG_UP: i64 = 129;
+/// The exit code after `SIGTERM`, which an init system in the container sends first.
+const TERMINATED: i64 = 143;
 const OUTPUT_INCOMPLETE: &str = "the command did not read all its input, so Podman may have cut its output";
 
 /// What precedes the output.
@@ -121,8 +128,21 @@ impl<'a> Stream<'a> {
         }
     }
 
+    fn is_ssh(&self) -> bool {
+        matches!(self.request.open, Open::Ssh { .. })
+    }
+
     fn has_terminal(&self) -> bool {
         self.request.terminal().is_some()
+    }
+
+    /// Whether the stream ends by itself, and its user waits for that. A shell on a terminal or a connection can instead
+    /// stay open unused.
+    fn is_awaited(&self) -> bool {
+        matches!(
+            self.request.open,
+            Open::Exec { .. } | Open::Shell { terminal: None } | Open::Download { .. } | Open::Upload { .. }
+        )
     }
 
     fn coming_stop(&self) -> Option<AutoStop> {
@@ -139,16 +159,16 @@ impl<'a> Stream<'a> {
         greeting.send(writer).await.map_err(|_| disconnected())?;
 
         let mut warnings = Warnings::default();
-        let mut ticks = interval(WARNING_POLL_INTERVAL);
+        let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Warnings are for people. An SSH stream has no terminal here, but ssh shows what its proxy command prints.
-        let shows_warnings = self.has_terminal() || matches!(self.request.open, Open::Ssh { .. });
+        // Warnings are for people. ssh shows what its proxy command prints.
+        let shows_warnings = self.request.is_command() || self.is_awaited() || self.is_ssh();
 
         let mut may_lack_output = false;
         loop {
             let sent = tokio::select! {
                 chunk = output.try_next() => {
-                    let Some(chunk) = chunk? else { break };
+                    let Some(chunk) = chunk.map_err(|error| self.requested_stop().unwrap_or(error.into()))? else { break };
                     self.record_traffic();
                     // Podman stops copying the output at once if a process exits with unread input.
                     if chunk == Chunk::InputUnread {
@@ -156,15 +176,25 @@ impl<'a> Stream<'a> {
                     }
                     self.forward(chunk, writer).await
                 }
-                _ = ticks.tick(), if shows_warnings => match warnings.advance(self.coming_stop()) {
-                    Some(message) => writer.send_json(&Event::Notice { message }).await,
-                    None => Ok(()),
-                },
+                _ = ticks.tick(), if shows_warnings => self.on_tick(&mut warnings, writer).await,
             };
             sent.map_err(|_| disconnected())?;
         }
 
         self.last_event(may_lack_output).await
+    }
+
+    async fn on_tick(&self, warnings: &mut Warnings, writer: &mut FrameWriter) -> io::Result<()> {
+        let mut stop = self.coming_stop();
+        if self.is_awaited() {
+            self.record_traffic();
+            stop = stop.filter(|stop| stop.cause != StopCause::Idle);
+        }
+
+        match warnings.advance(stop) {
+            Some(message) => writer.send_json(&Event::Notice { message }).await,
+            None => Ok(()),
+        }
     }
 
     async fn forward(&self, chunk: Chunk, writer: &mut FrameWriter) -> io::Result<()> {
@@ -190,8 +220,17 @@ impl<'a> Stream<'a> {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
 
+        // ssh would say only that its connection has closed.
+        if self.is_ssh()
+            && let Some(stop) = self.requested_stop()
+        {
+            return Ok(stop.into());
+        }
+
         let code = match self.process {
-            Some(process) if self.request.is_command() => process.exit_code().await?,
+            Some(process) if self.request.is_command() => {
+                process.exit_code().await.map_err(|error| self.requested_stop().unwrap_or(error.into()))?
+            }
             Some(_) | None => 0,
         };
         Ok(if let Some(cause) = self.cause_of_signal(code).await {
@@ -203,23 +242,41 @@ impl<'a> Stream<'a> {
         })
     }
 
-    /// Why knot itself has ended the command with this exit code, if it has.
+    /// Why the command has got the signal of this exit code, if that was a lost right or the end of its space.
     async fn cause_of_signal(&self, code: i64) -> Option<StreamError> {
-        if code != KILLED && code != HUNG_UP {
+        if ![KILLED, HUNG_UP, TERMINATED].contains(&code) {
             return None;
         }
 
+        // The check of the visitors can notice a lost right before this stream's own check does.
         let Request { space_id, identity, open } = self.request;
-        match self.server.rights.admit_identity(identity, space_id, open).await {
-            // The check of the visitors can notice a lost right before this stream's own check does.
-            Err(error) if error.reason == Reason::Denied => Some(error),
-            Ok(record)
-                if code == KILLED && (record.wanted != Wanted::Running || record.generation != self.generation) =>
-            {
-                Some(StreamError::new(Reason::NotRunning, "the space was stopped or restarted"))
-            }
-            Ok(_) | Err(_) => None,
+        if let Err(error) = self.server.rights.admit_identity(identity, space_id, open).await
+            && error.reason == Reason::Denied
+        {
+            return Some(error);
         }
+        if let Some(stop) = self.requested_stop() {
+            return Some(stop);
+        }
+
+        if code == KILLED && Box::pin(self.has_container_ended()).await {
+            return Some(StreamError::new(Reason::NotRunning, "the space has stopped; `knot space show` says why"));
+        }
+        None
+    }
+
+    /// Names the stop that a user or a limit has asked for since the stream began.
+    fn requested_stop(&self) -> Option<StreamError> {
+        let why = self.server.conditions.why_stopped(&self.request.space_id, self.generation)?;
+        Some(StreamError::new(Reason::NotRunning, why))
+    }
+
+    async fn has_container_ended(&self) -> bool {
+        let Hosting::On(runtime) = self.server.local.hosting() else { return false };
+        tokio::time::sleep(CONTAINER_END_DELAY).await;
+
+        let is_running = |seen: &Seen| seen.space_id == self.request.space_id && seen.state == Container::Running;
+        runtime.list().await.is_ok_and(|here| !here.containers.iter().any(is_running))
     }
 
     /// Passes input on until the command has ended, and discards it from then on. Resolves when the entry server has

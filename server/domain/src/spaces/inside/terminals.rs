@@ -143,13 +143,13 @@ impl<C> Terminal<C> {
         self.clients.recv().await
     }
 
-    /// Detaches the terminal and waits for its next client. It reads the output meanwhile, so that the programs go on.
-    /// `None` if the shell ends, or no client comes in time.
-    pub(super) async fn await_client(&mut self, output: &mut Output) -> Option<C> {
+    /// Detaches the terminal and waits for its next client. It reads the output meanwhile, so that the programs go on,
+    /// and reports each piece. `None` if the shell ends, or no client comes in time.
+    pub(super) async fn await_client(&mut self, output: &mut Output, on_output: impl Fn()) -> Option<C> {
         self.set_detached_at(Some(Instant::now()));
         tokio::select! {
             client = timeout(KEPT_FOR, self.clients.recv()) => client.ok()?,
-            () = async { while let Ok(Some(_)) = output.try_next().await {} } => None,
+            () = async { while let Ok(Some(_)) = output.try_next().await { on_output() } } => None,
         }
     }
 

@@ -17,6 +17,7 @@ mod reach;
 mod retention;
 mod settings;
 mod source;
+mod unknown_keys;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

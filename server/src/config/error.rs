@@ -39,6 +39,17 @@ pub enum ConfigError {
         /// The message, with the place in the file that it refers to.
         excerpt: Box<Excerpt>,
     },
+    /// The file has several keys that are no setting. A single one gives [`ConfigError::File`].
+    #[error("{} has {count} unknown keys:\n  {}", path.display(), listed.join("\n  "))]
+    #[non_exhaustive]
+    UnknownKeys {
+        /// The file.
+        path: PathBuf,
+        /// The number of these keys.
+        count: usize,
+        /// The line, the name and a hint for each of the first 200.
+        listed: Vec<String>,
+    },
     /// An environment variable has an invalid value.
     #[error("variable {name}: {message}")]
     Variable {

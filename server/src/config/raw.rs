@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use knot_domain::excerpt::Excerpt;
-use knot_domain::nearest::nearest;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -15,6 +14,7 @@ use super::error::ConfigError;
 use super::file_path;
 use super::settings::{Kind, SETTINGS, Setting};
 use super::source::{list, plain, typographic_hint, unknown_variable};
+use super::unknown_keys::{dotted, refuse_unknown_keys};
 
 /// Validates and normalizes a text. An error is the message for the operator.
 type ParseText = fn(&str) -> Result<String, String>;
@@ -108,7 +108,7 @@ impl Raw<'_> {
 
 impl Setting {
     /// The last part of the path, by which errors name the setting.
-    fn name(&self) -> &'static str {
+    pub(super) fn name(&self) -> &'static str {
         self.path.rsplit('.').next().unwrap_or(self.path)
     }
 }
@@ -148,6 +148,7 @@ impl<'a> RawSettings<'a> {
                     Excerpt::new(path, text, span.clone(), error.message().to_owned(), syntax_hint(text, span));
                 ConfigError::File { excerpt: Box::new(excerpt) }
             })?;
+            refuse_unknown_keys(table.get_ref(), path, text)?;
             settings.read_table("", table.get_ref(), &whole)?;
         }
         settings.read_variables(variables, warnings)?;
@@ -205,22 +206,18 @@ impl<'a> RawSettings<'a> {
         }
     }
 
-    /// Reads the section at the dotted path `prefix`, with its subsections.
+    /// Reads the section at the dotted path `prefix`, with its subsections. All its keys must be known.
     fn read_table(&mut self, prefix: &str, table: &DeTable<'_>, whole: &Location<'a>) -> Result<(), ConfigError> {
         for (key, value) in table {
             let name = key.get_ref().as_ref();
-            let path = if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
-            let location = whole.at(key.span());
+            let path = dotted(prefix, name);
             if let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) {
                 let raw = TomlReader { setting, file: whole }.read(value)?;
                 self.given.insert(setting.path, raw);
-            } else if is_section(&path) {
-                let Some(table) = value.get_ref().as_table() else {
-                    return Err(location.refuse(name, "must be a table", Some(format!("write [{path}]"))));
-                };
-                self.read_table(&path, table, whole)?;
+            } else if let Some(section) = value.get_ref().as_table() {
+                self.read_table(&path, section, whole)?;
             } else {
-                return Err(unknown_key(prefix, name, &location));
+                return Err(whole.at(key.span()).refuse(name, "must be a table", Some(format!("write [{path}]"))));
             }
         }
         Ok(())
@@ -328,30 +325,6 @@ fn syntax_hint(text: &str, span: Range<usize>) -> Option<String> {
     let line_end = after.find('\n').map_or(text.len(), |at| start + at);
     let lines = text.get(line_start..line_end)?;
     typographic_hint(lines)
-}
-
-fn is_section(path: &str) -> bool {
-    SETTINGS.iter().any(|setting| setting.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
-}
-
-/// The error for an unknown key. It suggests a similar key of this section, or else the same key in another section.
-fn unknown_key(prefix: &str, name: &str, location: &Location<'_>) -> ConfigError {
-    let inside = if prefix.is_empty() { String::new() } else { format!("{prefix}.") };
-    let siblings = SETTINGS
-        .iter()
-        .map(|setting| setting.path)
-        .filter_map(|path| path.strip_prefix(inside.as_str()))
-        .filter_map(|rest| rest.split('.').next());
-
-    let section = if prefix.is_empty() { "at the top".to_owned() } else { format!("in [{prefix}]") };
-    let hint = match nearest(name, siblings) {
-        Some(near) => format!("did you mean `{near}`?"),
-        None => match SETTINGS.iter().find(|setting| setting.name() == name) {
-            Some(elsewhere) => format!("did you mean `{}`?", elsewhere.path),
-            None => format!("see `knot server --help` for the valid keys {section}"),
-        },
-    };
-    location.refuse(name, &format!("unknown key {section}"), Some(hint))
 }
 
 fn with_article(noun: &str) -> String {

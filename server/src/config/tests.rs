@@ -114,6 +114,20 @@ fn tls_is_on_unless_only_this_machine_can_listen() {
 }
 
 #[test]
+fn all_unknown_keys_are_named_at_once_without_their_values() {
+    let message =
+        refusal("[server]\nzoen = 'au'\nlisten = 1\n[server.mysql]\nuser = 'a'\n[agent]\n[server.tls]\npassword = 'x'");
+    assert_eq!(
+        message,
+        "knot.toml has 4 unknown keys:\n  \
+         line 2: `zoen`: unknown key in [server]; did you mean `zone`?\n  \
+         line 4: `mysql`: unknown key in [server]; see `knot server --help` for the valid keys in [server]\n  \
+         line 6: `agent`: unknown key at the top; see `knot server --help` for the valid keys at the top\n  \
+         line 8: `password`: unknown key in [server.tls]; see `knot server --help` for the valid keys in [server.tls]"
+    );
+}
+
+#[test]
 fn a_misspelt_key_is_shown_with_its_line_and_the_nearest_one() {
     let message = refusal("[server]\nzone = 'au'\n\n[server.cluster]\nadverise_addr = 'knot1:3100'\n");
     assert_eq!(

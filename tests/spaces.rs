@@ -3,6 +3,7 @@
 mod lifecycle;
 mod runtime;
 mod starter;
+mod warnings;
 
 use std::fs;
 use std::process::{Command, Stdio};

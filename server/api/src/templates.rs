@@ -49,6 +49,22 @@ pub struct TemplateCreated {
     pub status: bool,
     /// The id of the new template.
     pub template_id: String,
+    /// The keys and variables that have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<TemplateFieldError>,
+}
+
+/// The response of `PUT /api/templates/{template_id}`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct TemplateUpdated {
+    /// Always true.
+    pub status: bool,
+    /// The keys and variables that have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<TemplateFieldError>,
 }
 
 /// The response of `POST /api/templates/validate`.
@@ -61,12 +77,15 @@ pub struct TemplateValidation {
     pub valid: bool,
     /// What is wrong with the template.
     pub errors: Vec<TemplateFieldError>,
+    /// The keys and variables that have no effect. They do not make the template invalid.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<TemplateFieldError>,
     /// With `save_as`, the fields that saving would write. Releases 4524b05 and 4847fd2 omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<Vec<String>>,
 }
 
-/// An error in one field of a template.
+/// An error or a warning about one field of a template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default, rename = "Wrong")]

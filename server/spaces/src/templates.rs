@@ -17,6 +17,7 @@ mod user_values;
 mod values;
 mod variables;
 mod volume_names;
+mod warnings;
 
 pub use self::check::{check, check_variable};
 pub(crate) use self::definition::{NOMAD, Rules};

@@ -157,7 +157,11 @@ fn parse_definition(file: &Path, content: &str) -> Result<Map<String, Value>, Cl
     // The name of the file selects the format.
     let named =
         if is_standard(file) { Path::new(if is_toml(content) { "stdin.toml" } else { "stdin.yaml" }) } else { file };
-    let template = read_definition(named, content).map_err(|error| CliError::Usage(error.to_string()))?;
+    let (template, warnings) = read_definition(named, content).map_err(|error| CliError::Usage(error.to_string()))?;
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
+
     let Ok(Value::Object(body)) = serde_json::to_value(&template) else { return Ok(Map::new()) };
     Ok(body)
 }
@@ -183,6 +187,10 @@ async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), C
     let wrong: Vec<String> = validation.errors.iter().map(format_error).collect();
     if !wrong.is_empty() {
         return Err(CliError::Usage(format!("{}:\n  {}", file.display(), wrong.join("\n  "))));
+    }
+
+    for warning in &validation.warnings {
+        eprintln!("warning: {}", format_error(warning));
     }
 
     let Effect { outcome, planned, done } =

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use knot_spaces::templates::definition::Definition;
-use knot_spaces::templates::{FileFormat, Mistake, Template, TemplateFile};
+use knot_spaces::templates::{Complaint, FileFormat, Mistake, Template, TemplateFile};
 
 use crate::excerpt::Excerpt;
 
@@ -56,8 +56,9 @@ pub fn read_file(path: &Path, text: &str, variables: Option<&[String]>) -> Resul
     read(path, text, |file, format| file.parse(format, variables))
 }
 
-/// As [`read_file`], but also returns the keys that a [`Template`] has no field for, such as `idle_timeout`.
-pub fn read_definition(path: &Path, text: &str) -> Result<Definition, FileError> {
+/// As [`read_file`], but also returns the keys that a [`Template`] has no field for, such as `idle_timeout`, and the
+/// warnings about keys that the file omits.
+pub fn read_definition(path: &Path, text: &str) -> Result<(Definition, Vec<Complaint>), FileError> {
     read(path, text, |file, format| file.definition(format))
 }
 

@@ -134,9 +134,9 @@ impl Editor {
         complaints.map(|complaint| format!("{}: {}", root(complaint), message(complaint))).collect()
     }
 
-    /// The CSS selectors of the elements that hold errors, which a check refreshes.
+    /// The CSS selectors of the elements that hold errors and warnings, which a check refreshes.
     fn error_selectors() -> String {
-        format!("{},#n-elsewhere", VALIDATED_FIELDS.map(|field| format!("#n-{field}")).join(","))
+        format!("{},#n-elsewhere,#n-warnings", VALIDATED_FIELDS.map(|field| format!("#n-{field}")).join(","))
     }
 
     fn platforms(&self) -> Vec<&str> {

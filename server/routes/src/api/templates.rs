@@ -9,8 +9,8 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use knot_api::templates::{
-    ExportQuery, TemplateCreated, TemplateFieldError, TemplateList, TemplateValidation, ValidateQuery, VariableCreated,
-    VariableList,
+    ExportQuery, TemplateCreated, TemplateFieldError, TemplateList, TemplateUpdated, TemplateValidation, ValidateQuery,
+    VariableCreated, VariableList,
 };
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
@@ -50,7 +50,7 @@ pub(super) fn operations() -> Vec<Operation> {
         put("/api/templates/{template_id}", TAG, "Update a template; omitted fields are unchanged", MANAGE, update)
             .takes::<Map<String, Value>>()
             .of_record(TEMPLATES)
-            .gives::<Success>(),
+            .gives::<TemplateUpdated>(),
         operation::delete("/api/templates/{template_id}", TAG, "Delete a template", MANAGE, remove)
             .of_record(TEMPLATES)
             .gives::<Success>(),
@@ -88,6 +88,10 @@ fn field_error(complaint: Complaint) -> TemplateFieldError {
     build!(TemplateFieldError { field, line, message, hint })
 }
 
+fn warnings(template: &Definition) -> Vec<TemplateFieldError> {
+    template.warnings().into_iter().map(field_error).collect()
+}
+
 fn to_object(record: &impl Serialize) -> Map<String, Value> {
     match serde_json::to_value(record) {
         Ok(Value::Object(object)) => object,
@@ -115,6 +119,19 @@ fn overlay<T: Serialize + for<'a> Deserialize<'a>>(
 fn changed_template(old: &Definition, mut sent: Map<String, Value>) -> Result<Definition, Refusal> {
     Definition::drop_unmeant_switches(&mut sent);
     overlay(old, "template_id", sent)
+}
+
+/// Creates or updates a template. Returns its id and its warnings.
+async fn save(
+    api: &Api,
+    by: &Caller,
+    id: Option<&str>,
+    sent: Map<String, Value>,
+) -> Result<(String, Vec<TemplateFieldError>), ApiError> {
+    let mut found = Vec::new();
+    let change = |old: Definition| changed_template(&old, sent).inspect(|saved| found = warnings(saved));
+    let id = api.accounts.library().save(by, id, change).await?;
+    Ok((id, found))
 }
 
 /// Streams a [`TemplateList`], because a job can be 128 kB.
@@ -159,8 +176,9 @@ async fn create(
     body: Body,
 ) -> Result<Response, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
-    let template_id = api.accounts.library().save(&by, None, |new| changed_template(&new, sent)).await?;
-    Ok((StatusCode::CREATED, axum::Json(build!(TemplateCreated { status: true, template_id }))).into_response())
+    let (template_id, warnings) = save(&api, &by, None, sent).await?;
+    let created = build!(TemplateCreated { status: true, template_id, warnings });
+    Ok((StatusCode::CREATED, axum::Json(created)).into_response())
 }
 
 /// Checks a template without saving it. With `?save_as=`, this also previews a create (`new`) or an update (an id).
@@ -188,7 +206,12 @@ async fn validate(
     if save_as.is_some() && errors.is_empty() {
         changes = Some(api.accounts.library().preview(id, |old| changed_template(&old, sent)).await?);
     }
-    Ok(axum::Json(build!(TemplateValidation { valid: errors.is_empty(), errors, changes })))
+    Ok(axum::Json(build!(TemplateValidation {
+        valid: errors.is_empty(),
+        errors,
+        warnings: warnings(&template),
+        changes
+    })))
 }
 
 async fn update(
@@ -197,10 +220,10 @@ async fn update(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Success>, ApiError> {
+) -> Result<axum::Json<TemplateUpdated>, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
-    api.accounts.library().save(&by, Some(&id), |old| changed_template(&old, sent)).await?;
-    Ok(SUCCESS)
+    let (_, warnings) = save(&api, &by, Some(&id), sent).await?;
+    Ok(axum::Json(build!(TemplateUpdated { status: true, warnings })))
 }
 
 async fn remove(

@@ -11,13 +11,14 @@ use serde::ser::{SerializeMap, Serializer};
 use serde_json::{Value, json};
 
 use super::check::check_content;
-use super::definition::{Definition, NOMAD};
+use super::definition::{Definition, NOMAD, SWITCHES};
 use super::record::{
     Complaint, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Template, URL_BYTES_MAX,
     unix_lines,
 };
 use super::schema::{Key, Kind, Reader, any};
 use super::tree::{self, Diagnostic, Node};
+use super::warnings::omitted_switches;
 use crate::auto_stop::minute_of_day;
 use crate::nearest::nearest;
 use crate::records;
@@ -129,10 +130,10 @@ impl<'a> TemplateFile<'a> {
         self.fields(format, variables).map(|fields| records::read(&fields))
     }
 
-    /// As [`TemplateFile::parse`], with all keys.
+    /// As [`TemplateFile::parse`], with all keys. Also returns the warnings that only the file can give.
     #[doc(hidden)]
-    pub fn definition(&self, format: FileFormat) -> Result<Definition, Vec<Mistake>> {
-        self.fields(format, None).map(|fields| Definition::from_fields(&fields))
+    pub fn definition(&self, format: FileFormat) -> Result<(Definition, Vec<Complaint>), Vec<Mistake>> {
+        self.fields(format, None).map(|fields| (Definition::from_fields(&fields), omitted_switches(&fields)))
     }
 
     /// Parses and validates the file, and returns its fields as a template's document has them.
@@ -255,7 +256,9 @@ fn select_fields(keys: &[Key], fields: &Value, defaults: &Value) -> Vec<(&'stati
     let mut selected = Vec::new();
     for key in keys {
         let Some(value) = fields.get(key.name) else { continue };
-        if ALWAYS.contains(&key.name) || defaults.get(key.name) != Some(value) {
+        // Upstream reads a missing switch as off.
+        let is_switched_on = SWITCHES.contains(&key.name) && *value == true;
+        if ALWAYS.contains(&key.name) || is_switched_on || defaults.get(key.name) != Some(value) {
             selected.push((key.name, value.clone()));
         }
     }

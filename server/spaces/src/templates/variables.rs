@@ -38,6 +38,10 @@ pub const NAMES: [&str; 18] = [
     "user.username",
 ];
 
+/// The built-in names of features that knot lacks.
+pub(super) const ALWAYS_EMPTY: [&str; 4] =
+    ["server.agent_endpoint", "space.stack", "space.stack_prefix", "user.service_password"];
+
 /// The values of references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
@@ -91,7 +95,6 @@ impl Facts {
             "space.name" => &self.space_name,
             "space.first_boot" if self.is_first_boot => "true",
             "space.first_boot" => "false",
-            "space.stack" | "space.stack_prefix" | "server.agent_endpoint" | "user.service_password" => "",
             "user.id" => &self.user_id,
             "user.username" => &self.username,
             "user.email" => &self.email,
@@ -103,6 +106,7 @@ impl Facts {
             "server.timezone" => &self.server_timezone,
             "server.wildcard_domain" => &self.wildcard_domain,
             "server.base_image_registry" => &self.base_image_registry,
+            _ if ALWAYS_EMPTY.contains(&name) => "",
             _ => return None,
         })
     }

@@ -238,9 +238,16 @@ async fn assemble_and_run(
     let mut serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
     if let Some(listener) = metrics_port {
         let feeds_max = 0;
-        tasks.spawn(serve::serve_boxed(listener, split_off_metrics(&mut serving), feeds_max, http_stopping.clone()));
+        let metrics = split_off_metrics(&mut serving);
+        tasks.spawn(serve::serve_boxed(listener, metrics, feeds_max, settings.stream_limits, http_stopping.clone()));
     }
-    let http_task = tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, http_stopping));
+    let http_task = tokio::spawn(serve::serve_boxed(
+        http,
+        serving,
+        settings.max_feeds as usize,
+        settings.stream_limits,
+        http_stopping,
+    ));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
 
@@ -299,6 +306,7 @@ fn start_spaces(
     let config = &settings.config;
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, url, platform.wall.clone());
+    let spaces = spaces.with_stream_limits(settings.stream_limits);
     let agent = settings.nomad.as_ref().map(|given| nomad::agent(given, platform.network.clone())).transpose()?;
     let spaces = spaces.with_addressing(settings.addressing());
     let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));

@@ -7,6 +7,7 @@ mod capacity;
 mod connection;
 mod exchange;
 mod pool;
+mod ports;
 mod repoll;
 mod streams;
 mod takeover;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use knot_domain::spaces::inside::StreamLimits;
 use knot_node::net::{BoxedFuture, BoxedListener, BoxedStream, Listener};
 use knot_node::websocket::Arrival;
 use rustix::io::Errno;
@@ -29,13 +31,16 @@ use self::activity::Activity;
 use self::capacity::{Capacity, three_quarters};
 use self::connection::{refuse, serve_connection};
 use self::pool::{Full, Pool, Room};
+pub(crate) use self::ports::ClientConnection;
+use self::ports::PortClients;
 use self::streams::Streams;
 pub(crate) use self::takeover::Takeover;
 use crate::api;
 use crate::api::state::stopped;
 use crate::metrics::Metrics;
 
-/// Maximum open connections besides event streams. At the limit, a new connection evicts a waiting one or gets a 503.
+/// Maximum open connections besides event streams and the clients of spaces' ports. At the limit, a new connection
+/// evicts a waiting one or gets a 503.
 /// An open file limit below 2,048 lowers it to half of that limit, leaving descriptors for peers and storage.
 pub const CONNECTIONS_MAX: usize = 1_024;
 /// Maximum connections per IPv4 address or IPv6 /64, excluding WebSockets and event streams. High,
@@ -114,6 +119,7 @@ pub struct Serving {
 struct ConnectionContext {
     serving: Serving,
     streams: Streams,
+    port_clients: PortClients,
     shutdown: watch::Receiver<bool>,
 }
 
@@ -122,24 +128,31 @@ struct ConnectionContext {
 /// It admits three event streams for every four [other connections](Limits::connections_max).
 pub async fn serve<L: Listener>(listener: L, serving: Serving, shutdown: watch::Receiver<bool>) {
     let feeds_max = three_quarters(serving.limits.connections_max);
-    serve_boxed(BoxedListener::new(listener), serving, feeds_max, shutdown).await;
+    serve_boxed(BoxedListener::new(listener), serving, feeds_max, StreamLimits::default(), shutdown).await;
 }
 
-/// Like [`serve`], for up to `feeds_max` event streams. Boxing compiles the future in this crate instead of in each
-/// caller.
+/// Like [`serve`], for up to `feeds_max` event streams, and for the clients of ports that `spaces` allows. Boxing
+/// compiles the future in this crate instead of in each caller.
 #[doc(hidden)]
 #[inline(never)]
 pub fn serve_boxed(
     listener: BoxedListener,
     serving: Serving,
     feeds_max: usize,
+    spaces: StreamLimits,
     shutdown: watch::Receiver<bool>,
 ) -> BoxedFuture<'static, ()> {
-    Box::pin(accept(listener, serving, feeds_max, shutdown))
+    Box::pin(accept(listener, serving, feeds_max, spaces, shutdown))
 }
 
-async fn accept(mut listener: BoxedListener, serving: Serving, feeds_max: usize, mut shutdown: watch::Receiver<bool>) {
-    let mut acceptor = Acceptor::new(serving, feeds_max, shutdown.clone());
+async fn accept(
+    mut listener: BoxedListener,
+    serving: Serving,
+    feeds_max: usize,
+    spaces: StreamLimits,
+    mut shutdown: watch::Receiver<bool>,
+) {
+    let mut acceptor = Acceptor::new(serving, feeds_max, spaces, shutdown.clone());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -177,15 +190,16 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    fn new(serving: Serving, feeds_max: usize, shutdown: watch::Receiver<bool>) -> Self {
+    fn new(serving: Serving, feeds_max: usize, spaces: StreamLimits, shutdown: watch::Receiver<bool>) -> Self {
         let files_max = files_max();
-        let capacity = Capacity::new(&serving.limits, feeds_max, files_max);
+        let capacity = Capacity::new(&serving.limits, feeds_max, spaces, files_max);
         let streams = Streams::new(capacity.streams);
-        let pool = Pool::new(capacity, streams.clone());
+        let port_clients = PortClients::new(capacity.ports);
+        let pool = Pool::new(capacity, streams.clone(), port_clients.clone());
         Self {
             refusals: JoinSet::new(),
             connections: JoinSet::new(),
-            context: Arc::new(ConnectionContext { serving, streams, shutdown }),
+            context: Arc::new(ConnectionContext { serving, streams, port_clients, shutdown }),
             pool,
             capacity,
             files_max,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use knot_domain::accounts::{SignOnSettings, UserLimits};
+use knot_domain::spaces::inside::StreamLimits;
 use knot_domain::spaces::runtime::subnets::{Addressing, NetworkRange};
 use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
@@ -28,6 +29,8 @@ const METRICS_PORT: u16 = 9_300;
 const SIGNUPS_PER_HOUR: u32 = 100;
 /// The valid values of the limits in `[server.accounts]`.
 const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
+/// Each stream is one of the API's 1,024 connections, of which one address gets 768.
+const STREAM_COUNTS: std::ops::RangeInclusive<u32> = 1..=512;
 const CATCH_UP_KBPS: std::ops::RangeInclusive<u32> = 64..=100_000_000;
 
 /// A server's validated configuration, with what was learned while loading it.
@@ -81,6 +84,7 @@ pub struct Settings {
     /// Further host names and addresses for a certificate that knot creates.
     pub certificate_names: Vec<String>,
     pub(crate) network_range: NetworkRange,
+    pub(crate) stream_limits: StreamLimits,
     pub(crate) log_limits: LogLimits,
     pub(crate) nomad: Option<NomadSettings>,
     /// The file that was read, if any.
@@ -140,6 +144,7 @@ impl Settings {
                 Some(raw) => raw.check(NetworkRange::parse)?,
                 None => NetworkRange::default(),
             },
+            stream_limits: read_stream_limits(&given)?,
             log_limits: log::read(&given)?,
             signup_role: given
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
@@ -205,6 +210,7 @@ impl Settings {
             slow_request,
             abandoned_zones,
             network_range,
+            stream_limits,
             // A program that keeps only the configuration sets up its own log.
             certificate_names: _,
             log_limits: _,
@@ -215,6 +221,7 @@ impl Settings {
         } = self;
 
         let defaults = UserLimits::default();
+        let default_streams = StreamLimits::default();
         let keys = [
             ("cors_origins", !cors_origins.is_empty()),
             ("max_feeds", *max_feeds != FEEDS),
@@ -226,6 +233,10 @@ impl Settings {
             ("user_requests", user_limits.requests_per_second != defaults.requests_per_second),
             ("user_queries", user_limits.queries != defaults.queries),
             ("user_feeds", user_limits.feeds != defaults.feeds),
+            ("max_streams", stream_limits.streams != default_streams.streams),
+            ("user_streams", stream_limits.user_streams != default_streams.user_streams),
+            ("max_connections", stream_limits.connections != default_streams.connections),
+            ("space_connections", stream_limits.space_connections != default_streams.space_connections),
             ("oidc", sign_on.is_some()),
             ("passwords", !passwords),
             ("nomad", nomad.is_some()),
@@ -278,6 +289,21 @@ fn read_user_limits(given: &RawSettings<'_>) -> Result<UserLimits, ConfigError> 
     Ok(limits)
 }
 
+fn read_stream_limits(given: &RawSettings<'_>) -> Result<StreamLimits, ConfigError> {
+    let mut limits = StreamLimits::default();
+    for (limit, key, range) in [
+        (&mut limits.streams, "server.spaces.max_streams", STREAM_COUNTS),
+        (&mut limits.user_streams, "server.spaces.user_streams", STREAM_COUNTS),
+        (&mut limits.connections, "server.spaces.max_connections", COUNTS),
+        (&mut limits.space_connections, "server.spaces.space_connections", COUNTS),
+    ] {
+        if let Some(number) = given.number(key, range)? {
+            *limit = number as usize;
+        }
+    }
+    Ok(limits)
+}
+
 /// All other keys get their defaults. The zone and the name count as configured.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
@@ -298,6 +324,7 @@ impl From<Config> for Settings {
             abandoned_zones: Vec::new(),
             certificate_names: Vec::new(),
             network_range: NetworkRange::default(),
+            stream_limits: StreamLimits::default(),
             log_limits: LogLimits::default(),
             nomad: None,
             source: None,
@@ -429,4 +456,8 @@ pub const SETTINGS: &[Setting] = settings![
     "server.slow_request" "KNOT_SLOW_REQUEST" Text "log the requests that take this long (1s)",
     "server.metrics_listen" "KNOT_METRICS_LISTEN" Text "where /metrics listens, instead of on the API's port (none)",
     "server.abandoned_zones" "KNOT_ABANDONED_ZONES" List "former zones whose documents on this server are given up (none)",
+    "server.spaces.max_streams" "KNOT_SPACES_MAX_STREAMS" Number "terminals, commands, logs and copies that this server carries at once (256)",
+    "server.spaces.user_streams" "KNOT_SPACES_USER_STREAMS" Number "the same for one user (64)",
+    "server.spaces.max_connections" "KNOT_SPACES_MAX_CONNECTIONS" Number "connections to the ports of spaces that this server carries at once (4096)",
+    "server.spaces.space_connections" "KNOT_SPACES_SPACE_CONNECTIONS" Number "the same for the web ports of one space, and again for its forwarded ports (512)",
 ];

@@ -10,7 +10,7 @@ use self::team::Team;
 
 type Part = (&'static str, fn(&mut Team));
 
-const PARTS: [Part; 16] = [
+const PARTS: [Part; 17] = [
     ("idle timeout", work::traffic_and_postponements_move_an_idle_stop),
     ("commands", work::commands_logs_and_ports_work),
     ("copies", work::copies_belong_to_the_user_and_outlive_a_restart),
@@ -19,6 +19,7 @@ const PARTS: [Part; 16] = [
     ("failure", work::a_failure_has_its_reason_and_last_lines),
     ("web login", web::a_port_has_a_login_of_its_own),
     ("web audience", web::the_owner_chooses_who_opens_a_port),
+    ("web limit", web::a_space_at_its_limit_blocks_only_its_own_web_ports),
     ("names", apart::a_bare_name_changes_no_space_of_another_user),
     ("networks", apart::users_do_not_reach_each_other),
     ("groups", apart::a_former_member_cannot_start_a_space),

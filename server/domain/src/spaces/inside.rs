@@ -12,6 +12,7 @@
 //! Both servers check the right twice a second, because either may learn of a revocation first. No part queues more
 //! than a few messages, so a reader that stalls blocks the process in the container.
 
+mod budget;
 mod entry;
 mod hosting;
 mod link;
@@ -27,6 +28,8 @@ mod warnings;
 use knot_api::inside::{Event, Reason};
 use knot_spaces::inside::InsideError;
 
+#[doc(hidden)]
+pub use self::budget::{Budget, Claim, Exhausted};
 pub(super) use self::entry::EntryServer;
 pub use self::entry::{Entered, Incoming, Outgoing, Received};
 pub(super) use self::hosting::HostingServer;
@@ -34,6 +37,8 @@ pub(super) use self::rights::EntryRights;
 pub use self::rights::{CHECK_INTERVAL, Entrant};
 pub(super) use self::slots::Slots;
 pub use self::slots::{STREAMS_A_USER_MAX, STREAMS_MAX};
+#[doc(hidden)]
+pub use self::slots::{StreamLimits, port_holder};
 use crate::accounts::{AccountError, Refusal};
 
 /// Why a stream could not begin, or has ended early.

@@ -29,7 +29,7 @@ use knot_spaces::server_variables::ServerVariables;
 use super::SpacesParts;
 use super::condition::{AutoStop, Condition, Conditions};
 use super::host::{Host, HostOptions, Source};
-use super::inside::{Entered, Entrant, EntryRights, EntryServer, HostingServer, Slots, StreamError};
+use super::inside::{Entered, Entrant, EntryRights, EntryServer, HostingServer, Slots, StreamError, StreamLimits};
 use super::local::LocalServer;
 use super::operations::{NewSpace, Operations, SpaceChange, Start};
 use super::servers::{Place, Servers};
@@ -52,6 +52,7 @@ pub struct Spaces {
     rights: Arc<EntryRights>,
     hosting_server: Arc<HostingServer>,
     entry_server: Arc<EntryServer>,
+    slots: Slots,
     web_ports: WebPorts,
     nomad: Option<Arc<Agent>>,
 }
@@ -90,6 +91,7 @@ impl Spaces {
             conditions,
             rights,
             hosting_server,
+            slots,
         }
     }
 
@@ -104,6 +106,14 @@ impl Spaces {
     #[must_use]
     pub fn with_addressing(self, addressing: Addressing) -> Self {
         Self { addressing, ..self }
+    }
+
+    /// Replaces the default limits on streams and on connections to ports.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_stream_limits(self, limits: StreamLimits) -> Self {
+        self.slots.set_limits(limits);
+        self
     }
 
     /// Hands this server's spaces to Nomad, in place of a local runtime.

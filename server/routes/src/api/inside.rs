@@ -23,7 +23,7 @@ use super::guard::is_same_origin;
 use super::operation::{Needs, Operation, get, put};
 use super::state::Shared;
 use super::users::SUCCESS;
-use crate::serve::Takeover;
+use crate::serve::{ClientConnection, Takeover};
 
 const USES: Needs = Needs::OneOf(&[Permission::UseSpaces, Permission::ManageSpaces]);
 const TAG: &str = "Spaces";
@@ -56,7 +56,8 @@ async fn stream(
     api.spaces.check_entry(&by, &space_id).await?;
 
     let mut response = switched.map_err(ApiError::NoSpaceWebSocket)?;
-    let accepted = SpaceStream { api, entrant: Entrant::new(by, bearer.as_ref()), headers, space_id };
+    let connection = request.extensions().get::<ClientConnection>().cloned();
+    let accepted = SpaceStream { api, connection, entrant: Entrant::new(by, bearer.as_ref()), headers, space_id };
     response
         .extensions_mut()
         .insert(Takeover::new(move |stream, early| Box::pin(accepted.clone().serve(stream, early))));

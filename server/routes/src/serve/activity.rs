@@ -17,7 +17,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use knot_node::websocket::LeafUpgrade;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
+use super::ports::PortPermit;
 use super::unread::Unread;
 use super::{Limits, Takeover};
 
@@ -77,6 +78,8 @@ pub(super) struct Activity {
     /// Whether the current request ends as soon as the client closes its side. A request to a web port does, because
     /// its application may never answer.
     needs_client: AtomicBool,
+    /// Set while the connection counts against a space, instead of against the limits on requests.
+    port_permit: Mutex<Option<PortPermit>>,
     /// The rest of a request body that its handler has dropped.
     pub(super) unread: Unread,
 }
@@ -93,6 +96,7 @@ impl Activity {
             takeover: OnceLock::new(),
             half_closed: AtomicBool::new(false),
             needs_client: AtomicBool::new(false),
+            port_permit: Mutex::default(),
             unread: Unread::default(),
         }
     }
@@ -117,6 +121,11 @@ impl Activity {
     }
 
     fn is_waiting_in(&self, phase: u8) -> bool {
+        // Its eviction would make no room for a request, and would let one space's clients cut another's uploads.
+        if self.leads_to_port() {
+            return false;
+        }
+
         let blocked = self.blocked_since_ms.load(Ordering::Relaxed);
         let is_stalled = blocked != UNBLOCKED && self.has_passed(blocked, STALLED_AFTER);
         phase != CLOSED && (is_stalled || matches!(phase, NEW | HEAD | BODY | IDLE))
@@ -167,8 +176,21 @@ impl Activity {
         self.enter(STREAM);
     }
 
+    pub(super) fn on_port(&self, permit: PortPermit) {
+        *self.port_permit() = Some(permit);
+    }
+
+    pub(super) fn leads_to_port(&self) -> bool {
+        self.port_permit().is_some()
+    }
+
+    fn port_permit(&self) -> MutexGuard<'_, Option<PortPermit>> {
+        self.port_permit.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn on_response_end(&self) {
         if !self.has_switched() {
+            *self.port_permit() = None;
             self.enter(ANSWERED);
         }
     }

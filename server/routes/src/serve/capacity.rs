@@ -1,4 +1,6 @@
-//! Divides the open file limit between requests, event streams and the rest of the server.
+//! Divides the open file limit between requests, event streams, the ports of spaces and the rest of the server.
+
+use knot_domain::spaces::inside::StreamLimits;
 
 use super::Limits;
 
@@ -9,9 +11,17 @@ const KEPT_FILES_MAX: usize = 2_048;
 pub(super) struct Capacity {
     /// The limit on all connections together.
     pub(super) connections: usize,
-    /// The limits on connections other than event streams.
+    /// The limits on connections other than event streams and the clients of ports.
     pub(super) requests: Share,
     pub(super) streams: Share,
+    pub(super) ports: PortShare,
+}
+
+/// The limits on the connections of clients to the ports of spaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PortShare {
+    pub(super) all: usize,
+    pub(super) per_space: usize,
 }
 
 /// The limits on one kind of connection.
@@ -22,7 +32,7 @@ pub(super) struct Share {
 }
 
 impl Capacity {
-    pub(super) fn new(limits: &Limits, feeds_max: usize, files_max: usize) -> Self {
+    pub(super) fn new(limits: &Limits, feeds_max: usize, spaces: StreamLimits, files_max: usize) -> Self {
         let kept_files = files_max.div_ceil(2).min(KEPT_FILES_MAX);
         let files = (files_max - kept_files).max(1);
         let connections = files.min(limits.connections_max.saturating_add(feeds_max));
@@ -35,7 +45,14 @@ impl Capacity {
             // A host gets the same fraction of the streams as of the requests.
             per_host: feeds_max.saturating_mul(requests.per_host).div_ceil(limits.connections_max.max(1)),
         };
-        Self { connections, requests, streams }
+
+        let ports = PortShare {
+            // Each client can need a second descriptor for the space, so this leaves half of the files to the others.
+            all: spaces.connections.min(files.div_ceil(4)),
+            // As many requests may wait for a connection into the space as may have one.
+            per_space: spaces.space_connections.saturating_mul(2),
+        };
+        Self { connections: files.min(connections.saturating_add(ports.all)), requests, streams, ports }
     }
 }
 
@@ -50,14 +67,19 @@ mod tests {
     #[test]
     fn streams_always_leave_room_for_requests() {
         for (files, expected) in [
-            (256, [128, 128, 96]),
-            (1_024, [512, 512, 384]),
-            (8_192, [6_144, 1_024, 5_120]),
-            (13_072, [11_024, 1_024, 10_000]),
-            (usize::MAX, [11_024, 1_024, 10_000]),
+            (256, [128, 128, 96, 32]),
+            (1_024, [512, 512, 384, 128]),
+            (8_192, [6_144, 1_024, 5_120, 1_536]),
+            (13_072, [11_024, 1_024, 10_000, 2_756]),
+            (usize::MAX, [15_120, 1_024, 10_000, 4_096]),
         ] {
-            let Capacity { connections, requests, streams } = Capacity::new(&Limits::default(), 10_000, files);
-            assert_eq!(([connections, requests.all, streams.all], streams.per_host), (expected, 7_500), "{files}");
+            let Capacity { connections, requests, streams, ports } =
+                Capacity::new(&Limits::default(), 10_000, StreamLimits::default(), files);
+            assert_eq!(
+                ([connections, requests.all, streams.all, ports.all], streams.per_host),
+                (expected, 7_500),
+                "{files}"
+            );
         }
     }
 }

@@ -26,7 +26,7 @@ use super::activity::{Activity, Overdue, Watched};
 use super::exchange::{RequestBody, ResponseBody};
 use super::repoll::Repoll;
 use super::streams::{Streams, is_event_stream};
-use super::{ConnectionContext, HEAD_BYTES_MAX, LOG_TARGET, Serving, Takeover, unread};
+use super::{ClientConnection, ConnectionContext, HEAD_BYTES_MAX, LOG_TARGET, Serving, Takeover, unread};
 use crate::api;
 use crate::api::state::stopped;
 
@@ -140,6 +140,12 @@ fn service(
         let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&activity))));
         let awaits_continue = request.headers().contains_key(header::EXPECT);
         request.extensions_mut().insert(api::Peer(peer));
+        let clients = context.port_clients.clone();
+        request.extensions_mut().insert(ClientConnection {
+            clients,
+            activity: Arc::downgrade(&activity),
+            from: peer.ip(),
+        });
 
         let router = router.clone();
         let context = Arc::clone(&context);
@@ -180,7 +186,8 @@ fn watch_response(
     streams: &Streams,
     peer: SocketAddr,
 ) -> Response<ResponseBody> {
-    if !is_event_stream(response.headers()) {
+    // The event stream of an application counts against its space, and not against knot's feeds.
+    if !is_event_stream(response.headers()) || activity.leads_to_port() {
         return response.map(|body| ResponseBody::new(body, activity));
     }
 

@@ -1,7 +1,8 @@
 //! Tracks open connections and evicts one at the limit.
 //!
 //! Only connections waiting on their client can be evicted. The victim is the longest waiter of the host with the most
-//! waiters, so one host cannot displace the rest. Event streams have limits of their own.
+//! waiters, so one host cannot displace the rest. Event streams and the clients of spaces' ports have limits of their
+//! own.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use tokio::task::{AbortHandle, Id};
 
 use super::activity::Activity;
 use super::capacity::Capacity;
+use super::ports::PortClients;
 use super::streams::Streams;
 
 /// The limit that refuses a connection.
@@ -33,6 +35,7 @@ pub(super) enum Room {
 pub(super) struct Pool {
     capacity: Capacity,
     streams: Streams,
+    port_clients: PortClients,
     /// The host of each connection, by the id of its task.
     hosts: BTreeMap<Id, Host>,
     open: BTreeMap<Host, BTreeMap<Id, Connection>>,
@@ -45,8 +48,8 @@ struct Connection {
 }
 
 impl Pool {
-    pub(super) const fn new(capacity: Capacity, streams: Streams) -> Self {
-        Self { capacity, streams, hosts: BTreeMap::new(), open: BTreeMap::new() }
+    pub(super) const fn new(capacity: Capacity, streams: Streams, port_clients: PortClients) -> Self {
+        Self { capacity, streams, port_clients, hosts: BTreeMap::new(), open: BTreeMap::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -58,12 +61,12 @@ impl Pool {
         let host = host(from);
         let Capacity { connections, requests, .. } = self.capacity;
 
-        // Event streams are in the pool too, but do not count against the limits on requests.
+        // Event streams and the clients of ports are in the pool too, but do not count against the limits on requests.
         let open_of_host = self.open.get(&host).map_or(0, BTreeMap::len);
-        if open_of_host >= requests.per_host + self.streams.count_of(host) {
+        if open_of_host >= requests.per_host + self.streams.count_of(host) + self.port_clients.count_of(host) {
             return if self.close_waiting(Some(host)) { Ok(Room::AfterEviction) } else { Err(Full::Host) };
         }
-        if self.len() >= connections.min(requests.all + self.streams.count()) {
+        if self.len() >= connections.min(requests.all + self.streams.count() + self.port_clients.count()) {
             return if self.close_waiting(None) { Ok(Room::AfterEviction) } else { Err(Full::All) };
         }
         Ok(Room::Free)

@@ -13,6 +13,8 @@ use support::{Client, Server, Setup, cluster};
 
 use crate::inside::fixture::{ENTRY, HOST, PERMISSIONS, Person, Space, merged, person, write_image};
 
+/// The connections to one space's web ports that the hosting server allows.
+pub(super) const SPACE_CONNECTIONS: usize = 32;
 pub(super) const IMAGE: &str = "localhost/workday:1";
 const MAIN: &str = "echo one; echo \"${TWO:-two}\" >&2; nc -ll -p 7 -e /bin/cat & exec nc -ll -p 80 -e /bin/site";
 /// Responds with the head of the request. After an upgrade, it echoes.
@@ -66,6 +68,7 @@ impl Team {
         runtime.import(&folder.path().join("image"));
         let mut setups = Setup::cluster(&["au", "au"]);
         setups[HOST].variables.extend(runtime.variables());
+        setups[HOST].variables.push(("KNOT_SPACES_SPACE_CONNECTIONS", SPACE_CONNECTIONS.to_string()));
         setups[ENTRY].variables.push(("KNOT_CORS_ORIGINS", "*".to_owned()));
         let servers = cluster::start(setups);
         let admin = servers[ENTRY].client();

@@ -7,9 +7,9 @@ use serde_json::json;
 use support::Reply;
 use support::client::read_reply;
 
-use super::team::{Team, show};
+use super::team::{SPACE_CONNECTIONS, Team, show};
 use crate::inside::fixture::{ENTRY, HOST, Person, log_in};
-use crate::inside::ports::echo;
+use crate::inside::ports::{connect, echo, forward};
 
 /// Port 80 of Ann's space, at the server of a person.
 struct Port<'a> {
@@ -85,6 +85,28 @@ pub(super) fn a_port_has_a_login_of_its_own(Team { ann, bob, servers, web, .. }:
     browser.post("/api/auth/logout", &json!({})).expect(200);
     assert_eq!(socket.read(&mut [0]).unwrap(), 0);
     port.ask("GET /", &[&pass]).expect(401);
+}
+
+/// The limit is that of the hosting server, which cannot tell that a connection of the entry server is idle.
+pub(super) fn a_space_at_its_limit_blocks_only_its_own_web_ports(Team { ann, servers, .. }: &mut Team) {
+    let port = Port::at(ann);
+    let as_ann = format!("authorization: Bearer {}", ann.token());
+    let as_admin = format!("authorization: Bearer {}", servers[ENTRY].client().token().unwrap());
+
+    // The last WebSocket fits only in place of the idle connection that the admin's request leaves.
+    let mut sockets: Vec<TcpStream> = (1..SPACE_CONNECTIONS).map(|_| port.websocket(&as_ann)).collect();
+    port.ask("GET /", &[&as_admin]).expect(200);
+    sockets.push(port.websocket(&as_ann));
+    let refusal = port.ask("GET /", &[&as_admin]).expect(429).text();
+    assert!(refusal.contains("limit of 32 connections (`space_connections`)"), "{refusal}");
+
+    assert_eq!(ann.sh("web", "echo ran"), "ran\n");
+    let (_forward, address) = forward(ann, "web", 7);
+    echo(&mut connect(address), b"forwarded");
+    echo(&mut sockets[0], b"still open");
+
+    drop(sockets);
+    support::wait_until("room for a request", || port.ask("GET /", &[&as_admin]).status == 200);
 }
 
 pub(super) fn the_owner_chooses_who_opens_a_port(Team { ann, bob, .. }: &mut Team) {

@@ -16,7 +16,7 @@ use super::StreamError;
 use super::hosting::HostingServer;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
 use super::rights::{Entrant, EntryRights, Identity};
-use super::slots::{Slot, Slots};
+use super::slots::{Hop, Slot, Slots};
 use crate::spaces::local::LocalServer;
 use crate::spaces::store::SpaceStore;
 
@@ -150,14 +150,26 @@ impl EntryServer {
         open: Open,
         audit: impl Future<Output = ()>,
     ) -> Result<Entered, StreamError> {
-        let request = Request { space_id: record.id.clone(), identity, open };
-        let slot = self.slots.take(request.limit_key().as_deref())?;
+        let request =
+            Request { space_id: record.id.clone(), identity, open, entry_id: self.local.node_id().to_owned() };
+        let slot = self.slots.take(&request, self.hop_to(&record.node_id).await)?;
         let Link { reader, mut writer, .. } = self.link_to_host(record).await?;
 
         audit.await;
         // If this fails, so does the first read.
         let _ = writer.send_json(&request).await;
         Ok(Entered { outgoing: Outgoing(writer), incoming: Incoming { reader, _slot: slot } })
+    }
+
+    async fn hop_to<'a>(&self, host_id: &'a str) -> Hop<'a> {
+        if host_id == self.local.node_id() {
+            return Hop::None;
+        }
+
+        // Without a valid id, no link will open either.
+        let Ok(host) = host_id.parse() else { return Hop::None };
+        let is_direct = self.handle.query(move |engine, _| engine.is_direct_to(host)).await.unwrap_or(false);
+        if is_direct { Hop::Direct(host_id) } else { Hop::Relayed }
     }
 
     async fn link_to_host(&self, record: &SpaceRecord) -> Result<Link, StreamError> {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::StreamError;
 use super::link::{FrameWriter, Link, Request};
 use super::rights::EntryRights;
-use super::slots::{STREAMS_MAX, Slot, Slots};
+use super::slots::{Hop, STREAMS_MAX, Slot, Slots};
 use super::stream::{Greeting, Stream, disconnected};
 use super::terminals::{Joined, Terminal, Terminals};
 use super::visitors::{Visitor, Visitors};
@@ -221,7 +221,7 @@ async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
         let why = "the space's server does not know this request; it may run an earlier release of knot";
         let request: Request =
             serde_json::from_slice(&frame[1..]).map_err(|_| StreamError::new(Reason::Invalid, why))?;
-        let slot = if is_local { None } else { Some(server.slots.take(request.limit_key().as_deref())?) };
+        let slot = if is_local { None } else { Some(server.slots.take(&request, Hop::Direct(&request.entry_id))?) };
         let generation = await_right(server, &request).await?;
         Ok((generation, request, slot))
     };
@@ -262,7 +262,7 @@ async fn relay(
             }
             TurnEnd::Stream(outcome) => {
                 // The client has disconnected. The braces drop its link and its slot before the long wait.
-                let Request { space_id, identity, open } = { client }.request;
+                let Request { space_id, identity, open, .. } = { client }.request;
                 let next = tokio::select! {
                     next = terminal.await_client(output, || server.local.record_traffic(&space_id)) => next,
                     _ = server.rights.right_lost(&identity, &space_id, &open) => None,
@@ -389,7 +389,7 @@ async fn open_channel(
 /// Checks the right, and retries while the records may still be replicating. Returns the generation of the space.
 async fn await_right(
     server: &HostingServer,
-    Request { space_id, identity, open }: &Request,
+    Request { space_id, identity, open, .. }: &Request,
 ) -> Result<u64, StreamError> {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     loop {

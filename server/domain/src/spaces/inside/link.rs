@@ -38,16 +38,12 @@ pub(super) struct Request {
     pub(super) space_id: String,
     pub(super) identity: Identity,
     pub(super) open: Open,
+    /// The entry server's id. Release 0.1.2 does not send it.
+    #[serde(default)]
+    pub(super) entry_id: String,
 }
 
 impl Request {
-    /// The key under which the stream counts against a user's limit. Web ports count separately, so that no page takes
-    /// a user's terminals.
-    pub(super) fn limit_key(&self) -> Option<String> {
-        let user = self.identity.user_id.clone();
-        if matches!(self.open, Open::Web { .. }) { Some(format!("web {}", user.unwrap_or_default())) } else { user }
-    }
-
     pub(super) fn is_command(&self) -> bool {
         matches!(self.open, Open::Exec { .. } | Open::Shell { .. } | Open::Session { .. })
     }

@@ -1,68 +1,179 @@
-//! Limits the streams of a user and of a server. A stream counts on its entry server and on its hosting server.
+//! Limits the streams into spaces. A stream counts on its entry server and on its hosting server.
+//!
+//! | Kind | Counts against |
+//! |---|---|
+//! | a connection to a web port or a forwarded port | its space, and the tunnels between the two servers |
+//! | any other stream, such as a terminal | its user |
+//!
+//! The two kinds share no [`Budget`], so no traffic to a port can block a terminal.
+//!
+//! The *entry server* is the one that the user talks to, and the *hosting server* has the container.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use knot_api::inside::Reason;
+use knot_api::inside::{Open, Reason};
 
 use super::StreamError;
+use super::budget::{Budget, Claim, Exhausted};
+use super::link::Request;
 
-/// The streams that one server carries at a time: a quarter of its HTTP connections.
+/// The default limit on the streams of one server, without connections to ports.
 pub const STREAMS_MAX: usize = 256;
-/// The streams of one user on one server. Each forwarded connection is a stream.
+/// The default limit on the streams of one user on one server, without connections to ports.
 pub const STREAMS_A_USER_MAX: usize = 64;
+const CONNECTIONS_MAX: usize = 4_096;
+const CONNECTIONS_A_SPACE_MAX: usize = 512;
+/// Two servers have 512 tunnels for both directions. Connections to ports leave a quarter to the other streams.
+const DIRECT_TUNNELS_MAX: usize = 384;
+/// A third server relays 256 tunnels. Connections to ports leave a quarter of those too.
+const RELAYED_TUNNELS_MAX: usize = 192;
 
-/// Open streams by user id. The admin token has the empty id.
-#[derive(Clone, Debug, Default)]
-pub(in crate::spaces) struct Slots(Arc<Mutex<BTreeMap<String, usize>>>);
+/// The limits in `[server.spaces]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamLimits {
+    /// The streams of one server, without connections to ports.
+    pub streams: usize,
+    /// The same for one user.
+    pub user_streams: usize,
+    /// The connections to ports that one server carries.
+    pub connections: usize,
+    /// The connections to the web ports of one space. Its forwarded ports may have as many again.
+    pub space_connections: usize,
+}
+
+impl Default for StreamLimits {
+    fn default() -> Self {
+        Self {
+            streams: STREAMS_MAX,
+            user_streams: STREAMS_A_USER_MAX,
+            connections: CONNECTIONS_MAX,
+            space_connections: CONNECTIONS_A_SPACE_MAX,
+        }
+    }
+}
+
+/// The holder against which a connection to a port counts. `None` for any other stream.
+///
+/// Forwarded ports count separately, so that the visitors of a public web port cannot block the space's owner.
+#[must_use]
+pub fn port_holder(space_id: &str, open: &Open) -> Option<String> {
+    if matches!(open, Open::Web { .. }) {
+        Some(space_id.to_owned())
+    } else if matches!(open, Open::Forward { .. }) {
+        Some(format!("{space_id} forwarded"))
+    } else {
+        None
+    }
+}
+
+/// How a stream gets from its entry server to its hosting server.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Hop<'a> {
+    /// They are the same server.
+    None,
+    /// Through a tunnel between this server and the one with this id.
+    Direct(&'a str),
+    /// Through a third server.
+    Relayed,
+}
+
+/// The open streams of this server. Clones share the counts.
+#[derive(Clone, Debug)]
+pub(in crate::spaces) struct Slots(Arc<Mutex<Budgets>>);
+
+#[derive(Debug)]
+struct Budgets {
+    /// By user id. The admin token has the empty id.
+    streams: Budget,
+    connections: Budget,
+    /// By the id of the other server.
+    direct_tunnels: BTreeMap<String, Budget>,
+    relayed_tunnels: Budget,
+}
 
 /// One open stream, which counts until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slot {
-    slots: Slots,
-    user: String,
+    _stream: Claim,
+    _tunnel: Option<Claim>,
+}
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(Budgets::new(StreamLimits::default()))))
+    }
 }
 
 impl Slots {
-    pub(super) fn take(&self, user: Option<&str>) -> Result<Slot, StreamError> {
-        let user = user.unwrap_or_default();
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if counts.get(user).is_some_and(|count| *count >= STREAMS_A_USER_MAX) {
-            let message = format!("you have reached the limit of {STREAMS_A_USER_MAX} streams on a server; close some");
-            return Err(StreamError::new(Reason::TooMany, message));
-        }
-        if counts.values().sum::<usize>() >= STREAMS_MAX {
-            let message = format!("a server has reached its limit of {STREAMS_MAX} streams; retry later");
-            return Err(StreamError::new(Reason::TooMany, message));
-        }
+    /// Replaces the default limits. Call it before the first stream.
+    pub(in crate::spaces) fn set_limits(&self, limits: StreamLimits) {
+        *self.budgets() = Budgets::new(limits);
+    }
 
-        *counts.entry(user.to_owned()).or_default() += 1;
-        Ok(Slot { slots: self.clone(), user: user.to_owned() })
+    pub(super) fn take(&self, request: &Request, hop: Hop<'_>) -> Result<Slot, StreamError> {
+        let mut budgets = self.budgets();
+        let slot = match port_holder(&request.space_id, &request.open) {
+            Some(holder) => budgets.take_connection(&holder, hop),
+            None => budgets.take_stream(request.identity.user_id.as_deref().unwrap_or_default()),
+        };
+        slot.map_err(|message| StreamError::new(Reason::TooMany, message))
+    }
+
+    fn budgets(&self) -> MutexGuard<'_, Budgets> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut counts = self.slots.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match counts.get_mut(&self.user) {
-            Some(count) if *count > 1 => *count -= 1,
-            Some(_) | None => drop(counts.remove(&self.user)),
+impl Budgets {
+    fn new(limits: StreamLimits) -> Self {
+        Self {
+            streams: Budget::new(limits.streams, limits.user_streams),
+            connections: Budget::new(limits.connections, limits.space_connections),
+            direct_tunnels: BTreeMap::new(),
+            relayed_tunnels: Budget::new(RELAYED_TUNNELS_MAX, RELAYED_TUNNELS_MAX),
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn take_stream(&self, user: &str) -> Result<Slot, String> {
+        match self.streams.claim(user) {
+            Ok(claim) => Ok(Slot { _stream: claim, _tunnel: None }),
+            Err(Exhausted::Holder(max)) => {
+                Err(format!("you have reached the limit of {max} streams on a server (`user_streams`); close some"))
+            }
+            Err(Exhausted::Total(max)) => {
+                Err(format!("a server is near its limit of {max} streams (`max_streams`); close some, or retry later"))
+            }
+        }
+    }
 
-    #[test]
-    fn a_full_server_admits_another_stream_once_one_has_ended() {
-        let slots = Slots::default();
-        let mut open: Vec<Slot> = (0..STREAMS_MAX).map(|at| slots.take(Some(&(at % 8).to_string())).unwrap()).collect();
-        assert!(slots.take(None).unwrap_err().to_string().contains("its limit of 256 streams"));
-        open.pop();
-        open.push(slots.take(None).unwrap());
-        drop(open);
-        assert!(slots.0.lock().unwrap().is_empty());
+    fn take_connection(&mut self, holder: &str, hop: Hop<'_>) -> Result<Slot, String> {
+        let connection = self.connections.claim(holder).map_err(|exhausted| match exhausted {
+            Exhausted::Holder(max) => {
+                format!("the space has reached its limit of {max} connections (`space_connections`); retry later")
+            }
+            Exhausted::Total(max) => {
+                format!("the space has its share of a server's {max} connections (`max_connections`); retry later")
+            }
+        })?;
+
+        let tunnel = self.tunnels(hop).map(|tunnels| tunnels.claim(holder)).transpose().map_err(|_| {
+            "the space has its share of the connections between two servers; retry later, or use the server that runs it"
+                .to_owned()
+        })?;
+        Ok(Slot { _stream: connection, _tunnel: tunnel })
+    }
+
+    fn tunnels(&mut self, hop: Hop<'_>) -> Option<&Budget> {
+        match hop {
+            Hop::None => None,
+            Hop::Relayed => Some(&self.relayed_tunnels),
+            Hop::Direct(peer) => {
+                self.direct_tunnels.retain(|_, tunnels| tunnels.used() > 0);
+                let tunnels = self.direct_tunnels.entry(peer.to_owned());
+                Some(tunnels.or_insert_with(|| Budget::new(DIRECT_TUNNELS_MAX, DIRECT_TUNNELS_MAX)))
+            }
+        }
     }
 }

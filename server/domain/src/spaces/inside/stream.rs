@@ -110,7 +110,7 @@ impl<'a> Stream<'a> {
         output: &mut Output,
         greeting: Greeting,
     ) -> Result<Event, StreamError> {
-        let Request { space_id, identity, open } = self.request;
+        let Request { space_id, identity, open, .. } = self.request;
         let is_resumed = greeting.is_resumed;
         self.record_traffic();
         tokio::select! {
@@ -249,7 +249,7 @@ impl<'a> Stream<'a> {
         }
 
         // The check of the visitors can notice a lost right before this stream's own check does.
-        let Request { space_id, identity, open } = self.request;
+        let Request { space_id, identity, open, .. } = self.request;
         if let Err(error) = self.server.rights.admit_identity(identity, space_id, open).await
             && error.reason == Reason::Denied
         {

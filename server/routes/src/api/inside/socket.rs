@@ -19,6 +19,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::api::guard::authenticate;
 use crate::api::state::{Shared, stopped};
+use crate::serve::ClientConnection;
 
 /// How long a client has to send its first message.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,8 @@ type Source = SplitStream<WebSocketStream<BoxedStream>>;
 #[derive(Clone)]
 pub(super) struct SpaceStream {
     pub(super) api: Shared,
+    /// `None` if a program serves the router by itself.
+    pub(super) connection: Option<ClientConnection>,
     pub(super) entrant: Entrant,
     /// The credentials, to check them again.
     pub(super) headers: HeaderMap,
@@ -82,6 +85,12 @@ impl SpaceStream {
             Ok(Err(end)) => return end,
             Err(_) => return End::failed(Reason::Invalid, "the first message did not arrive in time"),
         };
+
+        if let Some(connection) = &self.connection
+            && let Err(error) = connection.charge_to_space(&self.space_id, &open)
+        {
+            return End::Failed(error);
+        }
 
         let copy = async {
             let Entered { outgoing, mut incoming, .. } =

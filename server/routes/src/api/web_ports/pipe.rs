@@ -66,7 +66,7 @@ fn spawn_relay(api: Shared, visit: Visit, incoming: Incoming, outgoing: Outgoing
     Box::new(pipe)
 }
 
-fn refused(reason: &Reason, message: String) -> Refused {
+pub(super) fn refused(reason: &Reason, message: String) -> Refused {
     let status = match reason {
         Reason::Denied => StatusCode::FORBIDDEN,
         Reason::TooMany => StatusCode::TOO_MANY_REQUESTS,

@@ -11,14 +11,12 @@ mod relay;
 mod rights;
 mod workday;
 
-use std::fs;
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{ErrorKind, Read as _};
 use std::time::Instant;
 
 use serde_json::json;
 use steps::leaves::fixture::{Cluster, wait_for_status};
-use support::{Server, Setup, say, wait_until};
+use support::{Server, Setup, say};
 
 use self::fixture::{Person, Space, World, image, log_in, template};
 
@@ -66,10 +64,9 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     }
 }
 
-/// The leaf has no capabilities, like the packaged service, so it reaches ports and processes only through scripts.
+/// The leaf has no capabilities, like the packaged service, so it needs scripts and the relay.
 #[test]
 fn an_unprivileged_leaf_enters_its_own_space_offline() {
-    const RELAY: &str = "sh -c exec 5<&0";
     let Some(podman) = support::podman::Podman::start() else { return };
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(1, "1h");
@@ -77,16 +74,7 @@ fn an_unprivileged_leaf_enters_its_own_space_offline() {
     let template_id = template(&cluster.admin(), "tools", &image(&podman, &[]), &json!({"zones": ["leaf"]}));
     let mut setup: Setup = cluster.leaf_setup(&ann);
     setup.variables.push(("KNOT_SPACES_RUNTIME", podman.socket().display().to_string()));
-    if rustix::process::geteuid().is_root() {
-        let wrapper = folder.path().join("knot");
-        let script = format!("#!/bin/sh\nexec setpriv --bounding-set=-all '{}' \"$@\"\n", support::knot().display());
-        // A file that this process had open for writing can be busy while other tests fork.
-        let mut tee = fixture::spawn(std::process::Command::new("tee").arg(&wrapper));
-        tee.stdin().write_all(script.as_bytes()).unwrap();
-        tee.finish();
-        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
-        setup.binary = Some(wrapper);
-    }
+    relay::drop_privileges(&mut setup, folder.path());
     let leaf = Server::start(setup);
     wait_for_status(&leaf, "synced", true);
     let person = Person::new(&leaf, log_in(&leaf, "ann"), folder.path());
@@ -98,14 +86,13 @@ fn an_unprivileged_leaf_enters_its_own_space_offline() {
     assert_eq!(person.sh("web", "echo offline"), "offline\n");
     let (_forward, address) = ports::forward(&person, "web", 7);
     let mut connection = ports::connect(address);
-    ports::echo(&mut connection, b"through a script");
-    assert!(space.processes(&podman).contains(RELAY));
+    ports::echo(&mut connection, b"through the relay");
     drop(connection);
-    wait_until("the relay ends", || !space.processes(&podman).contains(RELAY));
     endings::disconnect(&person, &space, &podman);
 
     let mut connection = ports::connect(address);
     ports::echo(&mut connection, b"before the relay dies");
-    person.sh("web", "kill -9 $(ps -o pid,args | grep 'sh -c exec [5]' | awk '{ print $1 }')");
+    person.sh("web", "kill -9 $(ps -o pid,args | grep 'knot-rela[y]' | awk '{ print $1 }')");
     assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+    ports::echo(&mut ports::connect(address), b"through the next relay");
 }

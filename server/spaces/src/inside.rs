@@ -3,9 +3,9 @@
 //! Each method of [`Container`] opens a [`Channel`]. Nothing is buffered beyond one chunk, so a reader that stalls
 //! blocks the process that writes.
 //!
-//! The container API cannot end a command or reach a port. For those, knot runs the scripts in `inside/*.sh` with the
-//! image's shell, and uses the calls in `os` if the server has the privileges. Nomad offers only logs and commands, so
-//! there the scripts do everything else.
+//! The container API cannot end a command or reach a port. For those, knot uses the calls in `os` if the server has the
+//! privileges. Otherwise it runs the scripts in `inside/*.sh` with the image's shell, and its own relay for ports.
+//! Nomad offers only logs and commands, so there the scripts do everything else.
 //!
 //! A `Mark` is an environment variable that is unique to one stream of a user, and by which the server finds that
 //! stream's processes.
@@ -33,6 +33,8 @@ pub(crate) use self::allocation::Task;
 use self::files::Archives;
 pub(crate) use self::logs::Log;
 pub use self::ports::SshLogin;
+#[doc(hidden)]
+pub use self::ports::{PortRoutes, RunningSpace};
 pub use self::process::{Mark, Process, Window};
 use crate::containers::Containers;
 use crate::runtime::{CALL_TIMEOUT, Failure, NOT_FOUND, Runtime, RuntimeError, SpaceContainer};
@@ -41,7 +43,7 @@ use crate::runtime::{CALL_TIMEOUT, Failure, NOT_FOUND, Runtime, RuntimeError, Sp
 pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 
 /// Why a channel could not be opened, or has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InsideError {
     /// This server has no container of the space.

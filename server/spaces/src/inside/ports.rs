@@ -3,7 +3,7 @@
 //! | The server | The way in |
 //! |---|---|
 //! | runs as root, on the runtime's machine | It creates the socket in the container's network namespace. |
-//! | is unprivileged, runs in a container, or uses Nomad | `relay.sh` runs a program of the image. |
+//! | is unprivileged, runs in a container, or uses Nomad | It runs its *relay* in the container, which carries all connections. |
 //!
 //! Both work with `network: none`, which still has a loopback interface.
 //!
@@ -12,11 +12,14 @@
 //! It also names the user, as the *visitor*.
 
 mod half_close;
+mod relay;
+mod routes;
 
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{TryStreamExt, future};
@@ -24,11 +27,12 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use self::relay::Relay;
+pub use self::routes::{PortRoutes, RunningSpace};
 use super::attach::{self, Framing};
 use super::{Channel, Container, InsideError, Mark, os};
 use crate::runtime::CALL_TIMEOUT;
 
-const RELAY: &str = include_str!("relay.sh");
 const SSH: &str = concat!(include_str!("environment.sh"), include_str!("ssh.sh"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ports of SSH servers begin here, above the ephemeral ports.
@@ -63,36 +67,38 @@ impl SshLogin {
 enum Closing {
     /// Each direction ends by itself, and a reset is an error.
     HalfClose,
-    /// The channel ends with the service's output, and a reset counts as that end.
+    /// The channel ends with the service's output, and a reset counts as that end. SSH servers often close with unread
+    /// input, and their clients notice a cut by themselves.
     MayReset,
+}
+
+/// The way to the ports of one container.
+#[derive(Debug)]
+enum Route {
+    Namespace {
+        container: Box<Container>,
+        /// The container's process was not found at the last attempt.
+        is_gone: AtomicBool,
+    },
+    Relay(Relay),
 }
 
 impl Container {
     /// Connects to a TCP port of the container's loopback address. A reset of the connection is an error.
-    pub async fn connect(&self, port: u16, mark: &Mark) -> Result<Channel, InsideError> {
-        self.open(port, mark, Closing::HalfClose).await
-    }
-
-    async fn open(&self, port: u16, mark: &Mark, closing: Closing) -> Result<Channel, InsideError> {
-        self.ensure_running()?;
-        let Ok((ipv4, ipv6)) = self.sockets().await else { return self.relay(port, mark, closing).await };
-
-        let stream = connect_to_loopback(ipv4, ipv6, port).await?;
-        let _ = stream.set_nodelay(true);
-        // With a linger time of zero, dropping the socket resets the connection, so the service notices a cut.
-        let _ = stream.set_zero_linger();
-        if closing == Closing::HalfClose {
-            return Ok(half_close::from_socket(stream));
-        }
-
-        // Do not use `into_split`: dropping its writer ends the service's input normally, which would hide a cut.
-        let (reader, writer) = tokio::io::split(stream);
-        let output = attach::decode(attach::pieces(reader), Framing::Raw);
-        Ok(Channel { input: Box::pin(writer), output, process: None })
+    ///
+    /// If the server may not enter the container's network, each call starts a relay, which ends after the connection.
+    pub async fn connect(&self, port: u16, _mark: &Mark) -> Result<Channel, InsideError> {
+        Box::pin(self.route()).await?.connect(port, Closing::HalfClose).await
     }
 
     /// Installs the login's keys, starts the image's SSH server if needed, and connects to it.
     pub async fn ssh(&self, login: &SshLogin, mark: &Mark) -> Result<Channel, InsideError> {
+        let port = self.prepare_ssh(login, mark).await?;
+        Box::pin(self.route()).await?.connect(port, Closing::MayReset).await
+    }
+
+    /// Returns the port of the visitor's SSH server, once that runs and knows the keys.
+    async fn prepare_ssh(&self, login: &SshLogin, mark: &Mark) -> Result<u16, InsideError> {
         let shell = self.require_shell("start an SSH server").await?;
 
         // Each visitor needs an SSH server of its own, whose processes inherit that visitor's mark. The port depends on
@@ -108,9 +114,15 @@ impl Container {
         let prepared = output.try_for_each(|_| future::ok(()));
         let timed_out = |_| InsideError::cannot("start the SSH server", "it takes too long");
         timeout(CALL_TIMEOUT, prepared).await.map_err(timed_out)??;
+        Ok(port)
+    }
 
-        // SSH servers often close with unread input, and the client notices a cut by itself.
-        self.open(port, mark, Closing::MayReset).await
+    async fn route(&self) -> Result<Route, InsideError> {
+        self.ensure_running()?;
+        if self.sockets().await.is_ok() {
+            return Ok(Route::Namespace { container: Box::new(self.clone()), is_gone: AtomicBool::new(false) });
+        }
+        Relay::start(self).await.map(Route::Relay)
     }
 
     /// Unconnected sockets in the container's network namespace.
@@ -126,29 +138,45 @@ impl Container {
         })?;
         receiver.await.map_err(io::Error::other)?
     }
+}
 
-    /// Connects through `relay.sh`, which passes the data over its standard input and output.
-    async fn relay(&self, port: u16, mark: &Mark, closing: Closing) -> Result<Channel, InsideError> {
-        let why = "the server may not enter the container's network, and the image has no /bin/sh";
-        let shell = self.find_shell().await?.ok_or_else(|| InsideError::cannot("reach a port", why))?;
-
-        let port = port.to_string();
-        let mode = match closing {
-            Closing::HalfClose => "half-close",
-            Closing::MayReset => "",
-        };
-        let command = [shell, &["-c", RELAY, "sh", &port, mode]].concat();
-        let channel = self.start_announced(shell, &command, None, mark).await?;
-
-        let channel = Channel { output: half_close::from_relay(channel.output), ..channel };
-
-        // If the script fails, `reason` is its standard error. A failure without one counts as a reset.
-        Ok(channel.checked(move |reason| match reason.as_str() {
-            "" if closing == Closing::MayReset => None,
-            "" => Some(format!("the connection to port {port} in the space was cut")),
-            _ => Some(reason),
-        }))
+impl Route {
+    async fn connect(&self, port: u16, closing: Closing) -> Result<Channel, InsideError> {
+        match self {
+            Self::Relay(relay) => relay.connect(port, closing).await,
+            Self::Namespace { container, is_gone } => {
+                let sockets = container.sockets().await;
+                is_gone.store(sockets.is_err(), Ordering::Relaxed);
+                let (ipv4, ipv6) = sockets.map_err(|error| InsideError::cannot("enter the space's network", error))?;
+                Ok(channel_of(connect_to_loopback(ipv4, ipv6, port).await?, closing))
+            }
+        }
     }
+
+    fn is_gone(&self) -> bool {
+        match self {
+            Self::Relay(relay) => relay.has_ended(),
+            Self::Namespace { is_gone, .. } => is_gone.load(Ordering::Relaxed),
+        }
+    }
+
+    fn has_running_relay(&self) -> bool {
+        matches!(self, Self::Relay(relay) if !relay.has_ended())
+    }
+}
+
+fn channel_of(stream: TcpStream, closing: Closing) -> Channel {
+    let _ = stream.set_nodelay(true);
+    // With a linger time of zero, dropping the socket resets the connection, so the service notices a cut.
+    let _ = stream.set_zero_linger();
+    if closing == Closing::HalfClose {
+        return half_close::from_socket(stream);
+    }
+
+    // Do not use `into_split`: dropping its writer ends the service's input normally, which would hide a cut.
+    let (reader, writer) = tokio::io::split(stream);
+    let output = attach::decode(attach::pieces(reader), Framing::Raw);
+    Channel { input: Box::pin(writer), output, process: None }
 }
 
 /// Tries IPv4 and then IPv6. If both fail, the error is that of IPv4.
@@ -162,10 +190,16 @@ async fn connect_to_loopback(ipv4: TcpSocket, ipv6: Option<TcpSocket>, port: u16
 
     match timeout(CONNECT_TIMEOUT, connected).await {
         Ok(Ok(stream)) => Ok(stream),
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            Err(InsideError::Failed(format!("nothing listens on port {port} in the space")))
-        }
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(not_listening(port)),
         Ok(Err(error)) => Err(InsideError::cannot(&format!("connect to port {port}"), error)),
-        Err(_) => Err(InsideError::Failed(format!("port {port} in the space does not respond"))),
+        Err(_) => Err(not_responding(port)),
     }
+}
+
+fn not_listening(port: u16) -> InsideError {
+    InsideError::Failed(format!("nothing listens on port {port} in the space"))
+}
+
+fn not_responding(port: u16) -> InsideError {
+    InsideError::Failed(format!("port {port} in the space does not respond"))
 }

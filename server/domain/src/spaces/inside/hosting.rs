@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use knot_api::inside::{Event, Open, Reason};
-use knot_spaces::containers::Hosting;
-use knot_spaces::inside::{Channel, Container, Mark, SshLogin, Window};
+use knot_spaces::containers::{Containers, Hosting};
+use knot_spaces::inside::{Channel, Container, Mark, PortRoutes, RunningSpace, SshLogin, Window};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,6 +53,7 @@ pub(in crate::spaces) struct HostingServer {
     terminals: Terminals<Client>,
     visitors: Visitors,
     slots: Slots,
+    ports: PortRoutes,
     /// Carries the streams that enter on this server.
     pipes: mpsc::Sender<Link>,
     /// The other end of `pipes`, until [`HostingServer::run`] takes it.
@@ -74,6 +75,7 @@ impl HostingServer {
             conditions: conditions.clone(),
             rights: rights.clone(),
             slots: slots.clone(),
+            ports: PortRoutes::default(),
             terminals: Terminals::default(),
             visitors: Visitors::new(store, local, rights),
             pipes,
@@ -157,10 +159,11 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
 
     let mark = Mark::of_visitor(&run, &visitor.tag(), &server.store.fresh_id());
     // Nothing cancels this, because it would lose track of a process that is just starting.
-    let (mut channel, mut events) = match Box::pin(open_channel(&server, mark, &client.request)).await {
-        Ok(opened) => opened,
-        Err(error) => return fail(&mut client.link.writer, error).await,
-    };
+    let (mut channel, mut events) =
+        match Box::pin(open_channel(&server, mark, &client.request, client.generation)).await {
+            Ok(opened) => opened,
+            Err(error) => return fail(&mut client.link.writer, error).await,
+        };
 
     // Commands and SSH servers can leave processes that outlive the stream.
     let is_command = client.request.is_command();
@@ -324,10 +327,10 @@ async fn send_last(writer: &mut FrameWriter, event: Event) -> std::io::Result<()
     writer.finish().await
 }
 
-async fn container(local: &LocalServer, space_id: &str) -> Result<Container, StreamError> {
+async fn containers(local: &LocalServer) -> Result<Arc<dyn Containers>, StreamError> {
     local.await_search().await;
     let why = match local.hosting() {
-        Hosting::On(containers) => return Ok(Container::find(&*containers, space_id).await?),
+        Hosting::On(containers) => return Ok(containers),
         Hosting::Without(why) => why,
         Hosting::Not => "it is starting, or hosts no spaces".to_owned(),
     };
@@ -339,8 +342,16 @@ async fn open_channel(
     server: &HostingServer,
     mark: Mark,
     request: &Request,
+    generation: u64,
 ) -> Result<(Channel, Vec<Event>), StreamError> {
-    let container = container(&server.local, &request.space_id).await?;
+    let containers = containers(&server.local).await?;
+    let space = RunningSpace::new(&*containers, &request.space_id, generation);
+    // A page opens many connections to its port, and those need no lookup of the container.
+    if let Open::Forward { port } | Open::Web { port } = &request.open {
+        return Ok((server.ports.connect(space, *port).await?, vec![Event::Ready { is_folder: None }]));
+    }
+
+    let container = Container::find(&*containers, &request.space_id).await?;
     let window = request
         .terminal()
         .map(|terminal| Window::new(terminal.columns, terminal.rows, terminal.term.as_deref().unwrap_or(DEFAULT_TERM)));
@@ -356,12 +367,11 @@ async fn open_channel(
             container.shell(&user.preferred_shell, window.as_ref(), &mark).await?
         }
 
-        Open::Forward { port } | Open::Web { port } => container.connect(*port, &mark).await?,
         Open::Ssh { login } => {
             if user.ssh_public_key.trim().is_empty() {
                 notice = Some(NO_SSH_KEY);
             }
-            container.ssh(&SshLogin::new(login, &user.id, &user.ssh_public_key), &mark).await?
+            server.ports.ssh(space, &container, &SshLogin::new(login, &user.id, &user.ssh_public_key), &mark).await?
         }
 
         Open::Download { path } => {
@@ -376,7 +386,10 @@ async fn open_channel(
             is_folder = Some(found_folder);
             channel
         }
-        _ => return Err(StreamError::new(Reason::Invalid, "the space's server does not know this request")),
+        // Ports have returned above.
+        Open::Forward { .. } | Open::Web { .. } | _ => {
+            return Err(StreamError::new(Reason::Invalid, "the space's server does not know this request"));
+        }
     };
 
     let mut events = vec![Event::Ready { is_folder }];

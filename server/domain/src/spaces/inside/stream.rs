@@ -212,11 +212,9 @@ impl<'a> Stream<'a> {
 
     /// The event that follows the end of the output. It is an error if Podman may have dropped some output.
     async fn last_event(&self, may_lack_output: bool) -> Result<Event, StreamError> {
-        // Only a direct socket to a port needs this report. A process that relays the port reports a reset through its
-        // exit code, and SSH notices one by itself.
-        let is_direct_socket =
-            self.process.is_none() && matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
-        if is_direct_socket && self.was_reset.load(Ordering::Relaxed) {
+        // SSH notices a reset by itself.
+        let is_port = matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
+        if is_port && self.was_reset.load(Ordering::Relaxed) {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
 

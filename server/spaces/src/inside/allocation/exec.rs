@@ -48,7 +48,7 @@ pub(in crate::inside) struct Exec {
 
 impl Exec {
     /// Starts `command`, with a terminal if there is a `window`.
-    pub(super) async fn start(
+    pub(in crate::inside) async fn start(
         task: &Task,
         command: &[&str],
         environment: &[String],

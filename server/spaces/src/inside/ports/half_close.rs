@@ -15,7 +15,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::oneshot;
 
 use crate::inside::attach::{self, Framing};
-use crate::inside::{Channel, Chunk, Output};
+use crate::inside::{Channel, Chunk};
 
 /// Turns a socket into a channel. The socket must be set to be reset when it is dropped.
 pub(super) fn from_socket(socket: TcpStream) -> Channel {
@@ -26,35 +26,6 @@ pub(super) fn from_socket(socket: TcpStream) -> Channel {
     let until_input_ends = stream::once(input_ended).filter_map(|_| async { None });
     let output = data.chain(stream::iter([Ok(Chunk::OutputEnded)])).chain(until_input_ends).boxed();
     Channel { input: Box::pin(SocketInput(Some((writer, input_guard)))), output, process: None }
-}
-
-/// Adds [`Chunk::OutputEnded`] to the output of `relay.sh`. The runtime does not report that a process has closed its
-/// output, so the script writes `ended BYTES` to standard error. That line can overtake the data.
-pub(super) fn from_relay(output: Output) -> Output {
-    let mut passed_bytes = 0_u64;
-    let mut total_bytes: Option<u64> = None;
-    let chunks = output.flat_map(move |mut chunk| {
-        if let Ok(Chunk::Stdout(data)) = &chunk {
-            passed_bytes += data.len() as u64;
-        } else if let Ok(Chunk::Stderr(text)) = &mut chunk
-            && let Some(bytes) = announced_bytes(text)
-        {
-            total_bytes = Some(bytes);
-            text.clear();
-        }
-
-        let mut ended = None;
-        if total_bytes == Some(passed_bytes) {
-            total_bytes = None;
-            ended = Some(Ok(Chunk::OutputEnded));
-        }
-        stream::iter(std::iter::once(chunk).chain(ended))
-    });
-    chunks.boxed()
-}
-
-fn announced_bytes(text: &[u8]) -> Option<u64> {
-    str::from_utf8(text).ok()?.lines().find_map(|line| line.strip_prefix("ended ")?.parse().ok())
 }
 
 /// The input of a socket's channel; `None` once it has ended or failed. Dropping the sender ends the output.
@@ -92,21 +63,5 @@ impl Drop for SocketInput {
         if let Some((writer, _)) = self.0.take() {
             writer.forget();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::{FutureExt, TryStreamExt};
-
-    use super::*;
-
-    #[test]
-    fn the_end_of_the_output_waits_for_the_data_that_it_has_overtaken() {
-        let data = Chunk::Stdout("hi".into());
-        let overtaken = stream::iter([Chunk::Stderr("ended 2\n".into()), data.clone()]).map(Ok).boxed();
-
-        let chunks: Vec<Chunk> = from_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
-        assert_eq!(chunks[1..], [data, Chunk::OutputEnded]);
     }
 }

@@ -4,6 +4,7 @@ mod lifecycle;
 mod runtime;
 mod starter;
 mod warnings;
+mod web_ports;
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -84,7 +84,7 @@ pub struct SpaceInfo {
     pub last_failure: Option<SpaceFailure>,
     /// When its server will stop the running space.
     pub auto_stop: Option<SpaceAutoStop>,
-    /// The template's `http` and `https` ports.
+    /// The template's `http` and `https` ports, and then those that the owner has opened.
     pub web_ports: Vec<SpaceWebPort>,
 }
 
@@ -102,6 +102,8 @@ pub struct SpaceWebPort {
     pub url: Option<String>,
     /// private, shared, users or public.
     pub audience: WebAudience,
+    /// Whether the owner has opened the port. The template names all others.
+    pub is_own: bool,
 }
 
 open_enum! {
@@ -123,10 +125,22 @@ open_enum! {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct WebPortRequest {
-    /// The port inside the container.
+    /// The port inside the container. If the template does not name it, the request opens it.
     pub port: u16,
-    /// private, shared, users or public. A transfer resets it to private.
+    /// private, shared, users or public. A transfer resets it to private. Only the template's ports can be shared.
     pub audience: WebAudience,
+    /// Whether the application speaks HTTPS. Only for a port that the template does not name; false for a new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub https: Option<bool>,
+}
+
+/// The query of `DELETE /api/spaces/{space_id}/web-ports`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WebPortQuery {
+    /// A port that the owner has opened.
+    pub port: u16,
 }
 
 /// The body of `POST /api/spaces/{space_id}/postpone`.

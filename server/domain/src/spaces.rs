@@ -11,6 +11,8 @@
 //! templates, and `Spaces` is built from `Accounts`.
 
 mod access;
+#[doc(hidden)]
+pub mod admin_tokens;
 mod condition;
 mod host;
 pub mod inside;
@@ -18,6 +20,7 @@ pub(crate) mod kinds;
 mod limits;
 mod local;
 mod operations;
+mod port_choices;
 mod servers;
 mod service;
 mod status;
@@ -43,6 +46,8 @@ pub use self::condition::{AutoStop, Condition, OpenPort};
 pub use self::host::{Sockets, Source};
 pub use self::limits::SPACES_MAX;
 pub use self::operations::{NewSpace, SpaceChange, Start};
+#[doc(hidden)]
+pub use self::port_choices::PortChoice;
 pub use self::servers::{Place, Servers};
 pub use self::service::Spaces;
 pub use self::view::{Away, View, Views};

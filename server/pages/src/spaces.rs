@@ -17,7 +17,8 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use knot_domain::accounts::{Caller, Permission};
-use knot_domain::spaces::{Away, Place, View};
+use knot_domain::spaces::web_ports::WebPort;
+use knot_domain::spaces::{Audience, Away, Place, View};
 use knot_domain::templates::{CustomField, Template as SpaceTemplate};
 use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::operation::Needs;
@@ -42,7 +43,8 @@ pub(crate) fn pages() -> Vec<Page> {
         page("/spaces/{id}/restart", USES, post(details::restart)),
         page("/spaces/{id}/stop", USES, post(details::stop)),
         page("/spaces/{id}/postpone", USES, post(details::postpone)),
-        page("/spaces/{id}/audience", USES, post(details::set_audience)),
+        page("/spaces/{id}/audience", USES, post(details::choose_port)),
+        page("/spaces/{id}/close-port", USES, post(details::close_port)),
         page("/spaces/{id}/web/{port}", USES, get(web_login::issue)),
         page("/spaces/{id}/share", USES, post(details::share)),
         page("/spaces/{id}/unshare", USES, post(details::unshare)),
@@ -77,6 +79,7 @@ pub(crate) struct SpaceRow {
     pub(crate) may_enter: bool,
     /// Whether the template allows terminals.
     pub(crate) has_terminal: bool,
+    web_ports: Vec<WebPort>,
     since: Option<Moment>,
 }
 
@@ -94,7 +97,14 @@ impl SpaceRow {
         let since = view.silent_since().or(view.started_at()).map(|at| Moment::new(at, now));
         let may_enter = view.may_change;
         let has_terminal = !api.accounts.directory().spaces().rules(&view.record.template_id).without_terminal;
-        Self { state, colour, is_mine: by.user() == Some(&view.record.user_id), may_enter, has_terminal, since, view }
+        let is_mine = by.user() == Some(&view.record.user_id);
+        let web_ports = api.spaces.web_ports().of(&view.record);
+        Self { state, colour, is_mine, may_enter, has_terminal, web_ports, since, view }
+    }
+
+    /// The web ports that the caller may open. Every audience but `private` includes all users who see the space.
+    pub(crate) fn open_ports(&self) -> Vec<&WebPort> {
+        self.web_ports.iter().filter(|port| self.may_enter || port.audience != Audience::Private).collect()
     }
 
     /// Sets `may_enter` for the spaces whose owners admit the caller as a guest.

@@ -1,4 +1,5 @@
-//! What users have chosen for a space beyond its [`SpaceRecord`]: who opens its web ports, and a postponed stop.
+//! What users have chosen for a space beyond its [`SpaceRecord`]: its own web ports, who opens the template's, and a
+//! postponed stop.
 //!
 //! These are further fields of the record's document, which earlier releases keep without reading them. Each choice is
 //! one string, so a merge picks one of two concurrent choices and never mixes their parts. A choice names the owner or
@@ -13,6 +14,8 @@ use crate::record::SpaceRecord;
 
 /// A stop can be postponed to at most this long from now.
 pub const POSTPONEMENT_MS_MAX: i64 = 24 * 3_600_000;
+/// How many web ports an owner can open beside those of the template.
+pub const OWN_PORTS_MAX: usize = 16;
 
 /// Who may open a web port. Each includes the ones before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +56,29 @@ impl Audience {
     }
 }
 
+/// A web port that the owner has opened, and that the template does not name. It is always private.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OwnPort {
+    pub port: u16,
+    /// Whether the application speaks TLS.
+    pub has_tls: bool,
+}
+
+impl OwnPort {
+    /// The merge patch that stores this choice.
+    #[must_use]
+    pub fn patch(self, record: &SpaceRecord) -> Value {
+        let protocol = if self.has_tls { "https" } else { "http" };
+        json!({"own_ports": {self.port.to_string(): format!("{protocol} {}", record.user_id)}})
+    }
+
+    /// The merge patch that closes the port.
+    #[must_use]
+    pub fn removal(self) -> Value {
+        json!({"own_ports": {self.port.to_string(): null}})
+    }
+}
+
 /// No auto-stop ends the run before a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Postponement {
@@ -76,6 +102,8 @@ impl Postponement {
 pub(crate) struct Choices {
     /// `AUDIENCE OWNER`, by port.
     web_ports: BTreeMap<String, String>,
+    /// `PROTOCOL OWNER`, by port.
+    own_ports: BTreeMap<String, String>,
     /// `GENERATION UNTIL COVERS_SCHEDULE`.
     postponed: String,
 }
@@ -88,6 +116,21 @@ impl Choices {
             return None;
         }
         Audience::named(name)
+    }
+
+    /// The ports that the record's owner has opened, in ascending order.
+    pub(crate) fn own_ports(&self, record: &SpaceRecord) -> Vec<OwnPort> {
+        let mut ports = Vec::new();
+        for (port, choice) in &self.own_ports {
+            if let Ok(port) = port.parse()
+                && let Some((protocol, owner)) = choice.split_once(' ')
+                && owner == record.user_id
+            {
+                ports.push(OwnPort { port, has_tls: protocol == "https" });
+            }
+        }
+        ports.sort_by_key(|own| own.port);
+        ports
     }
 
     /// The postponement that was chosen for the record's generation.

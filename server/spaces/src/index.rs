@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::agent::Reports;
-use super::choices::{Audience, Choices, Postponement};
+use super::choices::{Audience, Choices, OwnPort, Postponement};
 use super::notes::{Failure, Notes};
 use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord, Wanted};
 use crate::records;
@@ -21,6 +21,9 @@ use crate::templates::{Platform, Rules, TEMPLATES, Template};
 pub const SPACE_STUBS: &str = "knot.space-stubs";
 /// [`Facts`] by server id.
 pub const SERVERS: &str = "knot.servers";
+/// The field of a record in [`SERVERS`] by which other servers recognize that server's admin token.
+#[doc(hidden)]
+pub const ADMIN_TOKEN_DIGEST: &str = "admin_token_digest";
 
 /// The globally replicated part of a zone-resident space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +87,8 @@ pub struct Known {
     choices: BTreeMap<String, Choices>,
     stubs: BTreeMap<String, Stub>,
     servers: BTreeMap<String, Facts>,
+    /// By server id. Earlier releases publish none.
+    admin_token_digests: BTreeMap<String, String>,
 }
 
 impl Known {
@@ -94,7 +99,7 @@ impl Known {
             SPACE_STATES => self.set_report(key, value),
             TEMPLATES => self.set_template(key, value),
             SPACE_STUBS => self.set_stub(key, value),
-            SERVERS => set(&mut self.servers, key, value.map(records::read)),
+            SERVERS => self.set_server(key, value),
             _ => {}
         }
     }
@@ -119,6 +124,13 @@ impl Known {
 
         let deleted = value.filter(|value| records::is_deleted(value)).map(Template::read);
         set(&mut self.deleted_templates, key, deleted.map(|template| Template { id: key.to_owned(), ..template }));
+    }
+
+    fn set_server(&mut self, key: &str, value: Option<&Value>) {
+        set(&mut self.servers, key, value.map(records::read));
+
+        let digest = value.and_then(|value| value[ADMIN_TOKEN_DIGEST].as_str());
+        set(&mut self.admin_token_digests, key, digest.map(str::to_owned));
     }
 
     fn set_stub(&mut self, key: &str, value: Option<&Value>) {
@@ -149,6 +161,18 @@ impl Known {
     #[must_use]
     pub fn audience(&self, record: &SpaceRecord, port: u16) -> Audience {
         self.choices.get(&record.id).and_then(|choices| choices.audience(record, port)).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_ports(&self, record: &SpaceRecord) -> Vec<OwnPort> {
+        self.choices.get(&record.id).map(|choices| choices.own_ports(record)).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admin_token_digest(&self, node_id: &str) -> Option<&str> {
+        self.admin_token_digests.get(node_id).map(String::as_str)
     }
 
     #[doc(hidden)]

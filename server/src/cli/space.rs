@@ -3,6 +3,7 @@
 mod inside;
 mod lookup;
 mod summary;
+mod web;
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use knot_api::spaces::{
     FieldValue, NewSpaceRequest, PostponeRequest, Postponed, SpaceCreated, SpaceInfo, SpaceList, SpaceState,
-    SpaceUpdate, StartSpaceRequest, TargetUser, WebPortRequest,
+    SpaceUpdate, StartSpaceRequest, TargetUser,
 };
 use knot_api::{Success, build};
 use serde::Serialize;
@@ -122,17 +123,14 @@ pub(super) enum SpaceCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List a space's web ports, or choose who may open one
-    #[command(after_help = "EXAMPLES:\n  knot space web site\n  knot space web site 3000 --audience public")]
+    /// List a space's web ports, open or close one, or choose who may open it
+    #[command(after_help = "EXAMPLES:\n  knot space web site\n  knot space web site 5174\n  \
+        knot space web site 3000 --audience public")]
     Web {
         /// The name or id
         space: String,
-        /// The port in the space
-        #[arg(requires = "audience")]
-        port: Option<u16>,
-        /// The users who may enter the space, also those it is shared with, all users, or anyone without a login
-        #[arg(long, requires = "port", value_parser = ["private", "shared", "users", "public"])]
-        audience: Option<String>,
+        #[command(flatten)]
+        change: web::PortChange,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -253,7 +251,7 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
             change_state(&client, &space, Transition::STOP, &NoFields {}, wait).await
         }
         SpaceCommand::Postpone { space, by, client } => postpone(&client, &space, by).await,
-        SpaceCommand::Web { space, port, audience, client } => web(&client, &space, port.zip(audience)).await,
+        SpaceCommand::Web { space, change, client } => web::run(&client, &space, change).await,
         SpaceCommand::Delete { space, yes, client } => delete(&client, &space, yes).await,
         SpaceCommand::Transfer { space, user, client } => {
             with_user(&client, &space, &user, "transfer", format!("transferred the space {space} to {user}")).await
@@ -339,29 +337,6 @@ async fn unshare(args: &ClientArgs, space: &str, user: Option<String>) -> Result
     let answer = send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await?;
     let with = user.as_deref().unwrap_or("anybody");
     answer.print_or(args, format_args!("the space {space} is not shared with {with} any more"))
-}
-
-/// Lists the web ports of a space. If `choice` has a port and an audience, it sets that first.
-async fn web(args: &ClientArgs, space: &str, choice: Option<(u16, String)>) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    if let Some((port, audience)) = choice {
-        let path = format!("{}/web-ports", path(&client, space).await?);
-        let request = build!(WebPortRequest { port, audience: audience.as_str().into() });
-        send::<Success>(&client, Method::PUT, &path, &request).await?;
-    }
-
-    let found = find(&client, space, Purpose::Read).await?;
-    if args.json {
-        return print(serde_json::json!({"web_ports": found.web_ports}));
-    }
-
-    let mut shown = table(&["PORT", "NAME", "AUDIENCE", "ADDRESS"]);
-    for port in &found.web_ports {
-        shown.add_row(
-            [&port.port.to_string(), &port.name, port.audience.as_str(), summary::address(port)].map(printable),
-        );
-    }
-    print_table(shown)
 }
 
 fn field_values(fields: Vec<(String, String)>) -> Vec<FieldValue> {

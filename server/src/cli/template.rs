@@ -8,7 +8,7 @@ use clap::{Subcommand, ValueEnum};
 use hyper::Method;
 use knot_api::Success;
 use knot_api::templates::{TemplateCreated, TemplateFieldError, TemplateList, TemplateSummary, TemplateValidation};
-use knot_domain::templates::definition::{Definition, IDLE_FIELDS, SWITCHES};
+use knot_domain::templates::definition::{Definition, IDLE_FIELDS, OWN_PORTS_SWITCH, SWITCHES};
 use knot_domain::templates::{FILE_BYTES_MAX, FileFormat, read_definition};
 use knot_formats::json;
 use knot_node::text::decode;
@@ -270,7 +270,7 @@ async fn validate(
 /// Removes the keys that an earlier release refuses, and warns of each that differs from its default.
 fn drop_later_keys(body: &mut Map<String, Value>) {
     let defaults = serde_json::json!(Definition::default());
-    for key in IDLE_FIELDS.into_iter().chain(SWITCHES) {
+    for key in IDLE_FIELDS.into_iter().chain(SWITCHES).chain([OWN_PORTS_SWITCH]) {
         if body.remove(key).is_some_and(|value| value != defaults[key]) {
             eprintln!("warning: the server's release ignores `{key}`; apply the file again after its upgrade");
         }

@@ -383,7 +383,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.spaces.network_range" "KNOT_SPACES_NETWORK_RANGE" Text "addresses for the networks of spaces (198.19.0.0/16)",
     "server.spaces.runtime" "KNOT_SPACES_RUNTIME" Text "container runtime: \"auto\", \"none\" or a socket's path (auto)",
     "server.timezone" "KNOT_TIMEZONE" Text "the time zone that templates see as .server.timezone (the machine's)",
-    "server.wildcard_domain" "KNOT_WILDCARD_DOMAIN" Text "the domain of web ports, as *.spaces.example.com (none, *.localhost on loopback)",
+    "server.wildcard_domain" "KNOT_WILDCARD_DOMAIN" Text "the domain of web ports, as *.spaces.example.com (none, *.knot.localhost on loopback)",
     "server.base_image.registry_url" "KNOT_BASE_IMAGE_REGISTRY" Text "the registry that templates see as .server.base_image_registry (docker.io)",
     "server.tls.cert_file" "KNOT_TLS_CERT_FILE" Text "certificate chain, PEM (self-signed)",
     "server.tls.key_file" "KNOT_TLS_KEY_FILE" Text "its private key, PEM",

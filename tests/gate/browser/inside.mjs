@@ -7,6 +7,20 @@ const [ENTRY, HOST] = [0, 2];
 const PASSWORD = "correct horse battery";
 const CONTAINER_MS = 120_000;
 const MARKUP = "<img src=x id=injected>";
+// An API that allows every origin, and greets on a WebSocket.
+const API = String.raw`
+while read -r name value && [ -n "$value" ]; do
+  value=$(echo "$value" | tr -d '\r')
+  case $name in origin:) origin=$value ;; sec-websocket-key:) key=$value ;; esac
+done
+if [ -n "$key" ]; then
+  accept=$(printf %s "$key"258EAFA5-E914-47DA-95CA-C5AB0DC85B11 | sha1sum | cut -c -40 | xxd -r -p | base64)
+  printf 'HTTP/1.1 101 Yes\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: %s\r\n\r\n\201\002hi' "$accept"
+  exec cat
+fi
+printf 'HTTP/1.1 200 OK\r\naccess-control-allow-origin: %s\r\naccess-control-allow-credentials: true\r\n' "$origin"
+printf 'connection: close\r\ncontent-length: 2\r\n\r\nok'
+`;
 const json = async (...request) => (await api(...request)).json();
 const found = [];
 
@@ -50,6 +64,7 @@ await page.locator("#auto-stop").getByText(/in [23] h/).waitFor();
 await page.getByRole("button", { name: "Run an hour longer" }).click();
 await page.getByText("Stop postponed.").waitFor();
 await page.goto(`${urls[ENTRY]}/`);
+await row.getByRole("link", { name: "Site (80) of web" }).waitFor();
 await look(page, "dashboard-developer", found);
 await row.getByRole("link", { name: "Terminal of web" }).click();
 
@@ -107,6 +122,8 @@ await type(page, "printf '\\033[31mla%s\\033[0m!\\n' ter > /proc/1/fd/1");
 await details.bringToFront();
 await details.locator("#space-log pre").getByText("later!").waitFor();
 check((await details.locator("#injected").count()) === 0, "output is text in the log");
+check((await details.locator("main h2").first().textContent()) === "Ways in", "the page leads with the ways in");
+await details.locator("#ways").getByText("ssh web.knot").waitFor();
 await look(details, "space-running", found);
 
 console.log("step web port");
@@ -115,6 +132,33 @@ const [site] = await Promise.all([page.context().waitForEvent("page"), link.clic
 await site.getByRole("heading", { name: "My site" }).waitFor();
 check(new URL(site.url()).port === new URL(urls[ENTRY]).port, "the entry server serves the port");
 check((await site.evaluate(() => document.cookie)) === "", "the application sees no cookie");
+
+console.log("step sibling");
+await page.bringToFront();
+await page.evaluate((text) => navigator.clipboard.writeText(text), `echo ${btoa(API)} > /tmp/api64`);
+await page.locator(".xterm-helper-textarea").focus();
+await page.keyboard.press("Control+Shift+V");
+await shows(page, "api64");
+await page.keyboard.press("Enter");
+await type(page, `base64 -d /tmp/api64 > /tmp/api; nc -ll -p 8000 -e sh /tmp/api & echo liste''ning`);
+await shows(page, "listening");
+await details.bringToFront();
+await details.getByLabel("Another port").fill("8000");
+await details.getByRole("button", { name: "Open port" }).click();
+const apiUrl = await details.getByRole("link", { name: "Port 8000" }).getAttribute("href");
+const callApi = (url) => {
+  const options = { method: "PUT", credentials: "include", headers: { "content-type": "application/json" } };
+  const fetched = fetch(url, options).then((response) => response.text(), () => "refused");
+  const socket = new WebSocket(url.replace("http", "ws"));
+  const received = new Promise((resolve) => {
+    socket.onmessage = ({ data }) => resolve(data);
+    socket.onerror = () => resolve("refused");
+  });
+  return Promise.all([fetched, received]).then((answers) => answers.join());
+};
+const answers = await site.evaluate(callApi, apiUrl);
+check(answers === "ok,hi", `a page calls a port that the browser has never visited: ${answers}`);
+
 const guest = await person();
 guest.context().setDefaultTimeout(CONTAINER_MS);
 await guest.goto(site.url());
@@ -122,10 +166,12 @@ await guest.getByLabel("Email or username").fill("cyd");
 await guest.getByLabel("Password").fill(PASSWORD);
 await guest.getByRole("button", { name: "Log in" }).click();
 await guest.getByText("You may not open this web port").waitFor();
-await site.close();
 await details.getByLabel("Site (80)").selectOption("users");
 await details.getByRole("button", { name: "Apply to port 80" }).click();
 await details.getByText("Sharing updated").waitFor();
+check((await site.evaluate(callApi, apiUrl)) === "refused,refused", "a wider port does not call a private one");
+const siteUrl = site.url();
+await site.close();
 await guest.reload();
 await guest.getByRole("heading", { name: "My site" }).waitFor();
 
@@ -151,7 +197,12 @@ await details.getByRole("button", { name: "Restart" }).click();
 await details.locator("#state", { hasText: "failed" }).waitFor();
 await details.locator("#last-lines").getByText(MARKUP).waitFor();
 check((await details.locator("#injected").count()) === 0, "the last lines are text");
+await details.goto(apiUrl);
+await details.getByRole("button", { name: "Start", exact: true }).waitFor();
+check(details.url() === spaceUrl, "the address of a space that does not run leads to its page");
 await look(details, "space-failed", found);
+await details.getByRole("button", { name: "Close port 8000" }).click();
+await details.getByText("Web port closed.").waitFor();
 await changeTemplate({ job });
 await details.goto(`${urls[ENTRY]}/`);
 await details.getByRole("button", { name: "Start web" }).click();
@@ -165,6 +216,10 @@ await page.getByText("Connected.", { exact: true }).waitFor();
 await ask("kill", HOST);
 await page.getByText("Disconnected.").waitFor();
 await camera(page)("terminal-ended");
+await until("the address of an unreachable space leads to its page", async () => {
+  await page.goto(siteUrl);
+  return page.url() === spaceUrl;
+});
 
 check(found.length === 0, `on pages:\n${found.join("\n")}`);
 await end();

@@ -44,7 +44,7 @@ export function watch(page) {
     if (/Content.Security.Policy|Refused to/i.test(message.text())) complaints.push(`${page.url()}: ${message.text()}`);
   });
   page.on("request", (request) => {
-    const server = request.url().replace(/\/\/\d+-[0-9a-f]{32}\.localhost/, "//127.0.0.1");
+    const server = request.url().replace(/\/\/\d+-[0-9a-f]{32}\.knot\.localhost/, "//127.0.0.1");
     if (!urls.some((url) => server.startsWith(url))) complaints.push(`${page.url()} asks ${request.url()}`);
   });
 }

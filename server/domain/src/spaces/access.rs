@@ -3,10 +3,11 @@
 //! A *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and
 //! the zone.
 
-use knot_spaces::choices::Audience;
+use knot_spaces::choices::{Audience, OwnPort};
 use knot_spaces::index::Stub;
 use knot_spaces::record::SpaceRecord;
 
+use super::web_ports::WebPort;
 use crate::accounts::{Caller, Directory, Permission, Refusal};
 use crate::templates::Port;
 
@@ -83,17 +84,37 @@ pub(super) fn may_owner_share(directory: &Directory, record: &SpaceRecord) -> bo
     owner.is_some_and(|owner| directory.permissions(owner).has(Permission::ShareSpaces))
 }
 
-/// The template's web ports, each with who may open it. They are all private unless the owner may share them.
-pub(super) fn web_ports<'a>(
-    directory: &'a Directory,
-    record: &'a SpaceRecord,
-) -> impl Iterator<Item = (&'a Port, Audience)> {
+/// The web ports of a space without their origins: first the template's, then the owner's own.
+///
+/// They are all private unless the owner may share them.
+pub(super) fn web_ports(directory: &Directory, record: &SpaceRecord) -> Vec<WebPort> {
+    let known = directory.spaces();
     let may_share = may_owner_share(directory, record);
-    let ports = directory.template_of(record).into_iter().flat_map(|template| &template.ports);
-    ports.filter(|named| is_web_port(named)).map(move |named| {
-        let audience = if may_share { directory.spaces().audience(record, named.port) } else { Audience::Private };
-        (named, audience)
-    })
+
+    let mut ports = Vec::new();
+    let named = directory.template_of(record).into_iter().flat_map(|template| &template.ports);
+    for named in named.filter(|named| is_web_port(named)) {
+        ports.push(WebPort {
+            name: named.name.clone(),
+            port: named.port,
+            has_tls: named.protocol == "https",
+            audience: if may_share { known.audience(record, named.port) } else { Audience::Private },
+            is_own: false,
+            origin: None,
+        });
+    }
+    if known.rules(&record.template_id).without_own_ports {
+        return ports;
+    }
+
+    for OwnPort { port, has_tls } in known.own_ports(record) {
+        // The template may have named the port since the owner opened it.
+        if ports.iter().all(|named| named.port != port) {
+            let audience = Audience::Private;
+            ports.push(WebPort { name: String::new(), port, has_tls, audience, is_own: true, origin: None });
+        }
+    }
+    ports
 }
 
 pub(super) fn is_web_port(port: &Port) -> bool {

@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use knot_engine::documents::Scope;
 use knot_spaces::auto_stop::StopCause;
-use knot_spaces::choices::{Audience, POSTPONEMENT_MS_MAX, Postponement};
+use knot_spaces::choices::{POSTPONEMENT_MS_MAX, Postponement};
 use knot_spaces::placement::{Occupancy, Unplaceable, place_among};
 use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 use serde_json::json;
 
-use super::access::{Access, may_owner_share, web_ports};
+use super::access::Access;
 use super::limits::{check_compute_quota, check_name_and_total, check_space_quotas};
 use super::local::LocalServer;
+use super::port_choices::{PortChoice, plan_closing};
 use super::servers::Servers;
 use super::status::{coming_stop, status};
 use super::store::SpaceStore;
@@ -353,26 +354,24 @@ impl Operations {
         Ok(self.store.caught_up().await?)
     }
 
-    /// Sets who may open a web port.
-    pub(super) async fn set_audience(
-        &self,
-        by: &Caller,
-        id: &str,
-        port: u16,
-        audience: Audience,
-    ) -> Result<(), AccountError> {
+    /// Sets who may open a web port. If the template does not name the port, this opens it.
+    pub(super) async fn choose_port(&self, by: &Caller, id: &str, choice: PortChoice) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let needs = if audience == Audience::Private { Permission::UseSpaces } else { Permission::ShareSpaces };
-        let record = self.editable_with(by, id, needs).await?;
-        if !web_ports(&self.store.directory(), &record).any(|(named, _)| named.port == port) {
-            return Err(Refusal::Unknown("web port").into());
-        }
-        if audience != Audience::Private && !may_owner_share(&self.store.directory(), &record) {
-            return Err(Refusal::invalid("audience", "the owner is blocked, or lacks Share Spaces").into());
-        }
+        let record = self.editable_with(by, id, choice.needs()).await?;
+        let (patch, details) = choice.plan(&self.store.directory(), &record)?;
 
-        self.records.patch(&record, |_| Some(audience.patch(&record, port))).await?;
-        let details = format!("set web port {port} of the space {} to {}", record.name, audience.name());
+        self.records.patch(&record, |_| Some(patch)).await?;
+        self.records.audit(by, "space.web-port", details, &record).await;
+        Ok(self.store.caught_up().await?)
+    }
+
+    pub(super) async fn close_port(&self, by: &Caller, id: &str, port: u16) -> Result<(), AccountError> {
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let record = self.editable(by, id).await?;
+        let patch = plan_closing(&self.store.directory(), &record, port)?;
+
+        self.records.patch(&record, |_| Some(patch)).await?;
+        let details = format!("closed web port {port} of the space {}", record.name);
         self.records.audit(by, "space.web-port", details, &record).await;
         Ok(self.store.caught_up().await?)
     }

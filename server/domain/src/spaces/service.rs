@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use knot_api::inside::{Open, SpaceAccess};
 use knot_node::handle::{Stopped, WallClock};
-use knot_spaces::choices::Audience;
 use knot_spaces::containers::Hosting;
 use knot_spaces::nomad::Agent;
 use knot_spaces::runtime::subnets::Addressing;
@@ -32,6 +31,7 @@ use super::host::{Host, HostOptions, Source};
 use super::inside::{Entered, Entrant, EntryRights, EntryServer, HostingServer, Slots, StreamError, StreamLimits};
 use super::local::LocalServer;
 use super::operations::{NewSpace, Operations, SpaceChange, Start};
+use super::port_choices::PortChoice;
 use super::servers::{Place, Servers};
 use super::store::SpaceStore;
 use super::view::{View, Viewer, Views};
@@ -206,10 +206,17 @@ impl Spaces {
         self.operations.postpone(by, id, delay).await
     }
 
-    /// Chooses who may open a web port. Anything but private needs the right to share.
+    /// Chooses who may open a web port, or opens one that the template omits. Anything but private needs the right to
+    /// share.
     #[doc(hidden)]
-    pub async fn set_audience(&self, by: &Caller, id: &str, port: u16, audience: Audience) -> Result<(), AccountError> {
-        self.operations.set_audience(by, id, port, audience).await
+    pub async fn choose_port(&self, by: &Caller, id: &str, choice: PortChoice) -> Result<(), AccountError> {
+        self.operations.choose_port(by, id, choice).await
+    }
+
+    /// Closes a web port that the owner has opened.
+    #[doc(hidden)]
+    pub async fn close_port(&self, by: &Caller, id: &str, port: u16) -> Result<(), AccountError> {
+        self.operations.close_port(by, id, port).await
     }
 
     /// Ends the share with one user, or all shares for `None`.

@@ -104,9 +104,12 @@ impl SpaceStore {
         self.patch(record, |_| Some(json!({GUESTS_ADMITTED_BY: wanted}))).await
     }
 
-    /// Erases the audiences of all web ports, so that a former owner's choices do not return with the space.
+    /// Erases all audiences and own ports, so that a former owner's choices do not return with the space.
     pub(super) async fn close_web_ports(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        self.patch(record, |settled| settled["web_ports"].is_object().then(|| json!({"web_ports": null}))).await
+        for field in ["web_ports", "own_ports"] {
+            self.patch(record, |settled| settled[field].is_object().then(|| json!({field: null}))).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn admits_guests(&self, record: &SpaceRecord) -> Result<bool, AccountError> {

@@ -15,6 +15,10 @@
 //! Both have the form `PAYLOAD.SIGNATURE`. The payload of a ticket is `USER.SESSION.EXPIRY`, and that of a pass
 //! `USER.SESSION`. The signature also covers the port and a *purpose*, so neither is valid at another port or in place
 //! of the other.
+//!
+//! A script cannot follow a login, so a front end has no pass for the port of its API. Each login therefore also gives
+//! a *sibling pass*, a cookie for the whole domain. With it, the pages of the port call their *siblings*: the other
+//! ports of the same space. The user still needs the right to open each of them.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -26,17 +30,45 @@ use knot_spaces::record::SpaceRecord;
 
 use super::SpacesParts;
 use super::access::web_ports;
+use super::admin_tokens;
 use super::inside::{Entered, Entrant, EntryRights, EntryServer, StreamError};
 use super::local::LocalServer;
 use super::store::SpaceStore;
 use crate::accounts::authentication::sessions::Sessions;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::{AccountError, Caller, Refusal};
+use crate::accounts::{AccountError, Caller, Refusal, Secret};
 use crate::clock::Clock;
 
 const SPACE_ID_CHARS: usize = 32;
 const TICKET_MS: i64 = 300_000;
-const PASS: &str = "pass";
+/// The domain of a server on loopback. Browsers resolve all names below `localhost` by themselves. They treat each name
+/// directly below it as a site of its own, whose cookies no sibling could use.
+const LOOPBACK_DOMAIN: &str = ".knot.localhost";
+
+/// What a pass opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PassKind {
+    /// The port at which the user has logged in.
+    Port,
+    /// The siblings of that port, for its pages.
+    Siblings,
+}
+
+impl PassKind {
+    fn purpose(self) -> &'static str {
+        match self {
+            Self::Port => "pass",
+            Self::Siblings => "sibling pass",
+        }
+    }
+}
+
+/// The cookies of one login.
+#[derive(Debug)]
+pub struct Passes {
+    pub port: String,
+    pub siblings: String,
+}
 
 /// One port of one space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,14 +84,17 @@ impl WebAddress {
         let (label, _domain) = host.split_once('.')?;
         let (port, space_id) = label.split_once('-')?;
         let is_id = space_id.len() == SPACE_ID_CHARS && space_id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_id {
+        let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_id || !is_number {
             return None;
         }
-        Some(Self { port: port.parse().ok()?, space_id: space_id.to_ascii_lowercase() })
+
+        // The shipped proxy files pass `/metrics` for any number. No space has port 0, so too large a one gets a 404.
+        Some(Self { port: port.parse().unwrap_or(0), space_id: space_id.to_ascii_lowercase() })
     }
 }
 
-/// A web application that a space's template names.
+/// A web application in a space.
 #[derive(Clone, Debug)]
 pub struct WebPort {
     /// The label from the template; may be empty.
@@ -68,8 +103,20 @@ pub struct WebPort {
     /// Whether the service in the container speaks TLS.
     pub has_tls: bool,
     pub audience: Audience,
+    /// Whether the owner has opened the port. The template names all others.
+    pub is_own: bool,
     /// The port's origin, without a final slash. `None` if this server has no wildcard domain.
     pub origin: Option<String>,
+}
+
+impl WebPort {
+    /// Whether the pages of this port may use a browser's login at another port of the space.
+    ///
+    /// The users of a wider audience may be able to put scripts into those pages, which must not reach further.
+    #[must_use]
+    pub fn may_call(&self, other: &Self) -> bool {
+        self.audience <= other.audience
+    }
 }
 
 /// Finds web ports, and issues and checks their tickets and passes.
@@ -121,15 +168,19 @@ impl WebPorts {
     /// The web ports of a space. It checks no right.
     #[must_use]
     pub fn of(&self, record: &SpaceRecord) -> Vec<WebPort> {
-        let directory = self.store.directory();
-        let ports = web_ports(&directory, record).map(|(named, audience)| WebPort {
-            name: named.name.clone(),
-            port: named.port,
-            has_tls: named.protocol == "https",
-            audience,
-            origin: self.origin(&WebAddress { space_id: record.id.clone(), port: named.port }),
-        });
-        ports.collect()
+        let mut ports = web_ports(&self.store.directory(), record);
+        for web_port in &mut ports {
+            web_port.origin = self.origin(&WebAddress { space_id: record.id.clone(), port: web_port.port });
+        }
+        ports
+    }
+
+    /// The domain that all ports share, as a cookie names it.
+    #[must_use]
+    pub fn cookie_domain(&self) -> Option<&str> {
+        let (_, suffix) = self.affixes.as_ref()?;
+        let (_, domain) = suffix.split_once('.')?;
+        domain.split(':').next()
     }
 
     #[must_use]
@@ -155,10 +206,21 @@ impl WebPorts {
         self.entry_server.enter_port(by, &address.space_id, address.port).await
     }
 
+    /// The space's page on knot's own origin.
+    #[must_use]
+    pub fn space_page(&self, address: &WebAddress) -> String {
+        format!("{}/spaces/{}", self.local.url().trim_end_matches('/'), address.space_id)
+    }
+
     /// The page that issues tickets.
     #[must_use]
-    pub fn login_page(&self, WebAddress { space_id, port }: &WebAddress) -> String {
-        format!("{}/spaces/{space_id}/web/{port}", self.local.url().trim_end_matches('/'))
+    pub fn login_page(&self, address: &WebAddress) -> String {
+        format!("{}/web/{}", self.space_page(address), address.port)
+    }
+
+    /// Whether `token` is, or may be, the admin token of another server.
+    pub async fn is_foreign_admin_token(&self, token: &Secret) -> Result<bool, AccountError> {
+        Ok(admin_tokens::is_of_other_server(&self.store, self.local.node_id(), token).await?)
     }
 
     #[must_use]
@@ -182,13 +244,13 @@ impl WebPorts {
         Ok(())
     }
 
-    /// The pass for a valid ticket.
+    /// The passes for a valid ticket.
     pub async fn redeem(
         &self,
         ticket: &str,
         address: &WebAddress,
         nonce: &str,
-    ) -> Result<Option<String>, AccountError> {
+    ) -> Result<Option<Passes>, AccountError> {
         let Some(payload) = self.verify(ticket, address, &format!("ticket {nonce}")).await? else { return Ok(None) };
         let Some((user_and_session, expiry)) = payload.rsplit_once('.') else { return Ok(None) };
 
@@ -196,12 +258,20 @@ impl WebPorts {
         if !is_fresh {
             return Ok(None);
         }
-        self.sign(user_and_session, address, PASS).await.map(Some)
+
+        let port = self.sign(user_and_session, address, PassKind::Port.purpose()).await?;
+        let siblings = self.sign(user_and_session, address, PassKind::Siblings.purpose()).await?;
+        Ok(Some(Passes { port, siblings }))
     }
 
-    /// The user of a valid pass.
-    pub async fn holder(&self, pass: &str, address: &WebAddress) -> Result<Option<Caller>, AccountError> {
-        match self.verify(pass, address, PASS).await?.and_then(|payload| payload.split_once('.')) {
+    /// The user of a valid pass from a login at `address`.
+    pub async fn holder(
+        &self,
+        pass: &str,
+        kind: PassKind,
+        address: &WebAddress,
+    ) -> Result<Option<Caller>, AccountError> {
+        match self.verify(pass, address, kind.purpose()).await?.and_then(|payload| payload.split_once('.')) {
             Some((user, session)) => self.sessions.caller_of(user, session).await,
             None => Ok(None),
         }
@@ -250,8 +320,7 @@ fn affixes(url: &str, wildcard_domain: &str) -> Option<(String, String)> {
 
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let domain = match wildcard_domain {
-        // Browsers resolve all names below `localhost` by themselves.
-        "" if is_loopback => ".localhost",
+        "" if is_loopback => LOOPBACK_DOMAIN,
         "" => return None,
         domain => domain,
     };
@@ -276,7 +345,7 @@ mod tests {
     #[test]
     fn an_origin_is_written_as_a_browser_sends_it() {
         for (url, domain, origin) in [
-            ("http://127.0.0.1:3000", "", Some("http://X.localhost:3000")),
+            ("http://127.0.0.1:3000", "", Some("http://X.knot.localhost:3000")),
             ("https://knot.example", "", None),
             ("https://knot.example", ".Spaces.example", Some("https://X.spaces.example")),
             ("https://knot.example:3000", ".spaces.example", Some("https://X.spaces.example:3000")),

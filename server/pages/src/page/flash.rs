@@ -41,6 +41,8 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("space-changed", "Space updated."),
     ("space-deleted", "Space deleted. Its container and volumes go with it."),
     ("space-postponed", "Stop postponed."),
+    ("space-port-opened", "Web port opened."),
+    ("space-port-closed", "Web port closed."),
     ("space-given", "Space transferred."),
     ("space-shared", "Sharing updated."),
     ("unplaced-applied", "Edit applied."),

@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{AccountError, Caller, Permission};
 use knot_domain::spaces::record::{CustomValue, DESCRIPTION_BYTES_MAX, SpaceRecord};
-use knot_domain::spaces::{Audience, NAME_BYTES_MAX, SpaceChange, Start};
+use knot_domain::spaces::{Audience, NAME_BYTES_MAX, PortChoice, SpaceChange, Start, View};
 use knot_domain::templates::Template as SpaceTemplate;
 use knot_routes::api::state::Shared;
 use serde_json::Value;
@@ -39,6 +39,12 @@ struct SpacePage {
     row: SpaceRow,
     status: SpaceStatus,
     guests_may_enter: bool,
+    /// The name under which `ssh` reaches the space. `None` if the template forbids SSH.
+    ssh_host: Option<String>,
+    /// Whether the caller has stored a public key.
+    has_ssh_key: bool,
+    /// Whether the template lets the owner open further web ports.
+    allows_own_ports: bool,
     created: Moment,
     fields: Vec<CustomInput>,
     /// Servers that can run the space.
@@ -82,6 +88,9 @@ impl SpacePage {
         let now = api.accounts.now();
         let draft = shown(&view.record, &template);
 
+        let rules = api.accounts.directory().spaces().rules(&view.record.template_id);
+        let user = by.user().and_then(|id| api.accounts.directory().user(id).cloned());
+
         let may = |permission| view.may_change && (by.may(permission) || by.may(Permission::ManageSpaces));
         Ok(Self {
             shell: shell.watching(&[("watch", "spaces")]),
@@ -98,6 +107,9 @@ impl SpacePage {
             text_max: DESCRIPTION_BYTES_MAX,
             status: SpaceStatus::new(&api.spaces, &view, now),
             guests_may_enter: access.guests_may_enter,
+            ssh_host: (!rules.without_ssh).then(|| ssh_host(&view, by)),
+            has_ssh_key: user.is_some_and(|user| !user.ssh_public_key.trim().is_empty()),
+            allows_own_ports: !rules.without_own_ports,
             row: SpaceRow { may_enter: access.may_enter, ..SpaceRow::new(api, view, by) },
         })
     }
@@ -128,10 +140,32 @@ impl SpacePage {
         all.filter(|(audience, _)| self.may_share || audience == current || *audience == Audience::Private).collect()
     }
 
+    /// Whether the caller has a terminal, SSH or a web port.
+    fn has_way_in(&self) -> bool {
+        let may_log_in = self.row.may_enter && (self.row.has_terminal || self.ssh_host.is_some());
+        self.row.state != "deleting" && (may_log_in || !self.row.open_ports().is_empty())
+    }
+
     fn may_start(&self) -> bool {
         // With a reason, the server responds and only its runtime does not. The space cannot leave a live server.
         let is_server_lost = self.row.state == "unreachable" && self.status.reason.is_none();
         is_server_lost || matches!(self.row.state, "stopped" | "failed" | "stopping")
+    }
+}
+
+/// The host name that `knot space ssh-config` gives to a space.
+fn ssh_host(view: &View, by: &Caller) -> String {
+    let name = &view.record.name;
+    if by.user() == Some(&view.record.user_id) {
+        return format!("{name}.knot");
+    }
+
+    // The user pastes this into a shell, and another user has chosen the owner's name.
+    let is_plain = view.owner.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_plain && !view.owner.is_empty() {
+        format!("{name}.{}.knot", view.owner)
+    } else {
+        format!("{}.knot", view.record.id)
     }
 }
 
@@ -372,7 +406,8 @@ pub(super) async fn postpone(
     respond(&api, shell, &by, &id, "space-postponed", outcome.map(drop)).await
 }
 
-pub(super) async fn set_audience(
+/// Sets the audience of a port, or opens a port. Only the form for a new port has a protocol.
+pub(super) async fn choose_port(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
@@ -383,8 +418,24 @@ pub(super) async fn set_audience(
     let fields = Fields::read(&api, &headers, body).await?;
     let port = fields.get("port").parse().unwrap_or_default();
     let audience = Audience::named(fields.get("audience")).unwrap_or_default();
-    let outcome = api.spaces.set_audience(&by, &id, port, audience).await;
-    respond(&api, shell, &by, &id, "space-shared", outcome).await
+    let has_tls = fields.has("protocol").then(|| fields.get("protocol") == "https");
+
+    let outcome = api.spaces.choose_port(&by, &id, PortChoice { port, audience, has_tls }).await;
+    let flash_key = if has_tls.is_some() { "space-port-opened" } else { "space-shared" };
+    respond(&api, shell, &by, &id, flash_key, outcome).await
+}
+
+pub(super) async fn close_port(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let port = Fields::read(&api, &headers, body).await?.get("port").parse().unwrap_or_default();
+    let outcome = api.spaces.close_port(&by, &id, port).await;
+    respond(&api, shell, &by, &id, "space-port-closed", outcome).await
 }
 
 pub(super) async fn transfer(

@@ -1,6 +1,5 @@
 //! What a space's page says besides the state: the reason, the ports, the coming stop and the last failure.
 
-use knot_domain::spaces::web_ports::WebPort;
 use knot_domain::spaces::{Condition, OpenPort, Spaces, View};
 
 use crate::moment::Moment;
@@ -9,7 +8,6 @@ use crate::page::sentence;
 pub(super) struct SpaceStatus {
     pub(super) reason: Option<String>,
     pub(super) ports: Vec<OpenPort>,
-    pub(super) web_ports: Vec<WebPort>,
     /// When and why the server will stop the space.
     pub(super) auto_stop: Option<(Moment, &'static str)>,
     pub(super) failure: Option<LastFailure>,
@@ -33,7 +31,6 @@ impl SpaceStatus {
         Self {
             reason: reason.as_deref().map(sentence),
             ports,
-            web_ports: spaces.web_ports().of(&view.record),
             auto_stop: auto_stop.map(|stop| (Moment::new(stop.at, now), stop.cause.words())),
             failure,
         }

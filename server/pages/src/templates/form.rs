@@ -1,7 +1,7 @@
 //! Reads the form of the template editor, and saves it as a [`Record`].
 
 use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Refusal};
-use knot_domain::templates::definition::{Definition, SWITCHES};
+use knot_domain::templates::definition::{Definition, OWN_PORTS_SWITCH, SWITCHES};
 use knot_domain::templates::{CustomField, Port, ScheduleDay};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
@@ -109,6 +109,7 @@ fn add_limits(fields: &Fields, values: &mut Values) {
         values.insert("idle_timeout".to_owned(), fields.count("idle_timeout"));
         values.insert("idle_timeout_unit".to_owned(), fields.multiline("idle_timeout_unit").into());
         values.extend(SWITCHES.map(|name| (name.to_owned(), fields.has(name).into())));
+        values.insert(OWN_PORTS_SWITCH.to_owned(), fields.has(OWN_PORTS_SWITCH).into());
     }
 
     if fields.has("schedule.from") {

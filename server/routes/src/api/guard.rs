@@ -277,8 +277,7 @@ pub async fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> Re
 
 /// Authenticates a bearer token, which is the admin token, the key of a session or an API token.
 async fn authenticate_bearer(api: &Api, token: &str) -> Result<Option<Access>, ApiError> {
-    // Hash comparison is constant-time.
-    if blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token) {
+    if is_admin_token(api, token) {
         return Ok(Some(api.accounts.directory().access(Caller::machine())));
     }
 
@@ -286,6 +285,11 @@ async fn authenticate_bearer(api: &Api, token: &str) -> Result<Option<Access>, A
         Some(key) => api.accounts.by_session(&key).await?.map(|caller| api.accounts.directory().access(caller)),
         None => api.accounts.access_by_token(&Secret::new(token)).await?,
     })
+}
+
+pub(super) fn is_admin_token(api: &Api, token: &str) -> bool {
+    // Hash comparison is constant-time.
+    blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token)
 }
 
 fn bearer_token(authorization: &HeaderValue) -> Option<&str> {

@@ -13,14 +13,14 @@ use axum::response::{IntoResponse, Response};
 use knot_api::spaces::{
     FieldValue, NewSpaceRequest, PostponeRequest, Postponed, RemoteSpace, SharedWith, SpaceAutoStop, SpaceCreated,
     SpaceFailure, SpaceInfo, SpaceList, SpacePort, SpaceUpdate, SpaceWebPort, SpacesQuery, StartSpaceRequest,
-    TargetUser, UnshareQuery, WebPortRequest,
+    TargetUser, UnshareQuery, WebPortQuery, WebPortRequest,
 };
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::spaces::record::CustomValue;
 use knot_domain::spaces::web_ports::WebPort;
 use knot_domain::spaces::{
-    Audience, Away, Condition, Failure, NewSpace, OpenPort, SPACES, Shown, SpaceChange, Spaces, Start, View,
+    Audience, Away, Condition, Failure, NewSpace, OpenPort, PortChoice, SPACES, Shown, SpaceChange, Spaces, Start, View,
 };
 
 use super::body;
@@ -58,8 +58,11 @@ pub(super) fn operations() -> Vec<Operation> {
         post("/api/spaces/{space_id}/postpone", TAG, "Postpone a space's auto-stop", USES, postpone)
             .takes::<PostponeRequest>()
             .gives::<Postponed>(),
-        put("/api/spaces/{space_id}/web-ports", TAG, "Choose who may open a web port", USES, set_audience)
+        put("/api/spaces/{space_id}/web-ports", TAG, "Open a web port, or choose who may open it", USES, choose_port)
             .takes::<WebPortRequest>()
+            .gives::<Success>(),
+        delete("/api/spaces/{space_id}/web-ports", TAG, "Close a web port that the owner has opened", USES, close_port)
+            .query::<WebPortQuery>()
             .gives::<Success>(),
         post("/api/spaces/{space_id}/transfer", TAG, "Transfer a space to another user", USES, transfer)
             .takes::<TargetUser>()
@@ -124,8 +127,9 @@ fn describe_port(port: OpenPort) -> SpacePort {
     build!(SpacePort { name, address, url, container_port, protocol, is_public })
 }
 
-fn describe_web_port(WebPort { name, port, audience, origin, .. }: WebPort) -> SpaceWebPort {
-    build!(SpaceWebPort { name, port, url: origin.map(|origin| origin + "/"), audience: audience.name().into() })
+fn describe_web_port(WebPort { name, port, audience, is_own, origin, .. }: WebPort) -> SpaceWebPort {
+    let url = origin.map(|origin| origin + "/");
+    build!(SpaceWebPort { name, port, url, audience: audience.name().into(), is_own })
 }
 
 fn describe_failure(failure: Failure) -> SpaceFailure {
@@ -255,16 +259,28 @@ async fn postpone(
     Ok(axum::Json(build!(Postponed { until })))
 }
 
-async fn set_audience(
+async fn choose_port(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
-    let WebPortRequest { port, audience, .. } = body::form(&api, &headers, body).await?;
+    let WebPortRequest { port, audience, https, .. } = body::form(&api, &headers, body).await?;
     let unknown = || Refusal::Unfit("`audience` must be private, shared, users or public".to_owned());
-    api.spaces.set_audience(&by, &id, port, Audience::named(audience.as_str()).ok_or_else(unknown)?).await?;
+    let audience = Audience::named(audience.as_str()).ok_or_else(unknown)?;
+    api.spaces.choose_port(&by, &id, PortChoice { port, audience, has_tls: https }).await?;
+    Ok(SUCCESS)
+}
+
+async fn close_port(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    uri: Uri,
+) -> Result<axum::Json<Success>, ApiError> {
+    let WebPortQuery { port, .. } = query::parse(&uri)?;
+    api.spaces.close_port(&by, &id, port).await?;
     Ok(SUCCESS)
 }
 

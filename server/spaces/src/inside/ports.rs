@@ -50,6 +50,13 @@ pub struct SshLogin {
 }
 
 impl SshLogin {
+    /// Whether knot may start an SSH server on this port of a container.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_use_port(port: u16) -> bool {
+        port.checked_sub(SSH_PORT_FIRST).is_some_and(|offset| u64::from(offset) < SSH_PORTS)
+    }
+
     /// `keys` has one public key in each line. They replace the keys of the same `user_id` from an earlier login.
     #[must_use]
     pub fn new(account: &str, user_id: &str, keys: &str) -> Self {

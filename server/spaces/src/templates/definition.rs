@@ -14,6 +14,8 @@ use crate::records;
 
 /// The fields that turn terminals, SSH and commands on or off.
 pub const SWITCHES: [&str; 3] = ["with_terminal", "with_ssh", "with_run_command"];
+/// The field that lets owners open web ports. It is no part of [`SWITCHES`], because earlier releases never write it.
+pub const OWN_PORTS_SWITCH: &str = "with_own_ports";
 /// The fields of a [`Definition`] that earlier releases refuse.
 pub const IDLE_FIELDS: [&str; 2] = ["idle_timeout", "idle_timeout_unit"];
 /// The platform of a template whose job is a Nomad job file.
@@ -26,6 +28,7 @@ pub struct Rules {
     pub without_terminal: bool,
     pub without_ssh: bool,
     pub without_run_command: bool,
+    pub without_own_ports: bool,
     pub idle_timeout: u32,
     pub idle_timeout_unit: String,
 }
@@ -36,6 +39,7 @@ impl Default for Rules {
             without_terminal: false,
             without_ssh: false,
             without_run_command: false,
+            without_own_ports: false,
             idle_timeout: 0,
             idle_timeout_unit: "minute".to_owned(),
         }
@@ -50,6 +54,8 @@ pub struct Definition {
     /// In `idle_timeout_unit`s; 0 for none.
     pub idle_timeout: u32,
     pub idle_timeout_unit: String,
+    /// Whether the owner of a space may open web ports that `ports` omits.
+    pub with_own_ports: bool,
 }
 
 impl Definition {
@@ -62,7 +68,12 @@ impl Definition {
             with_run_command: !rules.without_run_command,
             ..template
         };
-        Self { template, idle_timeout: rules.idle_timeout, idle_timeout_unit: rules.idle_timeout_unit }
+        Self {
+            template,
+            idle_timeout: rules.idle_timeout,
+            idle_timeout_unit: rules.idle_timeout_unit,
+            with_own_ports: !rules.without_own_ports,
+        }
     }
 
     /// Reads the fields that a client has sent. A missing or mistyped field takes its default.
@@ -101,13 +112,14 @@ impl Definition {
         change: impl FnOnce(Self) -> Result<Self, E>,
     ) -> Result<(Template, Rules), E> {
         let Template { with_terminal, with_ssh, with_run_command, .. } = stored;
-        let Self { template, idle_timeout, idle_timeout_unit } = change(Self::new(stored, rules))?;
+        let Self { template, idle_timeout, idle_timeout_unit, with_own_ports } = change(Self::new(stored, rules))?;
 
         // The switches go into the rules. The stored `with_` fields keep their values.
         let rules = Rules {
             without_terminal: !template.with_terminal,
             without_ssh: !template.with_ssh,
             without_run_command: !template.with_run_command,
+            without_own_ports: !with_own_ports,
             idle_timeout,
             idle_timeout_unit,
         };

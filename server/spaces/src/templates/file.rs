@@ -56,12 +56,13 @@ pub(super) const KEYS: [Key; 29] = [
     Key { name: "ports", kind: Kind::Tables(LIST_MAX, &PORT) },
     Key { name: "schedule", kind: Kind::Tables(7, &DAY) },
 ];
-const FEATURES: [Key; 6] = [
+const FEATURES: [Key; 7] = [
     Key { name: "with_terminal", kind: Kind::Flag },
     Key { name: "with_vscode_tunnel", kind: Kind::Flag },
     Key { name: "with_code_server", kind: Kind::Flag },
     Key { name: "with_ssh", kind: Kind::Flag },
     Key { name: "with_run_command", kind: Kind::Flag },
+    Key { name: "with_own_ports", kind: Kind::Flag },
     Key { name: "allow_node_migration", kind: Kind::Flag },
 ];
 const CUSTOM_FIELD: [Key; 2] = [

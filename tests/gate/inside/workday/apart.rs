@@ -69,7 +69,10 @@ pub(super) fn a_template_switches_ways_off(Team { bob, admin, .. }: &mut Team) {
     // The CLI of an earlier release sends this for the same file.
     let path = format!("/api/templates/{}", show(bob, "web")["template_id"].as_str().unwrap());
     let mut earlier = admin.get(&path).json();
-    earlier.as_object_mut().unwrap().retain(|key, _| key != "template_id" && !key.starts_with("idle_"));
+    earlier
+        .as_object_mut()
+        .unwrap()
+        .retain(|key, _| key != "template_id" && key != "with_own_ports" && !key.starts_with("idle_"));
     earlier["with_run_command"] = json!(false);
     admin.put(&path, &earlier).expect(200);
     bob.sh("web", "true");

@@ -3,9 +3,11 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
+use data_encoding::BASE64;
 use serde_json::json;
-use support::Reply;
 use support::client::read_reply;
+use support::releases::{self, Commit};
+use support::{Reply, Server, Setup, cluster};
 
 use super::team::{SPACE_CONNECTIONS, Team, show};
 use crate::inside::fixture::{ENTRY, HOST, Person, log_in};
@@ -23,6 +25,23 @@ impl<'a> Port<'a> {
             at,
             origin: show(at, "ann/web")["web_ports"][0]["url"].as_str().unwrap().trim_end_matches('/').to_owned(),
         }
+    }
+
+    fn sibling(&self, port: u16) -> Self {
+        Self { at: self.at, origin: self.origin.replace("//80-", &format!("//{port}-")) }
+    }
+
+    /// Logs a browser with this session in, and returns the header with the cookie that it sends to siblings.
+    fn log_in(&self, session: &str) -> String {
+        let begun = self.ask("GET /", &["accept: text/html"]).expect(303);
+        let login_page = begun.header("location").unwrap().strip_prefix(&self.at.url).unwrap();
+        let page = self.at.client.with_token(Some(session)).get(login_page).expect(200).text().replace("&#38;", "&");
+        let finish = format!("GET {}", page.split(&self.origin).nth(1).unwrap().split('"').next().unwrap());
+
+        let head = self.send(&finish, &[&cookie(&begun)]).lines().map(Result::unwrap);
+        let mut head = head.take_while(|line| !line.is_empty());
+        let for_domain = head.find(|line| line.contains("Domain=knot.localhost")).unwrap();
+        for_domain.trim_start_matches("set-").split(';').next().unwrap().to_owned()
     }
 
     fn send(&self, request: &str, headers: &[&str]) -> BufReader<TcpStream> {
@@ -127,10 +146,68 @@ pub(super) fn the_owner_chooses_who_opens_a_port(Team { ann, bob, .. }: &mut Tea
     assert_eq!([choose("shared"), choose("private")], [[200, 401], [403, 401]]);
     assert_eq!(socket.read(&mut [0]).unwrap(), 0);
     bob.knot(&["web", "ann/web", "80", "--audience", "public"]).expect(4);
-    ann.knot(&["web", "web", "7", "--audience", "public"]).expect_error(5, "no such web port");
+    ann.knot(&["web", "web", "7", "--audience", "public"]).expect_error(1, "can only be private");
 
     let process = || port.ask("GET /", &[&as_ann]).expect(200).header("process").unwrap().to_owned();
     support::wait_until("two requests share a connection", || {
         [process(), process()].windows(2).all(|it| it[0] == it[1])
     });
+}
+
+pub(super) fn a_page_calls_the_ports_of_its_space(Team { ann, web, .. }: &mut Team) {
+    // The page is at an own port, and calls port 80.
+    assert!(ann.knot(&["web", "web", "5174"]).expect(0).contains("5174-"));
+    let api = Port::at(ann);
+    let front = api.sibling(5174);
+    let pass = front.log_in(ann.token());
+    let from_front = format!("origin: {}", front.origin);
+
+    let seen = api.ask("POST /", &[&pass, &from_front, "content-length: 0"]).expect(200).text();
+    assert!(!seen.contains("knot-web"), "{seen}");
+    api.ask("GET /", &[&pass, &format!("referer: {}/", front.origin), "sec-fetch-site: same-site"]).expect(200);
+    api.ask("GET /", &[&pass]).expect(401);
+    api.ask("GET /", &[&pass, &from_front.replace(&web.id, &"0".repeat(32))]).expect(401);
+    api.ask("GET /", &[&format!("cookie: knot-web={}", pass.split_once('=').unwrap().1)]).expect(401);
+
+    ann.knot(&["web", "web", "80", "--audience", "users"]).expect(0);
+    front.ask("GET /", &[&api.log_in(ann.token()), &format!("origin: {}", api.origin)]).expect(401);
+    ann.knot(&["web", "web", "80", "--audience", "private"]).expect(0);
+
+    ann.knot(&["web", "web", "5174", "--close"]).expect(0);
+    api.ask("GET /", &[&pass, &from_front]).expect(401);
+}
+
+pub(super) fn no_token_of_knot_reaches_an_application(Team { ann, servers, .. }: &mut Team) {
+    ann.knot(&["web", "web", "80", "--audience", "public"]).expect(0);
+    let port = Port::at(ann);
+    let arrives = |value: &str| {
+        port.ask("GET /", &[&format!("authorization: {value}")]).expect(200).text().contains("authorization")
+    };
+    let basic = |password: &str| format!("Basic {}", BASE64.encode(format!("git:{password}").as_bytes()));
+    let bearer = |server: &Server| format!("Bearer {}", server.client().token().unwrap());
+
+    // It has the form of an earlier release's admin token.
+    let of_application = format!("Bearer {}", "A".repeat(43));
+    assert!(arrives(&of_application) && arrives(&basic("own")));
+    assert!(!arrives(&basic(ann.token())) && !arrives(&format!("Token {}", support::TOKEN)));
+    let twice = ["authorization: own", &format!("authorization: Bearer {}", ann.token())];
+    assert!(!port.ask("GET /", &twice).expect(200).text().contains(ann.token()));
+    assert!(!arrives(&bearer(&Server::start(Setup::new("stranger", "au")))));
+
+    let join = |name: &str, token: Option<&str>, binary| {
+        let mut setup = Setup::cluster(&["gb"]).remove(0);
+        setup.cluster.as_mut().unwrap().peers.clone_from(&servers[ENTRY].setup.cluster.as_ref().unwrap().peers);
+        let member = Server::start(Setup { name: name.to_owned(), token: token.map(str::to_owned), binary, ..setup });
+        cluster::wait_for_status(&servers[ENTRY], name, "alive", cluster::JOIN_TIMEOUT);
+        member
+    };
+    let member = join("member", Some("chosen-by-an-operator"), None);
+    support::wait_until("the member's digest has arrived", || !arrives(&bearer(&member)));
+    assert!(arrives(&of_application));
+
+    releases::with_each(Commit::Cef1e0830.., "an earlier release's admin token", |release| {
+        assert!(!arrives(&bearer(&join("earlier", None, Some(release.binary.clone())))));
+        assert!(arrives("Bearer own"));
+    });
+    ann.knot(&["web", "web", "80", "--audience", "private"]).expect(0);
 }

@@ -1,7 +1,7 @@
 //! Publishes this server's start time, runtime and storage size.
 //!
 //! These *facts* tell other servers where a space can run, and appear on Cluster Info. The same record holds the
-//! server's *offer* to coordinate scheduled tasks.
+//! server's *offer* to coordinate scheduled tasks, and the digest of its [admin token](admin_tokens).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use knot_engine::documents::Scope;
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::storage::SEGMENTS_NAME;
 use knot_spaces::containers::Hosting;
-use knot_spaces::index::{Facts, SERVERS};
+use knot_spaces::index::{ADMIN_TOKEN_DIGEST, Facts, SERVERS};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -20,6 +20,7 @@ use crate::accounts::AccountError;
 use crate::clock::Clock;
 use crate::coordinator::offer::{self, Offers};
 use crate::records::store::RecordStore;
+use crate::spaces::admin_tokens;
 use crate::spaces::local::LocalServer;
 use crate::templates::Platform;
 
@@ -38,6 +39,8 @@ pub(super) struct FactsPublisher {
     is_alone: bool,
     started_at: i64,
     is_published: bool,
+    /// The digest of the admin token, as it was last published.
+    token_digest: Option<String>,
     /// When the sizes were last measured.
     counted_at: Option<Instant>,
 }
@@ -64,6 +67,7 @@ impl FactsPublisher {
             is_alone,
             started_at: clock.now(),
             is_published: false,
+            token_digest: None,
             counted_at: None,
         }
     }
@@ -79,7 +83,12 @@ impl FactsPublisher {
         let previous = self.local.facts().unwrap_or_default();
         let facts = self.with_current_runtime(&previous, list_error);
         let has_peers = !self.is_alone && self.has_peers().await?;
-        let has_changed = facts != previous || (has_peers && !self.is_stored().await);
+        let token_digest = match self.data_dir.clone() {
+            Some(data_dir) if has_peers => admin_tokens::own_digest(self.store.handle(), data_dir).await?,
+            Some(_) | None => None,
+        };
+        let has_new_token = token_digest.is_some() && token_digest != self.token_digest;
+        let has_changed = facts != previous || has_new_token || (has_peers && !self.is_stored().await);
         if !has_changed && self.counted_at.is_some_and(|at| at.elapsed() < SIZES_INTERVAL) {
             return Ok(());
         }
@@ -97,10 +106,11 @@ impl FactsPublisher {
         }
 
         let facts = Facts { documents, bytes, at: self.clock.now(), ..facts };
-        if has_peers && let Err(error) = self.write_facts(&facts).await {
+        if has_peers && let Err(error) = self.write_facts(&facts, token_digest.as_deref()).await {
             tracing::debug!(%error, "cannot publish server facts; will retry");
             return Ok(());
         }
+        self.token_digest = token_digest;
         self.is_published = has_peers || self.is_alone;
         self.local.set_facts(&facts);
         Ok(())
@@ -142,12 +152,15 @@ impl FactsPublisher {
         }
     }
 
-    async fn write_facts(&self, facts: &Facts) -> Result<(), AccountError> {
+    async fn write_facts(&self, facts: &Facts, token_digest: Option<&str>) -> Result<(), AccountError> {
         let Some(mut patch) = self.store.patch_for(Scope::Global, self.local.node_id(), facts).await? else {
             return Ok(());
         };
         if let Some(offer) = self.offers.own().await? {
             patch[offer::FIELD] = json!(offer);
+        }
+        if let Some(digest) = token_digest {
+            patch[ADMIN_TOKEN_DIGEST] = json!(digest);
         }
         Ok(self.store.merge(SERVERS, self.local.node_id(), patch).await?)
     }

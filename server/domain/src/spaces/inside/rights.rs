@@ -156,10 +156,8 @@ impl EntryRights {
     ) -> Result<SpaceRecord, AccountError> {
         // The audience decides, and may include callers that cannot see the space.
         let (record, _) = self.records.accessible(&Caller::machine(), id).await?;
-        let audience = web_ports(&self.store.directory(), &record)
-            .find(|(named, _)| named.port == port)
-            .map(|(_, audience)| audience);
-        let audience = audience.ok_or(Refusal::Unknown("web port"))?;
+        let found = web_ports(&self.store.directory(), &record).into_iter().find(|web_port| web_port.port == port);
+        let audience = found.ok_or(Refusal::Unknown("web port"))?.audience;
 
         if self.is_in_audience(by, &record, audience).await? { Ok(record) } else { Err(Refusal::WebPortClosed.into()) }
     }

@@ -4,13 +4,16 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use axum::response::Response;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 
 /// These headers describe one connection, so a proxy must not forward them. The same holds for those that `Connection`
 /// names.
 const HOP_BY_HOP: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "proxy-authorization", "te", "transfer-encoding", "upgrade"];
+
+/// How long a browser may reuse the response to a preflight, in seconds.
+const PREFLIGHT_AGE_MAX_S: &str = "600";
 
 pub(super) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
@@ -23,18 +26,17 @@ pub(super) fn has_host_of(headers: &HeaderMap, origin: &str) -> bool {
     origin.split(['/', ':']).nth(3).is_some_and(|own| given.eq_ignore_ascii_case(own))
 }
 
-/// Whether a request may use the browser's pass.
+/// Whether a request comes from this port's own pages or from the user, and so may use the browser's pass.
 ///
 /// All web ports belong to one site, so browsers send the pass of one with the requests of any other. Another space
 /// may only link to this one.
-pub(super) fn is_from_own_page(headers: &HeaderMap, is_of_same_space: impl Fn(&str) -> bool) -> bool {
+pub(super) fn is_from_own_page(headers: &HeaderMap) -> bool {
     let fetch_site = text(headers, "sec-fetch-site");
     if matches!(fetch_site, Some("same-origin" | "none")) {
         return true;
     }
     if let Some(origin) = text(headers, "origin") {
-        let is_same_host = origin.split_once("://").map(|(_, host)| host) == text(headers, "host");
-        return is_same_host || is_of_same_space(origin);
+        return origin.split_once("://").map(|(_, host)| host) == text(headers, "host");
     }
 
     // Over plain HTTP, a request need not reveal its page. The resource policy then hides the response from others.
@@ -42,13 +44,45 @@ pub(super) fn is_from_own_page(headers: &HeaderMap, is_of_same_space: impl Fn(&s
         return true;
     }
 
-    let is_navigation = text(headers, "sec-fetch-dest") == Some("document");
-    is_navigation || referrer_origin(headers).is_some_and(|origin| is_of_same_space(&origin))
+    text(headers, "sec-fetch-dest") == Some("document")
 }
 
-/// The scheme, host and port of the `Referer` header.
-pub(super) fn referrer_origin(headers: &HeaderMap) -> Option<String> {
-    text(headers, "referer").map(|url| url.split('/').take(3).collect::<Vec<_>>().join("/"))
+/// The origin of the page that has caused the request, if the browser names it.
+pub(super) fn page_origin(headers: &HeaderMap) -> Option<String> {
+    let url = text(headers, "origin").or_else(|| text(headers, "referer"))?;
+    Some(url.split('/').take(3).collect::<Vec<_>>().join("/"))
+}
+
+/// Whether a browser is loading a page, and so can follow a redirect to knot. Scripts ask for HTML too.
+pub(super) fn is_page_load(method: &Method, headers: &HeaderMap) -> bool {
+    let accepts_html = text(headers, "accept").is_some_and(|accepted| accepted.contains("text/html"));
+    let is_call_of_other_origin = headers.contains_key(header::ORIGIN);
+    method == Method::GET && accepts_html && !is_call_of_other_origin
+}
+
+/// Whether a browser asks if a page of another origin may send a request.
+pub(super) fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
+    method == Method::OPTIONS
+        && headers.contains_key(header::ORIGIN)
+        && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+/// Allows what a preflight asks for, with cookies.
+pub(super) fn allow_preflight(asked: &HeaderMap) -> Response {
+    let mut allowed = HeaderMap::new();
+    for (question, answer) in [
+        (header::ORIGIN, header::ACCESS_CONTROL_ALLOW_ORIGIN),
+        (header::ACCESS_CONTROL_REQUEST_METHOD, header::ACCESS_CONTROL_ALLOW_METHODS),
+        (header::ACCESS_CONTROL_REQUEST_HEADERS, header::ACCESS_CONTROL_ALLOW_HEADERS),
+    ] {
+        if let Some(value) = asked.get(question) {
+            allowed.insert(answer, value.clone());
+        }
+    }
+
+    allowed.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+    allowed.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(PREFLIGHT_AGE_MAX_S));
+    (StatusCode::NO_CONTENT, allowed).into_response()
 }
 
 pub(super) fn is_websocket(headers: &HeaderMap) -> bool {

@@ -15,6 +15,9 @@ x-server: &server
 x-environment: &environment
   KNOT_ZONE: main
   KNOT_TLS_SHARED: "true"
+  # The web ports of spaces. Browsers resolve names below `localhost` without DNS.
+  KNOT_WILDCARD_DOMAIN: "*.knot.localhost"
+  KNOT_TLS_NAMES: "*.knot.localhost"
   # During a rotation, .env lists two keys with a comma between them. See docs/operate/keys.md.
   KNOT_CLUSTER_KEYS: ${KNOT_CLUSTER_KEY:?run knot genkey}
   KNOT_CLUSTER_PEERS: knot1:3100,knot2:3100,knot3:3100

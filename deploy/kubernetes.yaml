@@ -42,6 +42,9 @@ spec:
             - {name: KNOT_ZONE, value: main}
             - {name: KNOT_URL, value: "https://knot:3000"}
             - {name: KNOT_TLS_SHARED, value: "true"}
+            # The web ports of spaces. Point this name at the service, as the one in KNOT_URL.
+            - {name: KNOT_WILDCARD_DOMAIN, value: "*.spaces.example.net"}
+            - {name: KNOT_TLS_NAMES, value: "*.spaces.example.net"}
             - {name: KNOT_CLUSTER_ADVERTISE_ADDR, value: "$(KNOT_NAME).knot-peers:3100"}
             - {name: KNOT_CLUSTER_PEERS, value: "knot-0.knot-peers:3100,knot-1.knot-peers:3100,knot-2.knot-peers:3100"}
             - {name: KNOT_SHUTDOWN_DELAY, value: 10s}

@@ -1,5 +1,7 @@
 //! Runs or parses each file in `deploy` with the program that it is for.
 
+mod web_ports;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Child, Command};
@@ -7,11 +9,13 @@ use std::process::{Child, Command};
 use knot_server::config::{Config, Settings};
 use serde_json::{Value, json};
 use steps::operate::Shell;
-use support::authority::Authority;
+use support::authority::{Authority, Signed};
 use support::{KEY, START_TIMEOUT, Server, Setup, free_port, wait_for};
 
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 const IMAGE: &str = concat!("localhost/knot:", env!("CARGO_PKG_VERSION"));
+/// As the files name it.
+const WILDCARD_DOMAIN: &str = "*.spaces.example.net";
 
 struct Daemon(Child);
 
@@ -32,8 +36,14 @@ fn read(name: &str) -> String {
     fs::read_to_string(format!("{DEPLOY}/{name}")).unwrap()
 }
 
+/// Writes `ca.pem`, and a certificate for knot's name and the wildcard domain.
+fn sign(shell: &Shell) -> Signed {
+    let wildcard = rcgen::SanType::DnsName(WILDCARD_DOMAIN.try_into().unwrap());
+    Authority::new(&shell.path(""), "ca").sign("proxy", "localhost", |params| params.subject_alt_names.push(wildcard))
+}
+
 fn tls_cluster(shell: &Shell) -> Vec<Server> {
-    let signed = Authority::new(&shell.path(""), "ca").sign("proxy", "localhost", |_| {});
+    let signed = sign(shell);
     let start = |mut setup: Setup| {
         setup.tls = Some(signed.toml());
         setup.variables.push(("KNOT_SHUTDOWN_DELAY", "60s".to_owned()));
@@ -45,23 +55,58 @@ fn tls_cluster(shell: &Shell) -> Vec<Server> {
     Setup::cluster(&["au"; 3]).into_iter().map(start).collect()
 }
 
+/// A proxy with its shipped file.
+struct Proxy {
+    program: &'static str,
+    arguments: &'static str,
+    config: String,
+}
+
+impl Proxy {
+    fn nginx() -> Self {
+        let paths =
+            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;")).concat();
+        let site = read("nginx.conf");
+        let config =
+            format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths}\n{site} }}");
+        Self { program: "nginx", arguments: "-p $HOME -e stderr -c config", config }
+    }
+
+    fn caddy() -> Self {
+        let options = "{\nadmin off\nauto_https off\ndefault_bind 127.0.0.1\nlog {\nlevel error\n}\n}\n";
+        let config = format!("{options}{}", read("Caddyfile"));
+        Self { program: "caddy", arguments: "run --adapter caddyfile --config config", config }
+    }
+
+    fn haproxy() -> Self {
+        Self { program: "haproxy", arguments: "-db -f config", config: read("haproxy.cfg") }
+    }
+
+    /// Returns the process and its port. The servers take turns for the three names in the file.
+    fn start(&self, shell: &Shell, servers: &[Server]) -> (Daemon, u16) {
+        let port = free_port();
+        let mut config = self.config.replace(":443", &format!(":{port}")).replace("0.0.0.0", "127.0.0.1");
+        config =
+            config.replace("knot.example.com", "localhost").replace("/etc/ssl/knot/", shell.path("").to_str().unwrap());
+        for (number, server) in (1..=3).zip(servers.iter().cycle()) {
+            config = config.replace(&format!("knot{number}.internal:3000"), &server.address().to_string());
+        }
+        assert!(!config.contains(".internal"), "{config}");
+
+        fs::write(shell.path("config"), config).unwrap();
+        shell.run("cp proxy.key proxy.pem.key");
+        (Daemon::start(shell, &format!("{} {}", self.program, self.arguments)), port)
+    }
+}
+
 /// Checks writes, the feed, refused uploads, and that clients move to another server without a failed request.
-fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bool) {
+fn check_proxy(proxy: &Proxy, polls_readiness: bool) {
     let shell = Shell::new();
-    if !shell.has(program) || !shell.has("curl") {
+    if !shell.has(proxy.program) || !shell.has("curl") {
         return;
     }
-    let (mut servers, port) = (tls_cluster(&shell), free_port());
-    let mut config = config.replace(":443", &format!(":{port}")).replace("0.0.0.0", "127.0.0.1");
-    config =
-        config.replace("knot.example.com", "localhost").replace("/etc/ssl/knot/", shell.path("").to_str().unwrap());
-    for (at, server) in servers.iter().enumerate() {
-        config = config.replace(&format!("knot{}.internal:3000", at + 1), &server.address().to_string());
-    }
-    assert!(!config.contains(".internal"), "{config}");
-    fs::write(shell.path("config"), config).unwrap();
-    shell.run("cp proxy.key proxy.pem.key");
-    let _proxy = Daemon::start(&shell, &format!("{program} {arguments}"));
+    let mut servers = tls_cluster(&shell);
+    let (_proxy, port) = proxy.start(&shell, &servers);
     let (url, token) = (format!("https://localhost:{port}"), servers[0].setup.token.clone().unwrap());
     let knot = format!("KNOT_SERVER={url} KNOT_CACERT=ca.pem KNOT_TOKEN={token} timeout 60 knot");
     shell.run(&format!("{knot} wait && {knot} doc put c/first {{}}"));
@@ -92,23 +137,17 @@ fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bo
 
 #[test]
 fn nginx_fails_over() {
-    let paths =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;")).concat();
-    let site = read("nginx.conf");
-    let config =
-        format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths}\n{site} }}");
-    check_proxy("nginx", "-p $HOME -e stderr -c config", &config, false);
+    check_proxy(&Proxy::nginx(), false);
 }
 
 #[test]
 fn caddy_drains() {
-    let options = "{\nadmin off\nauto_https off\ndefault_bind 127.0.0.1\nlog {\nlevel error\n}\n}\n";
-    check_proxy("caddy", "run --adapter caddyfile --config config", &format!("{options}{}", read("Caddyfile")), true);
+    check_proxy(&Proxy::caddy(), true);
 }
 
 #[test]
 fn haproxy_drains() {
-    check_proxy("haproxy", "-db -f config", &read("haproxy.cfg"), true);
+    check_proxy(&Proxy::haproxy(), true);
 }
 
 #[test]
@@ -154,6 +193,7 @@ fn every_panel_has_data_and_a_killed_server_raises_alerts() {
 fn member_config(variables: &BTreeMap<String, String>) -> Config {
     let loaded = Settings::parse(None, variables, "host").unwrap();
     assert_eq!(loaded.warnings, [""; 0]);
+    assert_eq!(loaded.certificate_names, [&variables["KNOT_WILDCARD_DOMAIN"][..]], "it covers the web ports");
     let cluster = loaded.config.cluster.as_ref().unwrap();
     assert!(cluster.peers.contains(&cluster.advertise_addr[0]), "{cluster:?}");
     loaded.config

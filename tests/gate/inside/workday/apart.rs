@@ -61,7 +61,7 @@ pub(super) fn a_template_switches_ways_off(Team { bob, admin, .. }: &mut Team) {
         ("with_ssh", &["ssh-proxy", "web.bob.knot"]),
         ("with_run_command", &["exec", "web", "--", "true"]),
     ] {
-        assert!(apply(&format!("{usual}\n[features]\n{key} = false\n")).contains(key));
+        assert!(apply(&usual.replace(&format!("{key} = true"), &format!("{key} = false"))).contains(key));
         assert!(knot(&["template", "export", "plain"]).contains(&format!("{key} = false")));
         bob.knot(command).expect_error(4, key);
     }

@@ -3,6 +3,7 @@
 mod lifecycle;
 mod runtime;
 mod starter;
+mod volumes;
 mod warnings;
 mod web_ports;
 

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::process::{Child, Command};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::docker::Docker;
@@ -11,6 +12,7 @@ use super::podman::{SERVICE_TIMEOUT, output};
 use super::{Client, free_port, skip, wait_for};
 
 pub const NAMESPACE: &str = "spaces";
+const NODES: [&str; 2] = ["one", "two"];
 /// These would ask other hosts and ports.
 const NO_FINGERPRINTS: &str = "env_aws,env_gce,env_azure,env_digitalocean,consul,vault";
 
@@ -39,7 +41,7 @@ impl Nomad {
             nomad.admin.try_request("POST", "/v1/acl/bootstrap", &[], None).ok().filter(|reply| reply.status == 200)
         });
         nomad.admin = nomad.admin.with_token(token.json()["SecretID"].as_str());
-        for name in ["one", "two"] {
+        for name in NODES {
             let role = format!(
                 "client {{\n enabled = true\n servers = [\"127.0.0.1:{rpc}\"]\n network_interface = \"lo\"\n \
                  cpu_total_compute = 8000\n gc_disk_usage_threshold = 100\n \
@@ -74,6 +76,22 @@ impl Nomad {
             .as_array()
             .cloned()
             .unwrap_or_default()
+    }
+
+    /// Freezes the agent of a node. Its containers run on.
+    pub fn silence(&self, node: &str) {
+        self.signal(node, Signal::STOP);
+    }
+
+    pub fn resume(&self, node: &str) {
+        self.signal(node, Signal::CONT);
+    }
+
+    fn signal(&self, node: &str, signal: Signal) {
+        // The server comes first, and each agent is the only child of its `unshare`.
+        let parent = self.agents[1 + NODES.iter().position(|name| *name == node).unwrap()].id();
+        let agent = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
+        kill_process(Pid::from_raw(agent.trim().parse().unwrap()).unwrap(), signal).unwrap();
     }
 
     fn spawn(&mut self, name: &str, (http, rpc): (u16, u16), role: &str) {

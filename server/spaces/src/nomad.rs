@@ -7,13 +7,18 @@
 //! |---|---|
 //! | has an allocation whose main task runs | a running container, with the allocation's id |
 //! | waits for a node or an image, also after Nomad has lost or drained a node | a running container without an id |
+//! | is on a silent node, for which Nomad waits | the same; only the [notes](explain) tell the two apart |
 //! | was stopped, or Nomad has given up | a container that has exited |
 //!
 //! An *allocation* is Nomad's placement of a job on one machine. *The agent* in the table is knot's planner, whereas
 //! `Agent` below is the Nomad process that serves the API.
 
+mod explain;
+mod homes;
 mod job;
+mod nodes;
 mod read;
+mod seed;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -25,6 +30,7 @@ use futures_util::future::BoxFuture;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::read::{Allocation, CLUSTER, Evaluation, GENERATION, Job, NODE, SPACE, TASK};
@@ -81,20 +87,16 @@ pub struct Nomad {
     client: Client,
     agent: Arc<Agent>,
     owner: Owner,
+    /// Held while a new space chooses the node of its volumes.
+    choosing_home: Arc<Mutex<()>>,
 }
 
 impl Nomad {
     /// Succeeds if the agent responds and accepts the token.
     pub async fn find(agent: Arc<Agent>, owner: Owner) -> Result<Self, RuntimeError> {
-        let nomad = Self { client: Client::from_agent(agent.clone()), agent, owner };
+        let nomad = Self { client: Client::from_agent(agent.clone()), agent, owner, choosing_home: Arc::default() };
         nomad.check_token().await?;
         Ok(nomad)
-    }
-
-    /// What the job of a space without a container waits for.
-    pub async fn obstacle(&self, space_id: &str) -> Result<String, RuntimeError> {
-        let Some(job) = self.newest_job(space_id).await? else { return Ok(String::new()) };
-        Ok(self.unplaced(&job).await?.unwrap_or_else(|| job.progress()))
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -131,12 +133,31 @@ impl Nomad {
             by_job.entry((allocation.namespace.clone(), allocation.job_id.clone())).or_default().push(allocation);
         }
 
+        let nodes = self.nodes().await?;
         let mut containers = Vec::with_capacity(jobs.len());
         for mut job in jobs {
             job.allocations = by_job.remove(&(job.namespace.clone(), job.id.clone())).unwrap_or_default();
+            nodes.write_off(&mut job.allocations);
+            self.correct_status(&mut job).await?;
             containers.push(job.seen());
         }
-        Ok(Here { containers, kept: self.spaces_with_volumes().await? })
+        Ok(Here { containers, kept: self.spaces_with_volumes(&nodes).await? })
+    }
+
+    /// Marks a job as dead if Nomad will not place it again. Nomad itself calls it pending while the timer of a node
+    /// that was once silent runs.
+    async fn correct_status(&self, job: &mut Job) -> Result<(), RuntimeError> {
+        if job.stop || job.status == "dead" || !job.is_vacant() || read::is_any_open(&self.evaluations(job).await?) {
+            return Ok(());
+        }
+
+        // The last evaluation may have placed an allocation since they were listed.
+        let listed = job.allocations.len();
+        job.allocations = self.allocations_of(job).await?;
+        if job.allocations.len() <= listed && job.is_vacant() {
+            "dead".clone_into(&mut job.status);
+        }
+        Ok(())
     }
 
     /// Submits the job of a start, unless it exists, and returns the job's id.
@@ -160,25 +181,34 @@ impl Nomad {
         definition["Meta"][NODE] = json!(self.owner.node_id);
         definition["Meta"][SPACE] = json!(start.space_id);
         definition["Meta"][TASK] = json!(task);
+        job::wait_for_silent_node(&mut definition);
 
         // The generation comes last: the job that finds a node for the volumes copies `Meta`, and must not count as a
         // start.
-        Box::pin(self.attach_volumes(start.space_id, options, &mut definition)).await?;
+        let to_seed = Box::pin(self.attach_volumes(start.space_id, options, &mut definition)).await?;
         definition["Meta"][GENERATION] = json!(start.generation.to_string());
 
-        let job = self.place(&definition).await?;
-        self.wait_for_task(job, &task).await?;
+        if let Some(seeded) = seed::with_seed_tasks(&definition, to_seed) {
+            let job = self.run(&seeded, &task).await?;
+            if !job.allocations.iter().any(Allocation::cannot_seed) {
+                return Ok(id);
+            }
+            // An image without a shell runs with empty volumes. Any other cause will fail the main task too.
+            self.purge(&job).await?;
+        }
+        self.run(&definition, &task).await?;
         Ok(id)
     }
 
-    /// Waits until the task runs or its allocation has ended, for at most [`START_WAIT`].
-    async fn wait_for_task(&self, mut job: Job, task: &str) -> Result<(), RuntimeError> {
+    /// Places a job, and waits until the task runs or its allocation has ended, for at most [`START_WAIT`].
+    async fn run(&self, definition: &Value, task: &str) -> Result<Job, RuntimeError> {
+        let mut job = self.place(definition).await?;
         let deadline = Instant::now() + START_WAIT;
         while job.is_starting(task) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             job.allocations = self.allocations_of(&job).await?;
         }
-        Ok(())
+        Ok(job)
     }
 
     /// Removes the jobs of earlier starts, also those of other servers of this cluster. Returns whether this start
@@ -234,8 +264,7 @@ impl Nomad {
 
     /// Submits a job and waits for its allocation. Without one, it removes the job, which could otherwise run later.
     async fn place(&self, definition: &Value) -> Result<Job, RuntimeError> {
-        let text = |key: &str| definition[key].as_str().unwrap_or_default().to_owned();
-        let mut job = Job { id: text("ID"), namespace: text("Namespace"), ..Job::default() };
+        let mut job = Job::from_definition(definition);
         let submit = Call::post(job.path("")).with_body(json!({"Job": definition}));
         self.ask::<IgnoredAny>("accept the job", submit).await?;
 
@@ -248,7 +277,11 @@ impl Nomad {
             if Instant::now() >= deadline {
                 let why = self.unplaced(&job).await?.unwrap_or_else(|| "Nomad has not scheduled it in time".to_owned());
                 self.purge(&job).await?;
-                return Err(RuntimeError::Scheduler(format!("{why}; start it again when Nomad has room")));
+                let why = match self.closed_home(definition["Meta"][SPACE].as_str().unwrap_or_default()).await? {
+                    Some(closed) => format!("{closed}; start it again when that node is back in service"),
+                    None => format!("{why}; start it again when Nomad has room"),
+                };
+                return Err(RuntimeError::Scheduler(why));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -256,11 +289,16 @@ impl Nomad {
 
     /// Why the scheduler finds no node, if it is looking for one.
     async fn unplaced(&self, job: &Job) -> Result<Option<String>, RuntimeError> {
-        let all: Vec<Evaluation> = self.ask("list evaluations", Call::get(job.path("/evaluations"))).await?;
+        let all = self.evaluations(job).await?;
         Ok(read::unplaced(&all).map(|why| shortened(&format!("Nomad cannot place it: {why}"))))
     }
 
-    /// Stops a job. Returns once its tasks have ended, so that no two jobs share a space's volumes.
+    async fn evaluations(&self, job: &Job) -> Result<Vec<Evaluation>, RuntimeError> {
+        self.ask("list evaluations", Call::get(job.path("/evaluations"))).await
+    }
+
+    /// Stops a job. Returns once its tasks have ended, so that no two jobs share a space's volumes. It does not wait
+    /// for a node that is away: the volumes there are out of any job's reach too.
     async fn halt(&self, job: &Job) -> Result<(), RuntimeError> {
         const WHAT: &str = "stop the job";
         optional(self.ask::<IgnoredAny>(WHAT, Call::delete(job.path(""))).await)?;
@@ -309,7 +347,11 @@ impl Nomad {
     }
 
     async fn allocations_of(&self, job: &Job) -> Result<Vec<Allocation>, RuntimeError> {
-        self.ask("list allocations", Call::get(job.path("/allocations"))).await
+        let mut all: Vec<Allocation> = self.ask("list allocations", Call::get(job.path("/allocations"))).await?;
+        if all.iter().any(Allocation::is_stopping) {
+            self.nodes().await?.write_off(&mut all);
+        }
+        Ok(all)
     }
 
     async fn allocation(&self, id: &str) -> Result<Option<Allocation>, RuntimeError> {
@@ -322,7 +364,16 @@ impl Nomad {
 
     /// Makes a call with the usual timeout. In an error, `what` follows "Nomad did not".
     async fn ask<T: DeserializeOwned>(&self, what: &str, call: Call) -> Result<T, RuntimeError> {
-        let answer = timeout(CALL_TIMEOUT, Box::pin(self.client.read(call))).await.map_err(|_| timeout_error(what))?;
+        self.within(what, Box::pin(self.client.read(call))).await
+    }
+
+    /// As [`Nomad::ask`], for a call whose response may have no body.
+    async fn execute(&self, what: &str, call: Call) -> Result<(), RuntimeError> {
+        self.within(what, Box::pin(self.client.execute(call))).await
+    }
+
+    async fn within<T>(&self, what: &str, call: impl Future<Output = Result<T, Failure>>) -> Result<T, RuntimeError> {
+        let answer = timeout(CALL_TIMEOUT, call).await.map_err(|_| timeout_error(what))?;
         answer.map_err(|mut failure| {
             if let Failure::Refused(FORBIDDEN, message) = &mut failure {
                 message.push_str("; check `token` in [server.nomad], and its policy");

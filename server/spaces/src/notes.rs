@@ -36,6 +36,22 @@ pub struct Notes {
     pub auto_stop: Option<PlannedStop>,
     /// Why the server cannot stop or remove the container, or what its scheduler waits for. The next report clears it.
     pub obstacle: String,
+    /// Since when the scheduler's node that has the container does not respond; 0 if it responds.
+    pub silent_since: i64,
+    /// The generation in which a scheduler has replaced a container that ran; 0 if none has. `last_failure` says why.
+    pub replaced_in: u64,
+    /// The last container that a scheduler has run, until its end is noted.
+    pub(crate) run: Option<Run>,
+}
+
+/// One container of a scheduler.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Run {
+    pub(crate) generation: u64,
+    pub(crate) allocation_id: String,
+    /// Tells the containers of one allocation apart.
+    pub(crate) started_at: i64,
 }
 
 impl Notes {

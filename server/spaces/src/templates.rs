@@ -17,6 +17,7 @@ mod user_values;
 mod values;
 mod variables;
 mod volume_names;
+mod volumes;
 mod warnings;
 
 pub use self::check::{check, check_variable};
@@ -35,3 +36,4 @@ pub use self::values::{Bind, Device, PortMapping, Protocol};
 pub(crate) use self::values::{bind, cpus, device, memory};
 pub use self::variables::{Facts, Known, NAMES, names_in};
 pub(crate) use self::volume_names::{ExistingVolume, VolumeNames};
+pub(crate) use self::volumes::{Capability, Declaration, MKDIR, VolumeType};

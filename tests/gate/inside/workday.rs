@@ -1,6 +1,7 @@
 //! A team's working day, on each runtime that `KNOT_TEST_RUNTIMES` lists: `podman` by default, `docker` and `nomad`.
 
 mod apart;
+mod nodes;
 mod scheduler;
 mod team;
 mod web;

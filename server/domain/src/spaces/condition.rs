@@ -24,7 +24,7 @@ use crate::templates::Template;
 #[non_exhaustive]
 pub struct Condition {
     /// Why the space has this state: why it has failed, has stopped without a request, cannot be stopped or deleted,
-    /// or is unreachable although its server responds. Lower case, without a full stop.
+    /// is unreachable although its server responds, or runs in a new container. Lower case, without a full stop.
     pub reason: Option<String>,
     /// The published ports of a running space.
     pub ports: Vec<OpenPort>,
@@ -119,12 +119,15 @@ impl Conditions {
         let record = &view.record;
         match &view.shown {
             Shown::Failed { error } => Some(error.clone()),
-            Shown::Unreachable { .. } => self.lost_runtime_reason(directory, record),
+            Shown::Unreachable { .. } => {
+                self.lost_runtime_reason(directory, record).or_else(|| silent_node(directory, record))
+            }
             Shown::Deleting => self.lost_runtime_reason(directory, record).or_else(|| obstacle(directory, record)),
             Shown::Stopping => obstacle(directory, record).or_else(|| auto_stop_reason(directory, record)),
             Shown::Stopped => auto_stop_reason(directory, record).or_else(|| exit_reason(view)),
             Shown::Starting => obstacle(directory, record),
-            Shown::Pending | Shown::Running | Shown::Removed => None,
+            Shown::Running => replacement_reason(directory, view),
+            Shown::Pending | Shown::Removed => None,
         }
     }
 
@@ -144,6 +147,21 @@ impl Conditions {
 fn obstacle(directory: &Directory, record: &SpaceRecord) -> Option<String> {
     let notes = directory.spaces().notes(record)?;
     if notes.obstacle.is_empty() { None } else { Some(notes.obstacle.clone()) }
+}
+
+/// Which node of a scheduler does not respond, if the space is on such a node.
+fn silent_node(directory: &Directory, record: &SpaceRecord) -> Option<String> {
+    let is_silent = directory.spaces().notes(record)?.silent_since > 0;
+    if is_silent { obstacle(directory, record) } else { None }
+}
+
+/// Why a scheduler has replaced the container since a user last started the space.
+fn replacement_reason(directory: &Directory, view: &View) -> Option<String> {
+    let notes = directory.spaces().notes(&view.record)?;
+    if notes.replaced_in != view.report.as_ref()?.generation {
+        return None;
+    }
+    Some(format!("it runs in a new container: {}", notes.last_failure.as_ref()?.reason))
 }
 
 fn auto_stop_reason(directory: &Directory, record: &SpaceRecord) -> Option<String> {

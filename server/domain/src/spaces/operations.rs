@@ -474,6 +474,11 @@ fn target_server(
     let server_name = servers.name(&record.node_id);
     let is_server_alive = servers.state(&record.node_id) == Server::Alive;
 
+    // The server waits for a silent node of Nomad. No other server could do better, and a new start would end the work.
+    let is_node_silent =
+        is_server_alive && directory.spaces().notes(record).is_some_and(|notes| notes.silent_since > 0);
+    let shown = if is_node_silent && matches!(shown, Shown::Unreachable { .. }) { &Shown::Starting } else { shown };
+
     let is_unreachable = matches!(shown, Shown::Unreachable { .. });
     let has_ended = matches!(shown, Shown::Stopped | Shown::Failed { .. } | Shown::Removed);
     // Concurrent starts can merge into a record that no server acts on.

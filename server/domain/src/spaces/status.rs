@@ -27,6 +27,10 @@ pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Serve
         Shown::Running | Shown::Stopping if let Some(lost) = lost_runtime(local, directory, &record.node_id) => {
             Shown::Unreachable { since: Some(lost.since) }
         }
+        // The node of a scheduler is silent, so the container may still run.
+        Shown::Starting if let Some(notes) = known.notes(record).filter(|notes| notes.silent_since > 0) => {
+            Shown::Unreachable { since: Some(notes.silent_since) }
+        }
         Shown::Failed { error } => {
             // The notes can have a more exact reason than the report, such as a lack of memory.
             let failure = known.notes(record).and_then(|notes| notes.last_failure.as_ref());

@@ -1,5 +1,7 @@
 //! The definition of a job, in the JSON of Nomad's API.
 
+use std::time::Duration;
+
 use serde_json::{Map, Value, json};
 
 use crate::runtime::{STOP_GRACE, is_init_system, object};
@@ -13,6 +15,10 @@ const NAME: &str = "space";
 const MEMORY_BYTES: i64 = 1 << 30;
 /// Nomad reserves processor time in MHz.
 const MHZ_A_CORE: i64 = 1_000;
+/// A space without volumes waits this long for a silent node, which is enough for an upgrade of its agent.
+const MOVABLE_WAIT: Duration = Duration::from_mins(2);
+/// A space with volumes waits for ever, but Nomad needs a number.
+const PINNED_WAIT: Duration = Duration::from_hours(20 * 365 * 24);
 
 /// A job for Nomad's Docker driver. Nomad replaces it when its node is lost or drained, but not after it has exited.
 pub(super) fn from_container(spec: &ContainerSpec, options: &Options) -> Result<Value, String> {
@@ -132,13 +138,52 @@ fn driver_config(spec: &ContainerSpec, options: &Options, paths: &[&Bind], ports
 }
 
 /// Escapes all strings, because Nomad evaluates each string of a driver's configuration as a template of HCL.
-fn literal(value: Value) -> Value {
+pub(super) fn literal(value: Value) -> Value {
     match value {
         Value::String(text) => text.replace("${", "$${").replace("%{", "%%{").into(),
         Value::Array(items) => items.into_iter().map(literal).collect(),
         Value::Object(fields) => fields.into_iter().map(|(name, value)| (name, literal(value))).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => value,
     }
+}
+
+/// Makes Nomad wait for a silent node. By default it gives up after about 20 s, and ends the tasks when the node
+/// returns. What a job file's own `disconnect` block says stays.
+pub(super) fn wait_for_silent_node(job: &mut Value) {
+    let wait = if has_volumes(job) { PINNED_WAIT } else { MOVABLE_WAIT };
+    let group = &mut job["TaskGroups"][0];
+    let mut rules = group["Disconnect"].as_object().cloned().unwrap_or_default();
+    rules.retain(|_, value| !value.is_null());
+
+    // Nomad refuses a block with both times.
+    if !rules.contains_key("StopOnClientAfter") {
+        rules.entry("LostAfter").or_insert_with(|| json!(wait.as_secs() * 1_000_000_000));
+        rules.entry("Replace").or_insert(json!(false));
+        rules.entry("Reconcile").or_insert_with(|| json!("keep_original"));
+    }
+    group["Disconnect"] = rules.into();
+}
+
+/// Whether the job has files that outlast its tasks: in a volume of Nomad or Docker, or in a folder of its node.
+fn has_volumes(job: &Value) -> bool {
+    if job["TaskGroups"][0]["Volumes"].as_object().is_some_and(|volumes| !volumes.is_empty()) {
+        return true;
+    }
+
+    // A relative path is in the task's own folder.
+    let is_outside = |path: &Value| path.as_str().is_some_and(|path| path.starts_with('/'));
+    tasks(job).map(|task| &task["Config"]).any(|config| {
+        let entries = |key: &str| config[key].as_array().into_iter().flatten();
+        let mut mounts = entries("mount").chain(entries("mounts"));
+        entries("volumes").any(is_outside)
+            || !config["volume_driver"].is_null()
+            || mounts.any(|mount| mount["type"] == "volume" || is_outside(&mount["source"]))
+    })
+}
+
+/// The tasks of the job's only group.
+pub(super) fn tasks(job: &Value) -> impl Iterator<Item = &Value> {
+    job["TaskGroups"][0]["Tasks"].as_array().into_iter().flatten()
 }
 
 /// The task that users enter: the leader, or else the first without a lifecycle. Fails unless the job runs once.
@@ -149,15 +194,15 @@ pub(super) fn main_task(job: &Value) -> Result<String, String> {
         return Err("its job must have the type service or batch, and must run at once".to_owned());
     }
 
-    let group = match job["TaskGroups"].as_array().map(Vec::as_slice) {
-        Some([group]) if group["Count"].is_null() || group["Count"] == 1 => group,
-        _ => return Err("its job must have one group, with a count of 1".to_owned()),
-    };
+    let groups = job["TaskGroups"].as_array().map(Vec::as_slice);
+    if !matches!(groups, Some([group]) if group["Count"].is_null() || group["Count"] == 1) {
+        return Err("its job must have one group, with a count of 1".to_owned());
+    }
     if !job["Meta"].is_null() && !job["Meta"].is_object() {
         return Err("`Meta` of its job must be an object".to_owned());
     }
 
-    let tasks = || group["Tasks"].as_array().into_iter().flatten();
-    let main = tasks().find(|task| task["Leader"] == true).or_else(|| tasks().find(|task| task["Lifecycle"].is_null()));
+    let leader = tasks(job).find(|task| task["Leader"] == true);
+    let main = leader.or_else(|| tasks(job).find(|task| task["Lifecycle"].is_null()));
     main.and_then(|task| task["Name"].as_str()).map(str::to_owned).ok_or_else(|| "its job has no main task".to_owned())
 }

@@ -9,8 +9,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::job::UDP_LABEL;
+use super::seed::SEED_PREFIX;
 use crate::agent::{Container, Seen};
-use crate::notes::{Published, Remains, Verdict};
+use crate::notes::{Published, Remains, Run, Verdict};
 use crate::runtime::{encoded, shortened};
 use crate::templates::PORTS_MAX;
 
@@ -23,6 +24,8 @@ pub(super) const GENERATION: &str = "knot_generation";
 pub(super) const TASK: &str = "knot_task";
 /// Stands for the exit status of a task that did not end by itself.
 const NO_STATUS: i64 = -1;
+/// A node that returns reports within this time which containers have ended meanwhile.
+const CATCH_UP_NS: u64 = 15_000_000_000;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -50,11 +53,14 @@ pub(super) struct Allocation {
     pub(super) job_id: String,
     #[serde(rename = "NodeID")]
     pub(super) node_id: String,
+    pub(super) node_name: String,
     /// Nomad omits the job in a list of allocations.
     pub(super) job: Option<Job>,
     create_index: u64,
     client_status: String,
+    desired_status: String,
     desired_description: String,
+    desired_transition: Value,
     #[serde(deserialize_with = "or_default")]
     task_states: BTreeMap<String, TaskState>,
     allocated_resources: Value,
@@ -74,6 +80,8 @@ struct TaskState {
 struct TaskEvent {
     #[serde(rename = "Type")]
     kind: String,
+    /// Unix nanoseconds.
+    time: i64,
     display_message: String,
     exit_code: i64,
     fails_task: bool,
@@ -84,6 +92,7 @@ struct TaskEvent {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Evaluation {
     status: String,
+    triggered_by: String,
     modify_index: u64,
     #[serde(rename = "FailedTGAllocs", deserialize_with = "or_default")]
     failed: BTreeMap<String, Value>,
@@ -95,6 +104,12 @@ fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D)
 }
 
 impl Job {
+    /// The job that Nomad has, or would have, for a definition.
+    pub(super) fn from_definition(definition: &Value) -> Self {
+        let text = |key: &str| definition[key].as_str().unwrap_or_default().to_owned();
+        Self { id: text("ID"), namespace: text("Namespace"), ..Self::default() }
+    }
+
     pub(super) fn meta(&self, key: &str) -> &str {
         self.meta.get(key).map_or("", String::as_str)
     }
@@ -118,6 +133,25 @@ impl Job {
         self.newest().is_some_and(|allocation| allocation.is_live() && !allocation.runs(task))
     }
 
+    /// Whether the job has had allocations, and all have ended.
+    pub(super) fn is_vacant(&self) -> bool {
+        !self.allocations.is_empty() && !self.allocations.iter().any(Allocation::is_live)
+    }
+
+    /// Why a container of this job has ended. `None` if it may still run.
+    pub(super) fn end_of(&self, run: &Run) -> Option<String> {
+        let Some(allocation) = self.allocations.iter().find(|allocation| allocation.id == run.allocation_id) else {
+            return Some("Nomad has removed its container".to_owned());
+        };
+
+        let task = self.meta(TASK);
+        let is_same_container = allocation.runs(task) && allocation.started_at(task) == Some(run.started_at);
+        if is_same_container || (allocation.is_silent() && !allocation.is_stopping()) {
+            return None;
+        }
+        Some(allocation.interruption(task))
+    }
+
     /// Describes the job as a container, so that knot can plan for Nomad as it does for a local runtime.
     pub(super) fn seen(&self) -> Seen {
         let task = self.meta(TASK);
@@ -133,20 +167,21 @@ impl Job {
             Some(_) | None => (Container::Running, ""),
         };
 
+        let started_at = self.newest().and_then(|allocation| allocation.started_at(task));
         Seen {
             space_id: self.meta(SPACE).to_owned(),
             generation: self.generation(),
             container_id: container_id.to_owned(),
             state,
-            started_at: self.submit_time / 1_000_000,
+            started_at: started_at.unwrap_or(self.submit_time / 1_000_000),
         }
     }
 
-    /// The message of the main task's latest event, or of its failure if the allocation has ended.
+    /// The message of the newest allocation's latest event, or of its failure if it has ended.
     pub(super) fn progress(&self) -> String {
         let Some(allocation) = self.newest() else { return String::new() };
-        let events = allocation.events(self.meta(TASK));
-        let event = if allocation.is_live() { events.last() } else { failure(events).or(events.last()) };
+        let latest = allocation.task_states.values().flat_map(|task| &task.events).max_by_key(|event| event.time);
+        let event = if allocation.is_live() { latest } else { allocation.failure(self.meta(TASK)).or(latest) };
         event.map(|event| shortened(&format!("Nomad says: {}", event.display_message))).unwrap_or_default()
     }
 }
@@ -155,6 +190,26 @@ impl Allocation {
     /// Whether its node may still run a task of it. The status `unknown` belongs to a disconnected node.
     pub(super) fn is_live(&self) -> bool {
         !matches!(self.client_status.as_str(), "complete" | "failed" | "lost")
+    }
+
+    /// Whether Nomad has lost contact with its node, and waits for it.
+    pub(super) fn is_silent(&self) -> bool {
+        self.client_status == "unknown"
+    }
+
+    /// Whether Nomad wants it to end, and its node has not confirmed that.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_live() && matches!(self.desired_status.as_str(), "stop" | "evict")
+    }
+
+    pub(super) fn mark_lost(&mut self) {
+        "lost".clone_into(&mut self.client_status);
+    }
+
+    /// Whether a seed task could not even be started, as in an image without a shell.
+    pub(super) fn cannot_seed(&self) -> bool {
+        let mut seeds = self.task_states.iter().filter(|(name, _)| name.starts_with(SEED_PREFIX));
+        seeds.any(|(_, seed)| seed.events.iter().any(|event| event.kind == "Driver Failure"))
     }
 
     pub(super) fn runs(&self, task: &str) -> bool {
@@ -172,22 +227,96 @@ impl Allocation {
             return Remains { is_out_of_memory: exit.details["oom_killed"] == "true", ..Remains::default() };
         }
 
-        let why = match failure(self.events(task)) {
+        if let Some(why) = self.fault_of_node(task) {
+            let verdict = Verdict { reason: format!("{why}: start it again"), has_run: true };
+            return Remains { verdict: Some(verdict), ..Remains::default() };
+        }
+
+        let why = match self.failure(task) {
             Some(event) => &event.display_message,
             None if self.desired_description.is_empty() => &self.client_status,
             None => &self.desired_description,
         };
         let has_run = self.task_states.get(task).is_some_and(|task| task.started_at.is_some());
         let reason = format!("Nomad {}: {why}", if has_run { "has ended it" } else { "could not start it" });
-        Remains { verdict: Some(Verdict { reason: shortened(&reason), has_run }), ..Remains::default() }
+        // The start has not waited long enough to retry without the seed task. Now the node has the image.
+        let hint = if self.cannot_seed() { "; if its image has no shell, start it again" } else { "" };
+        Remains { verdict: Some(Verdict { reason: shortened(&reason) + hint, has_run }), ..Remains::default() }
     }
 
-    /// The end of a task that Nomad did not kill.
+    /// Why a container of `task` has ended, although its job goes on.
+    fn interruption(&self, task: &str) -> String {
+        let node = &self.node_name;
+        if let Some(why) = self.fault_of_node(task) {
+            return why;
+        }
+        if self.desired_transition["Migrate"] == true {
+            return format!("an operator drained its node {node} or stopped its allocation");
+        }
+        if self.desired_status == "evict" {
+            return "Nomad evicted it for a job of a higher priority".to_owned();
+        }
+
+        match self.last_end(task) {
+            Some(event) => format!("its container on the node {node} ended (Nomad says: {})", event.display_message),
+            None => format!("its container on the node {node} was gone, as after a reboot"),
+        }
+    }
+
+    /// How the node has ended the last container of `task`, if the node is the cause.
+    fn fault_of_node(&self, task: &str) -> Option<String> {
+        let node = &self.node_name;
+        if self.client_status == "lost" || self.is_silent() {
+            return Some(format!("Nomad gave up on its node {node}"));
+        }
+
+        // A shutdown signals the command, which then exits like any other, perhaps even with status 0.
+        let end = self.last_end(task).filter(|end| end.kind == "Terminated")?;
+        let mut returns = self.events(task).iter().filter(|event| event.kind == "Reconnected");
+        if !returns.any(|event| event.time.abs_diff(end.time) < CATCH_UP_NS) {
+            return None;
+        }
+        Some(format!(
+            "its container ended with status {} while its node {node} was away, as in a reboot",
+            end.exit_code
+        ))
+    }
+
+    /// The event that began the end of the last container of `task` that has ended.
+    fn last_end(&self, task: &str) -> Option<&TaskEvent> {
+        let last_start = |events: &[TaskEvent]| events.iter().rposition(|event| event.kind == "Started").unwrap_or(0);
+        let mut events = self.events(task);
+        if self.runs(task) {
+            events = &events[..last_start(events)];
+        }
+
+        // A restart or a kill also leads to `Terminated`, so the first of these events is the cause.
+        let mut of_container = events[last_start(events)..].iter();
+        of_container.find(|event| matches!(event.kind.as_str(), "Terminated" | "Restart Signaled" | "Killing"))
+    }
+
+    /// When the latest container of `task` was started, in Unix milliseconds.
+    fn started_at(&self, task: &str) -> Option<i64> {
+        let started_at = self.task_states.get(task)?.started_at.as_ref()?;
+        Some(started_at.parse::<jiff::Timestamp>().ok()?.as_millisecond())
+    }
+
+    /// The event that explains why `task` has failed. If another task has taken it along, that task's event does.
+    fn failure(&self, task: &str) -> Option<&TaskEvent> {
+        let own = failure(self.events(task))?;
+        if own.kind != "Sibling Task Failed" {
+            return Some(own);
+        }
+        let events = self.task_states.values().flat_map(|task| &task.events);
+        events.rev().find(|event| event.kind == "Driver Failure").or(Some(own))
+    }
+
+    /// The end of a task that neither Nomad nor its node has caused.
     fn exit(&self, task: &str) -> Option<&TaskEvent> {
-        let events = self.events(task);
-        let last_start = events.iter().rposition(|event| event.kind == "Started").unwrap_or(0);
-        let end = events[last_start..].iter().find(|event| matches!(event.kind.as_str(), "Terminated" | "Killing"))?;
-        (end.kind == "Terminated").then_some(end)
+        if self.fault_of_node(task).is_some() {
+            return None;
+        }
+        self.last_end(task).filter(|end| end.kind == "Terminated")
     }
 
     fn events(&self, task: &str) -> &[TaskEvent] {
@@ -210,6 +339,15 @@ fn published_port(port: &Value) -> Option<Published> {
 /// The last event that explains a failure. `Not Restarting` only follows the cause.
 fn failure(events: &[TaskEvent]) -> Option<&TaskEvent> {
     events.iter().rfind(|event| event.kind.contains("Fail") || (event.fails_task && event.kind != "Not Restarting"))
+}
+
+/// Whether Nomad will try to place the job again. The timer of a silent node does not count, because it outlives the
+/// allocation that it was set for.
+pub(super) fn is_any_open(evaluations: &[Evaluation]) -> bool {
+    evaluations.iter().any(|evaluation| match evaluation.status.as_str() {
+        "pending" => evaluation.triggered_by != "max-disconnect-timeout",
+        status => status == "blocked",
+    })
 }
 
 /// Why the latest attempt found no node, while an evaluation waits for one.

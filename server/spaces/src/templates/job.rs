@@ -17,6 +17,7 @@ use super::values::{
     memory, signal, user, working_dir,
 };
 use super::variables::{self, Facts, Known};
+use super::volumes::{self, Declaration};
 
 pub(super) const COMPLAINTS_MAX: usize = 64;
 const ENTRIES_MAX: usize = 64;
@@ -57,9 +58,6 @@ const AUTH: [Key; 2] = [
     Key { name: "username", kind: Kind::Text(VALUE_BYTES_MAX, any) },
     Key { name: "password", kind: Kind::Text(VALUE_BYTES_MAX, any) },
 ];
-const VOLUMES: [Key; 1] = [Key { name: "volumes", kind: Kind::Named(ENTRIES_MAX, &VOLUME) }];
-/// `size` is accepted for other platforms and ignored.
-const VOLUME: [Key; 1] = [Key { name: "size", kind: Kind::Any }];
 
 /// A job with its references resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -105,7 +103,7 @@ pub(crate) struct Auth {
 pub(super) fn check(job: &str, volumes: &str, known: &Known) -> Vec<Complaint> {
     let mut complaints = Vec::new();
     let declared = read_volume_names(volumes, &Mode::Check(known), &mut complaints);
-    let fields = read_fields("job", job, &Mode::Check(known), &JOB, &mut complaints);
+    let fields = read_fields("job", job, &Mode::Check(known), |_| &JOB, &mut complaints);
     if let (Some(fields), Some(declared)) = (fields, declared) {
         check_consistency(job, &fields, &declared, &mut complaints);
     }
@@ -118,7 +116,7 @@ impl Job {
     pub(crate) fn read(job: &str, volumes: &str, facts: &Facts) -> Result<Self, Vec<Complaint>> {
         let mut complaints = Vec::new();
         let declared = read_volume_names(volumes, &Mode::Resolve(facts), &mut complaints);
-        let fields = read_fields("job", job, &Mode::Resolve(facts), &JOB, &mut complaints);
+        let fields = read_fields("job", job, &Mode::Resolve(facts), |_| &JOB, &mut complaints);
 
         if let (Some(fields), Some(declared)) = (fields, declared) {
             check_consistency(job, &fields, &declared, &mut complaints);
@@ -133,15 +131,17 @@ impl Job {
     }
 }
 
-/// The errors in the `volumes` beside a Nomad job file.
-pub(super) fn check_volumes(volumes: &str, mode: &Mode<'_>) -> Vec<Complaint> {
+/// Reads the `volumes` beside a Nomad job file.
+pub(super) fn read_nomad_volumes(text: &str, mode: &Mode<'_>) -> Result<Vec<Declaration>, Vec<Complaint>> {
     let mut complaints = Vec::new();
-    let declared = read_volume_names(volumes, mode, &mut complaints).unwrap_or_default();
-    for name in declared.iter().filter(|name| is_invalid_volume_name(name)) {
+    let declared = read_volumes(text, mode, &mut complaints).unwrap_or_default();
+    for name in declared.iter().map(Declaration::name).filter(|name| is_invalid_volume_name(name)) {
         let message = format!("the volume \"{name}\" has no valid name");
         complaints.push(Complaint::of("volumes", &message, "use two or more letters, digits, '.', '_' and '-'"));
     }
-    complaints
+
+    complaints.extend(volumes::check(text, &declared, Declaration::problem_on_nomad));
+    if complaints.is_empty() { Ok(declared) } else { Err(complaints) }
 }
 
 /// What a read does with references.
@@ -154,12 +154,12 @@ pub(super) enum Mode<'a> {
 
 type Fields = serde_json::Map<String, serde_json::Value>;
 
-/// Reads the YAML in a template's `field` by the schema `keys`. Returns `None` if it has added a complaint.
+/// Reads the YAML in a template's `field` by the `schema` for its form. Returns `None` if it has added a complaint.
 fn read_fields(
     field: &str,
     text: &str,
     mode: &Mode<'_>,
-    keys: &'static [Key],
+    schema: fn(&Node) -> &'static [Key],
     complaints: &mut Vec<Complaint>,
 ) -> Option<Fields> {
     let mut root = match tree::yaml(text) {
@@ -174,7 +174,7 @@ fn read_fields(
     let is_unresolved = matches!(mode, Mode::Check(_));
     let mut reader = Reader { diagnostics, has_variables: is_unresolved, is_handwritten: is_unresolved };
     // After a bad reference, the schema would report the same value again.
-    let fields = if reader.diagnostics.is_empty() { reader.table(&root, keys, "") } else { Fields::new() };
+    let fields = if reader.diagnostics.is_empty() { reader.table(&root, schema(&root), "") } else { Fields::new() };
     if reader.diagnostics.is_empty() {
         return Some(fields);
     }
@@ -186,12 +186,14 @@ fn read_fields(
 /// Checks or resolves all references. The top-level key above a reference decides which values a user may give it.
 fn interpolate_root(root: &mut Node, field: &str, mode: &Mode<'_>) -> Vec<Diagnostic> {
     let has_login = tree::value(root, "auth").is_some();
+    let has_volume_settings = volumes::is_list(root);
     let Value::Map(entries) = &mut root.value else { return Vec::new() };
 
     let mut diagnostics = Vec::new();
     for (name, node) in entries {
         let position = match name.text.as_str() {
             "volumes" | "devices" if field == "job" => Position::Mount,
+            "volumes" if has_volume_settings => Position::Storage,
             "ports" | "add_host" => Position::Address,
             "network" => Position::Network,
             "image" if has_login => Position::PrivateImage,
@@ -255,11 +257,17 @@ fn interpolate_text(
     None
 }
 
-/// The names that a template's `volumes` declares. Returns `None` if it has added a complaint.
-fn read_volume_names(volumes: &str, mode: &Mode<'_>, complaints: &mut Vec<Complaint>) -> Option<Vec<String>> {
-    let fields = read_fields("volumes", volumes, mode, &VOLUMES, complaints)?;
-    let named = fields.get("volumes").and_then(serde_json::Value::as_object);
-    Some(named.into_iter().flatten().map(|(name, _)| name.clone()).collect())
+/// The names of the volumes beside a container's job. Returns `None` if their text cannot be read.
+fn read_volume_names(text: &str, mode: &Mode<'_>, complaints: &mut Vec<Complaint>) -> Option<Vec<String>> {
+    let declared = read_volumes(text, mode, complaints)?;
+    complaints.extend(volumes::check(text, &declared, Declaration::problem_in_container));
+    Some(declared.iter().map(|volume| volume.name().to_owned()).collect())
+}
+
+/// Reads a template's `volumes`. Returns `None` if it has added a complaint.
+fn read_volumes(text: &str, mode: &Mode<'_>, complaints: &mut Vec<Complaint>) -> Option<Vec<Declaration>> {
+    let fields = read_fields("volumes", text, mode, volumes::schema, complaints)?;
+    Some(volumes::declarations(fields.get("volumes")))
 }
 
 /// A name with references can only be judged once they are resolved.

@@ -19,10 +19,11 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use super::job::{COMPLAINTS_MAX, Mode, check_volumes};
+use super::job::{COMPLAINTS_MAX, Mode, read_nomad_volumes};
 use super::record::{Complaint, Template};
 use super::user_values::{Placed, Position, Rejection, is_chosen_by_user, is_one_name};
 use super::variables::{self, Facts, Known};
+use super::volumes::Declaration;
 
 const PLACEHOLDER: &str = "KNOTxVALUEx";
 const PLACEHOLDER_END: char = 'x';
@@ -39,11 +40,12 @@ pub(crate) struct JobFile {
     /// Equal to `text` if that holds no number of a user.
     control_text: String,
     values: Vec<(String, String)>,
+    volumes: Vec<Declaration>,
 }
 
 /// Checks the references. Nomad checks the rest at each start.
 pub(super) fn check(template: &Template, known: &Known) -> Vec<Complaint> {
-    let mut complaints = check_volumes(&template.volumes, &Mode::Check(known));
+    let mut complaints = read_nomad_volumes(&template.volumes, &Mode::Check(known)).err().unwrap_or_default();
     if template.job.trim().is_empty() {
         complaints.push(Complaint::of("job", "is missing", "write a Nomad job file"));
     }
@@ -62,10 +64,7 @@ pub(super) fn check(template: &Template, known: &Known) -> Vec<Complaint> {
 impl JobFile {
     /// Replaces the references in the template's job with placeholders.
     pub(crate) fn new(template: &Template, facts: &Facts) -> Result<Self, Vec<Complaint>> {
-        let complaints = check_volumes(&template.volumes, &Mode::Resolve(facts));
-        if !complaints.is_empty() {
-            return Err(complaints);
-        }
+        let volumes = read_nomad_volumes(&template.volumes, &Mode::Resolve(facts))?;
 
         let mut values = Vec::new();
         let mut placeholder_for = |name: &str, value: String| {
@@ -92,7 +91,12 @@ impl JobFile {
             let other_number = if text[span.clone()].parse::<u64>() == Ok(1) { "2" } else { "1" };
             control_text.replace_range(span, other_number);
         }
-        Ok(Self { text, control_text, values })
+        Ok(Self { text, control_text, values, volumes })
+    }
+
+    /// The volumes that the template declares beside the file.
+    pub(crate) fn volumes(&self) -> &[Declaration] {
+        &self.volumes
     }
 
     /// What Nomad parses.

@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Tables(usize, &'static [Key]),
     /// A bounded map of tables.
     Named(usize, &'static [Key]),
+    /// A map of texts, with the most entries and the most bytes of each.
+    Pairs(usize, usize),
     /// Any value, which the reader ignores.
     Any,
 }
@@ -122,6 +124,15 @@ impl Reader {
                 self.check_length(node, entries.len(), count_max, path)?;
                 Some(self.named_tables(entries, keys, path))
             }
+            (Kind::Pairs(count_max, bytes_max), Value::Map(entries)) => {
+                self.check_length(node, entries.len(), count_max, path)?;
+                let mut pairs = Map::new();
+                for (name, item) in entries {
+                    let text = self.value(item, Kind::Text(bytes_max, any), &format!("{path}.{}", name.text));
+                    pairs.extend(text.map(|text| (name.text.clone(), text)));
+                }
+                Some(pairs.into())
+            }
 
             (Kind::Text(..) | Kind::Flag | Kind::Count(_), Value::List(_) | Value::Map(_)) => {
                 let message = format!("must be a single value, found {}", node.kind());
@@ -131,7 +142,7 @@ impl Reader {
                 let message = format!("must be a list, found {}", node.kind());
                 self.refuse(node, path, &message, "write each entry after a `-` in YAML, or inside [ ]")
             }
-            (Kind::Table(_) | Kind::Named(..), Value::Scalar { .. } | Value::List(_)) => {
+            (Kind::Table(_) | Kind::Named(..) | Kind::Pairs(..), Value::Scalar { .. } | Value::List(_)) => {
                 let message = format!("must be a table, found {}", node.kind());
                 self.refuse(node, path, &message, "write names and values below it")
             }

@@ -13,9 +13,9 @@ impl Template {
     /// The template without the password in its job's `auth`. A reference to a variable is no secret, and stays.
     #[must_use]
     pub fn without_secrets(self) -> Self {
-        // Only Nomad parses a job file, so a password in it cannot be located.
+        // Only Nomad parses a job file, so a password in it cannot be located. Its volumes may have `secrets`.
         if self.platform == super::NOMAD {
-            return Self { job: HIDDEN_JOB.to_owned(), ..self };
+            return Self { job: HIDDEN_JOB.to_owned(), volumes: String::new(), ..self };
         }
 
         // Only an escape in a quoted key can spell `password` differently.

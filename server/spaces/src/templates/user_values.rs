@@ -21,6 +21,8 @@ pub(super) enum Position {
     Network,
     /// An image for which the job has a registry login.
     PrivateImage,
+    /// A volume's declaration with settings, which a storage plugin may use as paths or as lists of options.
+    Storage,
 }
 
 /// A value, and the text around it with all references resolved.
@@ -72,7 +74,10 @@ impl Position {
                 why: "would send the template's login to another registry",
                 hint: "name the registry in the template",
             }),
-            Self::Text | Self::Address | Self::Mount | Self::Network | Self::PrivateImage => Ok(()),
+            Self::Storage if !is_one_name(placed.value) || placed.value.contains([':', ',', '=', ' ']) => {
+                Err(Rejection { why: "would select other storage", hint: "use letters, digits, '.', '_' and '-'" })
+            }
+            Self::Text | Self::Address | Self::Mount | Self::Network | Self::PrivateImage | Self::Storage => Ok(()),
         }
     }
 }

@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::tree::{self, Value};
 use super::user_values::Position;
 use super::variables::{self, Facts};
+use super::{tree, volumes};
 
 /// Stands for any name in a pattern. No valid volume name contains it.
 const WILDCARD: char = '*';
@@ -57,12 +57,10 @@ impl Unmatched<'_> {
 
 impl VolumeNames {
     /// Reads the declarations in a template's `volumes`. An invalid text has none.
-    pub(crate) fn new(volumes: &str, facts: &Facts) -> Self {
-        let Ok(root) = tree::yaml(volumes) else { return Self::default() };
-        let Some(Value::Map(entries)) = tree::value(&root, "volumes").map(|node| &node.value) else {
-            return Self::default();
-        };
-        Self { declared: entries.iter().map(|(key, _)| key.text.to_string()).collect(), facts: facts.clone() }
+    pub(crate) fn new(text: &str, facts: &Facts) -> Self {
+        let Ok(root) = tree::yaml(text) else { return Self::default() };
+        let declared = volumes::written_names(&root);
+        if declared.is_empty() { Self::default() } else { Self { declared, facts: facts.clone() } }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -6,6 +6,7 @@ use super::definition::{Definition, SWITCHES};
 use super::record::{Complaint, Platform};
 use super::tree::{self, Node};
 use super::variables::{ALWAYS_EMPTY, names_in};
+use super::volumes::has_unenforced_capacity;
 
 const NO_HEALTH_CHECKS: &str = "knot runs no health checks";
 
@@ -41,8 +42,15 @@ impl Definition {
 
         warnings.extend(empty_variables("job", &self.job));
         warnings.extend(empty_variables("volumes", &self.volumes));
-        if self.platform().is_some_and(|platform| platform != Platform::Manual) && has_volume_size(&self.volumes) {
+        if self.platform() != Some(Platform::Manual) && has_volume_size(&self.volumes) {
             warnings.push(Complaint::of("volumes", "`size` has no effect", "knot does not limit disk usage"));
+        }
+        if has_unenforced_capacity(&self.volumes) {
+            warnings.push(Complaint::of(
+                "volumes",
+                "a capacity has no effect",
+                "the plugin mkdir does not limit disk usage",
+            ));
         }
         warnings
     }

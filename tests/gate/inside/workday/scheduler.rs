@@ -40,10 +40,13 @@ pub(super) fn a_job_file_runs_and_follows_a_drain(Team { ann, bob, admin, runtim
     // The first drain may have left the same reason, since a command works before the record says so.
     wait_until("the space runs", || show(ann, "file")["state"] == "running");
     let undo = drain(&ann.sh("file", "printf $NOMAD_ALLOC_ID"));
-    wait_until("the reason", || show(ann, "file")["reason"].as_str().is_some_and(|it| it.contains("cannot place it")));
+    wait_until("the reason", || {
+        show(ann, "file")["reason"].as_str().is_some_and(|it| it.contains("its volumes are on the node"))
+    });
     assert_eq!(show(ann, "file")["state"], "starting");
     undo();
     wait_until("the space has its volume again", has_note);
+    wait_until("the cause", || show(ann, "file")["reason"].as_str().is_some_and(|it| it.contains("drained its node")));
 
     let id = show(ann, "file")["space_id"].as_str().unwrap().to_owned();
     let is_listed = |route: &str| json!(nomad.list(route)).to_string().contains(&id);

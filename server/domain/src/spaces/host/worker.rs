@@ -161,6 +161,9 @@ impl Worker {
         let has_run = notes.has_run(&previous) || self.has_run_here(notes.last_failure.as_ref());
         notes.never_ran_until = if has_run { 0 } else { report.generation };
         notes.obstacle.clear();
+        if let Some(nomad) = self.runtime().and_then(Containers::nomad) {
+            Box::pin(nomad.explain(&self.record.id, &report, &mut notes, report.at)).await?;
+        }
 
         if report.state == State::Running
             && let Some(runtime) = self.runtime()
@@ -180,8 +183,11 @@ impl Worker {
             (Task::Announce(stop), _) => self.announce(stop).await?,
             (Task::ExplainWait, runtime) => {
                 if let Some(nomad) = runtime.and_then(Containers::nomad) {
-                    let obstacle = Box::pin(nomad.obstacle(&self.record.id)).await?;
-                    self.update_notes(|notes| notes.obstacle = obstacle).await?;
+                    let document = self.document().await?;
+                    let report = Report::read(&document);
+                    let mut notes = Notes::read(&document);
+                    Box::pin(nomad.explain(&self.record.id, &report, &mut notes, self.shared.clock.now())).await?;
+                    self.write([records::patch(&document, &notes), None]).await?;
                 }
                 return Ok(Outcome::RetryLater);
             }

@@ -9,7 +9,6 @@
 //!
 //! To *salvage* a damaged store is to open it with the data that is still readable.
 
-pub(crate) mod admin_token;
 mod certificate;
 mod limits;
 pub(crate) mod preflight;
@@ -209,7 +208,7 @@ async fn open_and_run(
     if folder.has_key() {
         storage::node_key(folder.path())?;
     }
-    let token = admin_token::load_or_create(folder.path())?.into();
+    let token = storage::admin_token(folder.path())?.into();
     storage::report_readers(folder.path());
     let tls = set_up_tls(&settings)?;
     let dialer = dialer(config)?;

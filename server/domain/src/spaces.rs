@@ -11,8 +11,7 @@
 //! templates, and `Spaces` is built from `Accounts`.
 
 mod access;
-#[doc(hidden)]
-pub mod admin_tokens;
+mod admin_tokens;
 mod condition;
 mod host;
 pub mod inside;

@@ -75,8 +75,8 @@ pub use self::names::{
 pub use self::offline::OfflineStore;
 pub use self::restore::restore;
 pub use self::secrets::{
-    ADMIN_TOKEN_FILE, NODE_KEY_FILE, SecretError, admin_token, node_key, read_admin_token, report_readers,
-    write_private, write_whole,
+    ADMIN_TOKEN_FILE, ADMIN_TOKEN_PREFIX, NODE_KEY_FILE, SecretError, admin_token, node_key, read_admin_token,
+    report_readers, write_private, write_whole,
 };
 pub use self::segments::{SegmentFile, SegmentFolder};
 pub use self::stats::{StoreStats, SyncTimes};

@@ -4,7 +4,7 @@
 //!
 //! | Sign | Covers |
 //! |---|---|
-//! | [`PREFIX`] | the tokens that this release creates, also on leaves and in other clusters |
+//! | [`ADMIN_TOKEN_PREFIX`] | the tokens that this release creates, also on leaves and in other clusters |
 //! | a *digest* in a member's record in `knot.servers` | the members' older tokens, and those that an operator chose |
 //! | the form of the tokens that earlier releases created | members without a digest |
 //!
@@ -17,13 +17,11 @@ use std::path::PathBuf;
 
 use data_encoding::BASE64URL_NOPAD;
 use knot_node::handle::{Handle, Stopped};
-use knot_node::storage::read_admin_token;
+use knot_node::storage::{ADMIN_TOKEN_PREFIX, read_admin_token};
 
 use crate::accounts::Secret;
 use crate::accounts::store::IndexedStore;
 
-/// New admin tokens begin with this.
-pub const PREFIX: &str = "knot_admin_";
 const PURPOSE: &str = "admin token digests";
 /// Earlier releases encoded this many random bytes.
 const RANDOM_BYTES: usize = 32;
@@ -41,7 +39,7 @@ pub(super) async fn own_digest(handle: &Handle, data_dir: PathBuf) -> Result<Opt
 /// Whether `token` is, or may be, the admin token of a server other than `own_id`.
 pub(super) async fn is_of_other_server(store: &IndexedStore, own_id: &str, token: &Secret) -> Result<bool, Stopped> {
     let token = token.reveal();
-    if token.starts_with(PREFIX) {
+    if token.starts_with(ADMIN_TOKEN_PREFIX) {
         return Ok(true);
     }
 

@@ -15,6 +15,9 @@ use crate::text;
 pub const NODE_KEY_FILE: &str = "node.key";
 /// Holds the admin token.
 pub const ADMIN_TOKEN_FILE: &str = "admin.token";
+/// Begins every admin token that this release creates, so that other servers can keep it from web applications.
+#[doc(hidden)]
+pub const ADMIN_TOKEN_PREFIX: &str = "knot_admin_";
 
 const SECRET_BYTES: usize = 32;
 const TOKEN_BYTES_MAX: usize = 512;
@@ -63,7 +66,7 @@ pub fn node_key(data_dir: &Path) -> Result<NodeKey, SecretError> {
 /// If the file is inaccessible or malformed.
 pub fn admin_token(data_dir: &Path) -> Result<String, SecretError> {
     let path = data_dir.join(ADMIN_TOKEN_FILE);
-    let text = load_or_create(&path, || Ok(BASE64URL_NOPAD.encode(&random()?)))?;
+    let text = load_or_create(&path, || Ok(format!("{ADMIN_TOKEN_PREFIX}{}", BASE64URL_NOPAD.encode(&random()?))))?;
     checked_token(path, &text)
 }
 
@@ -173,7 +176,7 @@ mod tests {
         let (key, token) = (node_key(dir.path()).expect("made"), admin_token(dir.path()).expect("made"));
         assert_eq!(node_key(dir.path()).expect("read").node_id(), key.node_id());
         assert_eq!(admin_token(dir.path()).expect("read"), token);
-        assert_eq!(token.len(), 43);
+        assert_eq!(token.strip_prefix("knot_admin_").map(str::len), Some(43));
         for name in [NODE_KEY_FILE, ADMIN_TOKEN_FILE] {
             let mode = fs::metadata(dir.path().join(name)).expect("it is there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");

@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use knot_node::storage::{ADMIN_TOKEN_FILE, write_private};
+use knot_node::storage::{ADMIN_TOKEN_FILE, admin_token, write_private};
 use serde_json::json;
 
 use crate::config::FILE_NAME;
@@ -204,9 +204,7 @@ impl Drop for Demo {
 
 /// All servers get the admin token of the first, so that one token works on each of them.
 fn install_admin_token(data_dir: &Path, first: Option<&Server>) -> io::Result<String> {
-    let Some(first) = first else {
-        return crate::start::admin_token::load_or_create(data_dir).map_err(io::Error::other);
-    };
+    let Some(first) = first else { return admin_token(data_dir).map_err(io::Error::other) };
     write_private(&data_dir.join(ADMIN_TOKEN_FILE), first.token.as_bytes())?;
     Ok(first.token.clone())
 }

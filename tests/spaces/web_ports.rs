@@ -47,7 +47,11 @@ impl Shop {
     }
 
     fn ask(&self, method: &str, port: u32, headers: &[&str]) -> Reply {
-        let first = format!("{method} /metrics HTTP/1.1\r\nhost: {}", self.origin(port).trim_start_matches("http://"));
+        self.ask_at(&self.origin(port), method, headers)
+    }
+
+    fn ask_at(&self, origin: &str, method: &str, headers: &[&str]) -> Reply {
+        let first = format!("{method} /metrics HTTP/1.1\r\nhost: {}", origin.trim_start_matches("http://"));
         let mut connection = self.admin.connect().unwrap();
         connection.write_all([&[&first[..]], headers, &["\r\n"]].concat().join("\r\n").as_bytes()).unwrap();
         read_reply(&mut BufReader::new(connection), method).unwrap()
@@ -89,6 +93,17 @@ fn an_owner_opens_and_closes_private_ports() {
     act(ann, &shop.id, "transfer", &json!({"user_id": "bob"})).expect(200);
     act(bob, &shop.id, "transfer", &json!({"user_id": "ann"})).expect(200);
     assert_eq!(shop.own_ports(), [0; 0]);
+}
+
+#[test]
+fn an_address_of_the_previous_release_keeps_working() {
+    let shop = Shop::new();
+    let former = shop.origin(80).replace(".knot.localhost", ".localhost");
+    shop.ask_at(&former, "GET", &[&bearer(&shop.ann)]).expect(503);
+
+    let moved =
+        shop.ask_at(&former, "GET", &["accept: text/html", "sec-fetch-mode: navigate", "sec-fetch-dest: document"]);
+    assert_eq!(moved.expect(307).header("location"), Some(&format!("{}/metrics", shop.origin(80))[..]));
 }
 
 #[test]

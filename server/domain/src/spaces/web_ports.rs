@@ -44,6 +44,8 @@ const TICKET_MS: i64 = 300_000;
 /// The domain of a server on loopback. Browsers resolve all names below `localhost` by themselves. They treat each name
 /// directly below it as a site of its own, whose cookies no sibling could use.
 const LOOPBACK_DOMAIN: &str = ".knot.localhost";
+/// The addresses of release 0.1.2, which keep working.
+const FORMER_LOOPBACK_DOMAIN: &str = ".localhost";
 
 /// What a pass opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,6 +188,15 @@ impl WebPorts {
     #[must_use]
     pub fn origin(&self, WebAddress { space_id, port }: &WebAddress) -> Option<String> {
         self.affixes.as_ref().map(|(scheme, domain)| format!("{scheme}://{port}-{space_id}{domain}"))
+    }
+
+    /// The origin that release 0.1.2 gave the port, if that was another.
+    #[must_use]
+    pub fn former_origin(&self, address: &WebAddress) -> Option<String> {
+        let origin = self.origin(address)?;
+        let (before, after) = origin.split_once(LOOPBACK_DOMAIN)?;
+        let is_whole_domain = before.ends_with(&address.space_id) && !after.starts_with('.');
+        is_whole_domain.then(|| format!("{before}{FORMER_LOOPBACK_DOMAIN}{after}"))
     }
 
     /// The web port at an address. It checks no right.

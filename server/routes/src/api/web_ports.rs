@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
-use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use knot_domain::accounts::Caller;
 use knot_domain::spaces::Audience;
 use knot_domain::spaces::web_ports::{PassKind, WebAddress, WebPort};
@@ -114,11 +114,22 @@ pub(super) async fn serve(api: Shared, address: WebAddress, request: Request) ->
 /// Authenticates and authorizes a request, and passes it to the application.
 async fn respond(api: &Shared, address: WebAddress, request: Request) -> Result<Response, Refused> {
     let (mut head, body) = request.into_parts();
-    let origin = api.spaces.web_ports().origin(&address);
-    let Some(origin) = origin.filter(|origin| headers::has_host_of(&head.headers, origin)) else {
+    let origins = [api.spaces.web_ports().origin(&address), api.spaces.web_ports().former_origin(&address)];
+    let Some(origin) = origins.iter().flatten().find(|origin| headers::has_host_of(&head.headers, origin)).cloned()
+    else {
         let why = "this name is not below this server's `wildcard_domain`";
         return Err(Refused(StatusCode::NOT_FOUND, why.to_owned()));
     };
+
+    // A program can stay at the former origin, but a browser can log in only at the present one.
+    if let [Some(present), _] = &origins
+        && *present != origin
+        && headers::is_page_load(&head.method, &head.headers)
+    {
+        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+        return Ok(Redirect::temporary(&format!("{present}{path}")).into_response());
+    }
+
     let port = api.spaces.web_ports().find(&address).await?;
     let site = Site { api, address: &address, port: &port, origin: &origin };
     if head.uri.path() == LOGIN_PATH {

@@ -60,9 +60,14 @@ impl Nomad {
         Some(nomad)
     }
 
+    /// Replaces the policy of all tokens.
+    pub fn set_policy(&self, policy: &str) {
+        self.admin.post("/v1/acl/policy/knot", &json!({"Name": "knot", "Rules": policy})).expect(200);
+    }
+
     /// A token with this policy.
     pub fn token(&self, policy: &str) -> String {
-        self.admin.post("/v1/acl/policy/knot", &json!({"Name": "knot", "Rules": policy})).expect(200);
+        self.set_policy(policy);
         let token = self.admin.post("/v1/acl/token", &json!({"Type": "client", "Policies": ["knot"]})).expect(200);
         token.json()["SecretID"].as_str().unwrap().to_owned()
     }

@@ -312,7 +312,14 @@ impl Host {
                 }
                 decide(known, here)
             }
-            Err(missing) => without_runtime(known, missing),
+            Err(missing) => {
+                // The report of a space on a silent node of Nomad says "starting", although its container may run.
+                let is_on_silent_node = |step: &Step| {
+                    let notes = records.get(space_of(step)).and_then(|record| directory.spaces().notes(record));
+                    notes.is_some_and(|notes| notes.silent_since > 0)
+                };
+                without_runtime(known, missing).into_iter().filter(|step| !is_on_silent_node(step)).collect()
+            }
         };
 
         for step in steps {

@@ -1,10 +1,12 @@
 //! The volumes of spaces on Nomad, through the life of their nodes. The token has the manual's policy.
 
+use std::time::{Duration, Instant};
+
 use serde_json::{Value, json};
 use support::nomad::Nomad;
-use support::wait_until;
+use support::{wait_for, wait_until};
 
-use super::team::{IMAGE, Runtime, Team, show, template};
+use super::team::{IMAGE, Runtime, Team, example, show, template};
 use crate::inside::fixture::{Person, Space};
 
 const USER_IMAGE: &str = "localhost/editor:1";
@@ -95,6 +97,7 @@ fn a_silent_node_keeps_work_and_delays_no_deletion(ann: &Person, nomad: &Nomad, 
     wait_until("the deletion", || ann.client.get(&deleted.path("")).status == 404);
     assert!(volume(nomad, deleted).is_some());
 
+    an_outage_of_the_api_fails_no_waiting_space(ann, nomad, kept);
     nomad.resume(&node);
     kept.wait_until(ann, "running");
     wait_until("the same container", || {
@@ -102,6 +105,20 @@ fn a_silent_node_keeps_work_and_delays_no_deletion(ann: &Person, nomad: &Nomad, 
     });
     assert_eq!(show(ann, &kept.name)["last_failure"], Value::Null);
     wait_until("the volume is deleted", || volume(nomad, deleted).is_none());
+}
+
+fn an_outage_of_the_api_fails_no_waiting_space(ann: &Person, nomad: &Nomad, space: &Space) {
+    /// The server fails a pending start within four rounds of 5 s.
+    const OUTAGE: Duration = Duration::from_secs(22);
+
+    nomad.set_policy("namespace \"*\" { policy = \"deny\" }");
+    let began = Instant::now();
+    wait_for("the end of the outage", 2 * OUTAGE, || {
+        let shown = ann.client.get(&space.path("")).json();
+        assert_eq!(shown["state"], "unreachable", "{shown}");
+        (began.elapsed() > OUTAGE && shown["reason"].as_str()?.contains("container runtime")).then_some(())
+    });
+    nomad.set_policy(example("hcl"));
 }
 
 fn a_restart_by_nomad_is_explained(ann: &Person, nomad: &Nomad, space: &Space) {

@@ -258,19 +258,24 @@ async fn validate(
 ) -> Result<Received<TemplateValidation>, ClientError> {
     let path = with_query("/api/templates/validate", &[("save_as", Some(id.unwrap_or("new").to_owned()))]);
     let validation = send::<TemplateValidation>(client, Method::POST, &path, &*body).await;
-    match validation {
-        Err(ClientError::Refused { error, .. }) if error.contains("unknown field `idle_timeout") => {
-            drop_later_keys(body);
-            send(client, Method::POST, &path, &*body).await
-        }
-        validation => validation,
-    }
+    let Err(ClientError::Refused { error, .. }) = &validation else { return validation };
+
+    // Release 0.1.1 refuses the idle timeout first. It stores the switches, but ignores them.
+    let later_keys = if error.contains("unknown field `idle_timeout") {
+        [&IDLE_FIELDS[..], &SWITCHES, &[OWN_PORTS_SWITCH]].concat()
+    } else if error.contains(&format!("unknown field `{OWN_PORTS_SWITCH}`")) {
+        vec![OWN_PORTS_SWITCH]
+    } else {
+        return validation;
+    };
+    drop_later_keys(body, &later_keys);
+    send(client, Method::POST, &path, &*body).await
 }
 
-/// Removes the keys that an earlier release refuses, and warns of each that differs from its default.
-fn drop_later_keys(body: &mut Map<String, Value>) {
+/// Removes keys that the server's release lacks, and warns of each that differs from its default.
+fn drop_later_keys(body: &mut Map<String, Value>, keys: &[&str]) {
     let defaults = serde_json::json!(Definition::default());
-    for key in IDLE_FIELDS.into_iter().chain(SWITCHES).chain([OWN_PORTS_SWITCH]) {
+    for &key in keys {
         if body.remove(key).is_some_and(|value| value != defaults[key]) {
             eprintln!("warning: the server's release ignores `{key}`; apply the file again after its upgrade");
         }

@@ -40,7 +40,8 @@ fn assert_reads_agree(client: &Client, keys: &[&str]) {
 /// Compares the reads before and after this many values are stored.
 fn assert_reads_agree_once_stored(server: &Server, keys: &[&str], stored: u64) {
     let client = server.client();
-    let list = || client.get("/api/documents/notes").expect(200).text();
+    // A server that has just restarted says `unconfirmed` until it has met its peer.
+    let list = || client.get("/api/documents/notes").expect(200).text().replace(r#","unconfirmed":true"#, "");
     let before = list();
     assert_reads_agree(&client, keys);
     wait_for("the values are stored", BACKFILL_TIMEOUT, || {

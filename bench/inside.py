@@ -68,6 +68,17 @@ def monitors(folder: Path) -> list[int]:
     return found
 
 
+def serve_podman(stack: contextlib.ExitStack, folder: Path, env: dict[str, str]) -> list[str]:
+    """Serves on `folder/socket`, with a store in `folder`. Returns the command that uses that store."""
+    podman = ["podman", f"--root={folder}/root", f"--runroot={folder}/run", "--storage-driver=vfs"]
+    podman += ["--runtime=runc"] if shutil.which("runc") else []
+    stack.callback(end_monitors, folder)
+    stack.enter_context(running([*podman, "system", "service", "--time=0", f"unix://{folder}/socket"], folder, env))
+    stack.callback(subprocess.run, [*podman, "rm", "--all", "--force", "--time=0"], env=env, capture_output=True)
+    wait_until("Podman's socket", (folder / "socket").exists, 60)
+    return podman
+
+
 def end_monitors(folder: Path) -> None:
     for pid in monitors(folder):
         with contextlib.suppress(ProcessLookupError):
@@ -82,12 +93,7 @@ def start(stack: contextlib.ExitStack, options: argparse.Namespace) -> Bench:
     )
     env = {name: value for name, value in os.environ.items() if not name.startswith("KNOT_")}
     env |= {"CONTAINERS_CONF": f"{folder}/containers.conf", "KNOT_TOKEN": TOKEN}
-    podman = ["podman", f"--root={folder}/root", f"--runroot={folder}/run", "--storage-driver=vfs"]
-    podman += ["--runtime=runc"] if shutil.which("runc") else []
-    stack.callback(end_monitors, folder)
-    stack.enter_context(running([*podman, "system", "service", "--time=0", f"unix://{folder}/socket"], folder, env))
-    stack.callback(subprocess.run, [*podman, "rm", "--all", "--force", "--time=0"], env=env, capture_output=True)
-    wait_until("Podman's socket", (folder / "socket").exists, 60)
+    podman = serve_podman(stack, folder, env)
     entry, host = start_knot(stack, options.knot, 2, ["none", f"{folder}/socket"])
     bench = Bench(options.knot, podman, folder, env, entry, host)
     bench.run(["tar", "-C/", "--dereference", f"-cf{folder}/image.tar", BUSYBOX[1:]])

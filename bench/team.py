@@ -29,8 +29,8 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from harness import Server, running, start_knot, wait_until
-from inside import BUSYBOX, IMAGE, end_monitors, percentiles
+from harness import Server, start_knot, wait_until
+from inside import BUSYBOX, IMAGE, percentiles, serve_podman
 
 PASSWORD = "correct horse battery"
 USE_SPACES = 7
@@ -162,12 +162,7 @@ def start_podman(stack: contextlib.ExitStack, folder: Path) -> None:
         '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n'
     )
     env = os.environ | {"CONTAINERS_CONF": f"{folder}/containers.conf"}
-    podman = ["podman", f"--root={folder}/root", f"--runroot={folder}/run", "--storage-driver=vfs"]
-    podman += ["--runtime=runc"] if shutil.which("runc") else []
-    stack.callback(end_monitors, folder)
-    stack.enter_context(running([*podman, "system", "service", "--time=0", f"unix://{folder}/socket"], folder, env))
-    stack.callback(subprocess.run, [*podman, "rm", "--all", "--force", "--time=0"], env=env, capture_output=True)
-    wait_until("Podman's socket", (folder / "socket").exists, 60)
+    podman = serve_podman(stack, folder, env)
 
     image = folder / "image"
     for name in "bin", "site":

@@ -187,6 +187,15 @@ impl Known {
         self.notes.get(&record.id)?.get(&record.node_id)
     }
 
+    /// Since when the space's node has not responded to its scheduler, in Unix milliseconds.
+    ///
+    /// The report of such a space says "starting", although its container may run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_silent_since(&self, record: &SpaceRecord) -> Option<i64> {
+        self.notes(record).map(|notes| notes.silent_since).filter(|since| *since > 0)
+    }
+
     /// The last failure on each server that has noted one, with the server's id.
     pub fn failures(&self, space_id: &str) -> impl Iterator<Item = (&str, &Failure)> {
         let notes = self.notes.get(space_id).into_iter().flatten();

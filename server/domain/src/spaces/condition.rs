@@ -151,7 +151,7 @@ fn obstacle(directory: &Directory, record: &SpaceRecord) -> Option<String> {
 
 /// Which node of a scheduler does not respond, if the space is on such a node.
 fn silent_node(directory: &Directory, record: &SpaceRecord) -> Option<String> {
-    let is_silent = directory.spaces().notes(record)?.silent_since > 0;
+    let is_silent = directory.spaces().node_silent_since(record).is_some();
     if is_silent { obstacle(directory, record) } else { None }
 }
 

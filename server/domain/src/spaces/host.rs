@@ -313,12 +313,10 @@ impl Host {
                 decide(known, here)
             }
             Err(missing) => {
-                // The report of a space on a silent node of Nomad says "starting", although its container may run.
-                let is_on_silent_node = |step: &Step| {
-                    let notes = records.get(space_of(step)).and_then(|record| directory.spaces().notes(record));
-                    notes.is_some_and(|notes| notes.silent_since > 0)
-                };
-                without_runtime(known, missing).into_iter().filter(|step| !is_on_silent_node(step)).collect()
+                // A space on a silent node has been started already, so its start cannot fail.
+                let mut records = records.clone();
+                records.retain(|_, record| directory.spaces().node_silent_since(record).is_none());
+                without_runtime(Knowledge { records: &records, ..known }, missing)
             }
         };
 

@@ -475,8 +475,7 @@ fn target_server(
     let is_server_alive = servers.state(&record.node_id) == Server::Alive;
 
     // The server waits for a silent node of Nomad. No other server could do better, and a new start would end the work.
-    let is_node_silent =
-        is_server_alive && directory.spaces().notes(record).is_some_and(|notes| notes.silent_since > 0);
+    let is_node_silent = is_server_alive && directory.spaces().node_silent_since(record).is_some();
     let shown = if is_node_silent && matches!(shown, Shown::Unreachable { .. }) { &Shown::Starting } else { shown };
 
     let is_unreachable = matches!(shown, Shown::Unreachable { .. });

@@ -1,8 +1,8 @@
 //! What an owner may choose for a web port.
 //!
-//! The template's ports can have any audience. An *own port* is one that the template does not name. It stays private,
-//! so it opens only for users who can already forward that port. That matters with `network: host`, where the
-//! container's loopback address is the server's: only the author of a template can show such a port to others.
+//! The template's ports can have any audience. An *own port* is a port that the template omits. It stays private, so
+//! opening it needs the right to forward that port. That matters with `network: host`, where the container's loopback
+//! address is the server's: only the author of a template can show such a port to others.
 
 use knot_spaces::choices::{Audience, OWN_PORTS_MAX, OwnPort};
 use knot_spaces::inside::SshLogin;
@@ -10,6 +10,7 @@ use knot_spaces::record::SpaceRecord;
 use serde_json::Value;
 
 use super::access::{may_owner_share, web_ports};
+use super::web_ports::WebPort;
 use crate::accounts::{Directory, Permission, Refusal};
 
 /// The input of [`Spaces::choose_port`](super::Spaces::choose_port).
@@ -37,7 +38,7 @@ impl PortChoice {
         let existing = ports.iter().find(|web_port| web_port.port == port);
 
         let Some(named) = existing.filter(|web_port| !web_port.is_own) else {
-            self.check_own_port(directory, record)?;
+            self.check_own_port(directory, record, &ports)?;
             let has_tls = has_tls.unwrap_or(existing.is_some_and(|own| own.has_tls));
             let details = format!("added web port {port} to the space {}", record.name);
             return Ok((OwnPort { port, has_tls }.patch(record), details));
@@ -53,7 +54,7 @@ impl PortChoice {
         Ok((audience.patch(record, port), details))
     }
 
-    fn check_own_port(self, directory: &Directory, record: &SpaceRecord) -> Result<(), Refusal> {
+    fn check_own_port(self, directory: &Directory, record: &SpaceRecord, ports: &[WebPort]) -> Result<(), Refusal> {
         if directory.spaces().rules(&record.template_id).without_own_ports {
             return Err(Refusal::invalid("port", "the template does not name it, and has `with_own_ports: false`"));
         }
@@ -67,7 +68,6 @@ impl PortChoice {
             return Err(Refusal::invalid("audience", "a port that the template does not name can only be private"));
         }
 
-        let ports = web_ports(directory, record);
         let others = ports.iter().filter(|other| other.is_own && other.port != self.port);
         if others.count() >= OWN_PORTS_MAX {
             return Err(Refusal::TooMany { kind: "own web ports", max: OWN_PORTS_MAX });

@@ -28,8 +28,8 @@ pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Serve
             Shown::Unreachable { since: Some(lost.since) }
         }
         // The node of a scheduler is silent, so the container may still run.
-        Shown::Starting if let Some(notes) = known.notes(record).filter(|notes| notes.silent_since > 0) => {
-            Shown::Unreachable { since: Some(notes.silent_since) }
+        Shown::Starting if let Some(since) = known.node_silent_since(record) => {
+            Shown::Unreachable { since: Some(since) }
         }
         Shown::Failed { error } => {
             // The notes can have a more exact reason than the report, such as a lack of memory.

@@ -42,7 +42,7 @@ use crate::clock::Clock;
 const SPACE_ID_CHARS: usize = 32;
 const TICKET_MS: i64 = 300_000;
 /// The domain of a server on loopback. Browsers resolve all names below `localhost` by themselves. They treat each name
-/// directly below it as a site of its own, whose cookies no sibling could use.
+/// directly below it as a separate site, so two ports there could share no cookie.
 const LOOPBACK_DOMAIN: &str = ".knot.localhost";
 /// The addresses of release 0.1.2, which keep working.
 const FORMER_LOOPBACK_DOMAIN: &str = ".localhost";

@@ -140,6 +140,19 @@ async fn a_restored_server_takes_over_volumes_and_never_shares_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_keeps_its_containers_when_its_cluster_gets_another_name() {
+    let Some(podman) = Podman::start() else { return };
+    let spec = spec(WAIT);
+    start(&runtime_in(&podman, "knot", "n1").await, 1, &spec).await.unwrap();
+
+    let renamed = runtime_in(&podman, "acme", "n1").await;
+    assert_eq!(held(&renamed).await, [(1, Container::Running)]);
+
+    let second = start(&renamed, 2, &spec).await.unwrap();
+    assert_eq!(podman.run(&["ps", "--all", "--quiet", "--no-trunc"]), second);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_start_reports_the_cause_and_cleans_up() {
     let Some(podman) = Podman::start() else { return };
     let runtime = runtime_of(&podman, "n1").await;

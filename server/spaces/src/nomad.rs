@@ -216,7 +216,7 @@ impl Nomad {
     async fn remove_older(&self, start: Start<'_>) -> Result<bool, RuntimeError> {
         let mut is_started = false;
         for job in self.jobs_of(start.space_id).await? {
-            if job.meta(CLUSTER) != self.owner.cluster {
+            if !self.owns(&job) && job.meta(CLUSTER) != self.owner.cluster {
                 return Err(RuntimeError::Scheduler(format!(
                     "another cluster has a job for this space: if a restore has replaced that cluster, run \
                      `nomad job stop -purge -namespace {} {}`, and start the space again",
@@ -318,8 +318,9 @@ impl Nomad {
         optional(self.ask::<IgnoredAny>("remove the job", Call::delete(job.path("") + "&purge=true")).await).map(drop)
     }
 
+    /// The server's id decides alone, so that its spaces keep running when the cluster gets another name.
     fn owns(&self, job: &Job) -> bool {
-        job.meta(CLUSTER) == self.owner.cluster && job.meta(NODE) == self.owner.node_id
+        job.meta(NODE) == self.owner.node_id
     }
 
     /// This server's job for the latest start of a space, with its allocations.

@@ -1,6 +1,6 @@
 //! Docker or Podman, through their common socket API.
 //!
-//! A server touches only the containers with its own labels, and *strays*: those that another server of the cluster has
+//! A server touches only the containers with its own id, and *strays*: those that another server of the cluster has
 //! left in the same runtime. Every call has a timeout.
 //!
 //! All requests, also those of [`crate::inside`], go through the small HTTP client in `client`.
@@ -465,9 +465,11 @@ impl Runtime {
     }
 
     /// This server's containers: those of one space, or all for `None`.
+    ///
+    /// The server's id decides alone, so that its spaces keep running when the cluster gets another name.
     async fn containers(&self, space_id: Option<&str>) -> Result<Vec<Summary>, RuntimeError> {
-        let Owner { cluster, node_id } = &self.owner;
-        let mut labels = vec![format!("{LABEL_CLUSTER}={cluster}"), format!("{LABEL_NODE}={node_id}")];
+        let node_id = &self.owner.node_id;
+        let mut labels = vec![format!("{LABEL_NODE}={node_id}")];
         labels.extend(space_id.map(|id| format!("{LABEL_SPACE}={id}")));
         let mut found = self.labelled(&labels).await?;
 
@@ -475,7 +477,6 @@ impl Runtime {
         let is_absent_or = |found: &str, wanted: &str| found.is_empty() || found == wanted;
         found.retain(|container| {
             generation_of(container) > 0
-                && is_absent_or(container.label(LABEL_CLUSTER), cluster)
                 && is_absent_or(container.label(LABEL_NODE), node_id)
                 && space_id.is_none_or(|id| is_absent_or(container.label(LABEL_SPACE), id))
         });

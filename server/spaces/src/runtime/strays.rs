@@ -39,8 +39,8 @@ impl Runtime {
     async fn strays(&self, space_id: &str) -> Result<Vec<Summary>, RuntimeError> {
         let mut found = self.labelled(&[format!("{LABEL_SPACE}={space_id}")]).await?;
         found.retain(|container| {
-            let is_own = self.is_of_cluster(container) && container.label(LABEL_NODE) == self.owner.node_id;
-            container.label(LABEL_SPACE) == space_id && !container.label(LABEL_NODE).is_empty() && !is_own
+            let node_id = container.label(LABEL_NODE);
+            container.label(LABEL_SPACE) == space_id && !node_id.is_empty() && node_id != self.owner.node_id
         });
         Ok(found)
     }

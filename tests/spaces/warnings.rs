@@ -62,8 +62,32 @@ fn the_api_and_the_editor_name_every_key_and_variable_without_effect() {
 
     let empty =
         "${{ .server.agent_endpoint }}${{ .space.stack }}${{ .space.stack_prefix }}${{ .user.service_password }}";
-    let job = format!("image: a\nenvironment:\n  - A={empty}\n");
+    let job = format!("image: a\nenvironment:\n  - A={empty}\nvolumes: [home:/root]\n");
     let template = json!({"name": "other", "job": job, "volumes": "volumes:\n  home: {size: 5G}\n"});
     let created = admin.post("/api/templates", &template).expect(201).json();
     assert_eq!(fields(created), ["job", "job", "job", "job", "volumes"]);
+}
+
+#[test]
+fn keys_that_cancel_each_other_or_are_dropped_give_a_warning() {
+    let server = &servers(&[("au", "none")])[0];
+    let day = json!({"enabled": true, "from": "7:00am"});
+    for (mut template, field, words) in [
+        (json!({"max_uptime": 8}), "max_uptime", "has no effect"),
+        (json!({"idle_timeout": 5, "idle_timeout_unit": "disabled"}), "idle_timeout", "has no effect"),
+        (json!({"schedule": [day]}), "schedule", "has no effect"),
+        (json!({"schedule_enabled": true, "schedule": [{"from": "7:00am"}]}), "schedule_enabled", "has no effect"),
+        (json!({"platform": "manual"}), "job", "has no effect"),
+        (json!({"job": "image: a\nnetwork: none\nports: [80]"}), "job", "`ports` has no effect"),
+        (json!({"volumes": "volumes:\n  home: {}"}), "volumes", "does not mount"),
+        (json!({"ports": [{"port": 80, "protocol": "http", "public": true}]}), "ports", "\"public\" is unknown"),
+        (json!({"custom_fields": [{"name": "a"}, {"name": "b", "default": "x"}]}), "custom_fields", "is unknown"),
+    ] {
+        template["name"] = json!("a");
+        template.as_object_mut().unwrap().entry("job").or_insert(json!("image: a"));
+
+        let reply = server.client().post("/api/templates/validate", &template).expect(200).json();
+        let [warning] = &reply["warnings"].as_array().unwrap()[..] else { panic!("{template}: {reply}") };
+        assert!(warning["field"] == field && text(&warning["message"]).contains(words), "{template}: {reply}");
+    }
 }

@@ -139,7 +139,7 @@ impl RunLimits {
 }
 
 /// A template's limit in milliseconds. `None` if it is 0, or if its unit is `disabled` or unknown.
-fn limit_ms(count: u32, unit: &str) -> Option<i64> {
+pub(crate) fn limit_ms(count: u32, unit: &str) -> Option<i64> {
     let unit_ms = match unit {
         "minute" => MINUTE_MS,
         "hour" => 60 * MINUTE_MS,

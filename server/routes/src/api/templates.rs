@@ -88,8 +88,8 @@ fn field_error(complaint: Complaint) -> TemplateFieldError {
     build!(TemplateFieldError { field, line, message, hint })
 }
 
-fn warnings(template: &Definition) -> Vec<TemplateFieldError> {
-    template.warnings().into_iter().map(field_error).collect()
+fn warnings(template: &Definition, sent: &Map<String, Value>) -> Vec<TemplateFieldError> {
+    template.warnings_for_request(sent).into_iter().map(field_error).collect()
 }
 
 fn to_object(record: &impl Serialize) -> Map<String, Value> {
@@ -129,7 +129,7 @@ async fn save(
     sent: Map<String, Value>,
 ) -> Result<(String, Vec<TemplateFieldError>), ApiError> {
     let mut found = Vec::new();
-    let change = |old: Definition| changed_template(&old, sent).inspect(|saved| found = warnings(saved));
+    let change = |old: Definition| changed_template(&old, sent.clone()).inspect(|saved| found = warnings(saved, &sent));
     let id = api.accounts.library().save(by, id, change).await?;
     Ok((id, found))
 }
@@ -201,17 +201,13 @@ async fn validate(
     let template = changed_template(&old, sent.clone())?;
     let errors: Vec<TemplateFieldError> =
         api.accounts.library().complaints(&template).into_iter().map(field_error).collect();
+    let warnings = warnings(&template, &sent);
 
     let mut changes = None;
     if save_as.is_some() && errors.is_empty() {
         changes = Some(api.accounts.library().preview(id, |old| changed_template(&old, sent)).await?);
     }
-    Ok(axum::Json(build!(TemplateValidation {
-        valid: errors.is_empty(),
-        errors,
-        warnings: warnings(&template),
-        changes
-    })))
+    Ok(axum::Json(build!(TemplateValidation { valid: errors.is_empty(), errors, warnings, changes })))
 }
 
 async fn update(

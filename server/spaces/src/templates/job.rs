@@ -310,7 +310,7 @@ fn check_consistency(text: &str, job: &Fields, declared: &[String], complaints: 
 }
 
 /// Whitespace inside `${{ }}` is insignificant.
-fn without_whitespace(name: &str) -> String {
+pub(super) fn without_whitespace(name: &str) -> String {
     name.split_whitespace().collect()
 }
 

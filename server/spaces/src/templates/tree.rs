@@ -2,6 +2,7 @@
 //!
 //! YAML anchors, aliases, merge keys and tags are unsupported, so a short input cannot expand into a large tree.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
@@ -12,6 +13,8 @@ use super::lookalike;
 
 const NODES_MAX: usize = 8_192;
 const DEPTH_MAX: usize = 32;
+/// Each closing bracket without indentation costs one more pass over the text.
+const OUTDENTED_BRACKETS_MAX: usize = 32;
 
 /// A value, and its bytes in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +86,33 @@ struct Open {
 
 /// Parses YAML. Empty input yields an empty map.
 pub(crate) fn yaml(text: &str) -> Result<Node, Diagnostic> {
+    let mut text = Cow::Borrowed(text);
+    for _ in 0..OUTDENTED_BRACKETS_MAX {
+        let parsed = strict_yaml(&text);
+        match parsed.as_ref().err().and_then(|error| with_bracket_joined(&text, error.span.start)) {
+            Some(joined) => text = joined.into(),
+            None => return parsed,
+        }
+    }
+    strict_yaml(&text)
+}
+
+/// Moves a closing bracket at the start of a line up to the line before. All bytes keep their offsets.
+///
+/// YAML wants such a bracket indented further than its key. Most parsers do not, and people write it as in JSON.
+fn with_bracket_joined(text: &str, at: usize) -> Option<String> {
+    let (before, after) = text.split_at_checked(at)?;
+    let content = before.trim_end_matches([' ', '\r', '\n']);
+    let gap = &before[content.len()..];
+
+    let may_have_comment = content.lines().last()?.contains(" #");
+    if !after.starts_with([']', '}']) || !gap.contains('\n') || may_have_comment {
+        return None;
+    }
+    Some([content, &" ".repeat(gap.len()), after].concat())
+}
+
+fn strict_yaml(text: &str) -> Result<Node, Diagnostic> {
     let offsets = Offsets::new(text);
     let mut builder = Builder::default();
     for event in Parser::new_from_str(text) {
@@ -349,6 +379,14 @@ mod tests {
         assert_eq!(shown(&from_toml), shown(&from_yaml));
         assert_eq!(shown(&yaml("").unwrap()), "{}");
         assert_eq!(shown(&yaml("# nothing\n").unwrap()), "{}");
+    }
+
+    #[test]
+    fn a_closing_bracket_needs_no_indentation() {
+        let text = "a: [\r\n  1,\r\n  2\r\n]\r\nb:\n  c: {\n    d: 3,\n  }\ne: 4\n";
+        let root = yaml(text).unwrap();
+        assert_eq!(shown(&root), "{a=[1 2] b={c={d=3}} e=4}");
+        assert_eq!(&text[find(&root, "e").unwrap()], "e");
     }
 
     #[test]

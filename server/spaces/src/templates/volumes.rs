@@ -233,8 +233,8 @@ pub(super) fn check(
     complaints
 }
 
-/// The single value of a key in an entry of the list, unless it is empty.
-fn text_of<'a>(entry: &'a Node, key: &str) -> Option<&'a str> {
+/// The single value of a key in a map, unless it is empty.
+pub(super) fn text_of<'a>(entry: &'a Node, key: &str) -> Option<&'a str> {
     let node = tree::value(entry, key)?;
     let tree::Value::Scalar { text, .. } = &node.value else { return None };
     if text.is_empty() || node.is_nothing() { None } else { Some(text) }

@@ -69,6 +69,8 @@ const LABEL_CLUSTER: &str = "knot.cluster";
 const LABEL_NODE: &str = "knot.node";
 const LABEL_SPACE: &str = "knot.space";
 const LABEL_NETWORK: &str = "knot.network";
+/// The name under which the container is known in its owner's network.
+const LABEL_NAME: &str = "knot.name";
 const LABEL_GENERATION: &str = "knot.generation";
 
 pub(crate) const NOT_FOUND: u16 = 404;
@@ -267,6 +269,9 @@ impl Runtime {
         if containers >= CONTAINERS_MAX {
             return Err(RuntimeError::TooMany { found: containers });
         }
+        if has_own_network {
+            self.await_free_name(start, &options.space_name).await?;
+        }
         let network_guard =
             if has_own_network { Some(self.ensure_network(&spec.network, &options.addressing).await?) } else { None };
         let id = self.create(start, options).await?;
@@ -349,7 +354,7 @@ impl Runtime {
             None => !self.runs_own_init(start.spec).await?,
         };
 
-        let body = |has_init| request::body(start.spec, options, &ports, has_init, self.labels(start));
+        let body = |has_init| request::body(start.spec, options, &ports, has_init, self.labels(start, options));
         let mut created = self.create_from(&name, body(has_init)).await;
         // Unless the template demands an init process, the space also runs on a runtime that has none.
         if options.has_init.is_none()
@@ -374,7 +379,7 @@ impl Runtime {
     }
 
     /// The labels of a start's container.
-    fn labels(&self, start: Start<'_>) -> Value {
+    fn labels(&self, start: Start<'_>, options: &Options) -> Value {
         let mut labels = json!({
             LABEL_CLUSTER: self.owner.cluster,
             LABEL_NODE: self.owner.node_id,
@@ -383,6 +388,7 @@ impl Runtime {
         });
         if start.spec.network.starts_with(NETWORK_PREFIX) {
             labels[LABEL_NETWORK] = json!(start.spec.network);
+            labels[LABEL_NAME] = json!(options.space_name);
         }
         labels
     }

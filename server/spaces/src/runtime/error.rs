@@ -153,6 +153,17 @@ pub enum RuntimeError {
     /// Nomad cannot run the space. Holds the whole message.
     #[error("{0}")]
     Scheduler(String),
+    /// A space that was renamed or transferred while it ran still has this space's name in the owner's network.
+    #[error(
+        "the space {space} was called {name} at its start, and still answers to that name: restart it, and start this space again"
+    )]
+    #[non_exhaustive]
+    NameInUse {
+        /// The name of both spaces.
+        name: String,
+        /// The id of the other space.
+        space: String,
+    },
 }
 
 impl RuntimeError {

@@ -4,20 +4,29 @@
 //! created through this API. Each network takes a [subnet](super::subnets) from a limited range, so unused ones are
 //! removed before a new one is created.
 
+use std::time::Duration;
+
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::RwLockReadGuard;
+use tokio::time::{Instant, sleep};
 
 use super::client::{Call, encoded};
 use super::read::{Phase, Summary};
 use super::subnets::Addressing;
-use super::{CALL_TIMEOUT, LABEL_CLUSTER, LABEL_NETWORK, LABEL_NODE, LOG_TARGET, Runtime, RuntimeError, optional};
+use super::{
+    CALL_TIMEOUT, LABEL_CLUSTER, LABEL_NAME, LABEL_NETWORK, LABEL_NODE, LABEL_SPACE, LOG_TARGET, Runtime, RuntimeError,
+    STOP_GRACE, Start, optional,
+};
 
 pub(crate) const NETWORK_PREFIX: &str = "knot-owner-";
 const NODE_ID_CHARS: usize = 8;
 /// How many subnets one start offers to the runtime, which may know of a use that this server cannot see.
 const SUBNET_ATTEMPTS_MAX: usize = 16;
+/// Long enough for a space that was just stopped or deleted to give up its name.
+const NAME_TIMEOUT: Duration = STOP_GRACE.saturating_add(Duration::from_secs(5));
+const NAME_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -51,6 +60,27 @@ impl Runtime {
     /// another is about to use.
     pub(super) fn network_of(&self, owner_id: &str) -> String {
         format!("{NETWORK_PREFIX}{:.NODE_ID_CHARS$}-{owner_id}", self.owner.node_id)
+    }
+
+    /// Waits until no other space answers to `name` in the network of `start`.
+    ///
+    /// A container keeps its name after a rename or a transfer. With two of one name, a client would get either.
+    pub(super) async fn await_free_name(&self, start: Start<'_>, name: &str) -> Result<(), RuntimeError> {
+        let has_name = |container: &&Summary| {
+            let is_other = container.label(LABEL_SPACE) != start.space_id && container.phase() == Phase::Running;
+            let is_neighbour = container.label(LABEL_NETWORK) == start.spec.network;
+            is_other && is_neighbour && !name.is_empty() && container.label(LABEL_NAME).eq_ignore_ascii_case(name)
+        };
+
+        let deadline = Instant::now() + NAME_TIMEOUT;
+        while let Some(holder) = self.containers(None).await?.iter().find(has_name) {
+            if Instant::now() >= deadline {
+                let space = holder.label(LABEL_SPACE).to_owned();
+                return Err(RuntimeError::NameInUse { name: name.to_owned(), space });
+            }
+            sleep(NAME_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Creates the network if it is missing. It is not pruned while the returned guard is held.
@@ -125,7 +155,7 @@ impl Runtime {
     }
 
     /// The runtime refuses if another program has joined the network, which then stays.
-    async fn remove_network(&self, name: &str, stopped: &[&Summary]) {
+    pub(super) async fn remove_network(&self, name: &str, stopped: &[&Summary]) {
         let path = format!("/networks/{}", encoded(name));
 
         // Podman keeps a network for its stopped containers. They never run again, because each start creates a new one.

@@ -10,7 +10,7 @@
 //! | another cluster, which may still run | fails if the space has volumes | leaves it |
 
 use super::read::Summary;
-use super::{LABEL_CLUSTER, LABEL_NODE, LABEL_SPACE, Runtime, RuntimeError, Start, generation_of};
+use super::{LABEL_CLUSTER, LABEL_NETWORK, LABEL_NODE, LABEL_SPACE, Runtime, RuntimeError, Start, generation_of};
 
 /// Docker and Podman show this much of a container's id.
 const SHORT_ID_CHARS: usize = 12;
@@ -20,7 +20,7 @@ impl Runtime {
     pub(super) async fn displace_strays(&self, start: Start<'_>) -> Result<(), RuntimeError> {
         for stray in self.strays(start.space_id).await? {
             if self.is_of_cluster(&stray) && generation_of(&stray) < start.generation {
-                self.remove_container(&stray).await?;
+                self.remove_stray(&stray).await?;
             } else if !start.spec.volumes.is_empty() {
                 return Err(RuntimeError::VolumesHeld { container: stray.id.chars().take(SHORT_ID_CHARS).collect() });
             }
@@ -31,7 +31,17 @@ impl Runtime {
     /// Removes this cluster's strays of a deleted space.
     pub(super) async fn remove_strays(&self, space_id: &str) -> Result<(), RuntimeError> {
         for stray in self.strays(space_id).await?.iter().filter(|stray| self.is_of_cluster(stray)) {
-            self.remove_container(stray).await?;
+            self.remove_stray(stray).await?;
+        }
+        Ok(())
+    }
+
+    /// Also removes the stray's network unless that is in use, since its server may be gone.
+    async fn remove_stray(&self, stray: &Summary) -> Result<(), RuntimeError> {
+        self.remove_container(stray).await?;
+        let network = stray.label(LABEL_NETWORK);
+        if !network.is_empty() {
+            self.remove_network(network, &[]).await;
         }
         Ok(())
     }

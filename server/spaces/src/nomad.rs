@@ -21,7 +21,7 @@ mod read;
 mod seed;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -106,6 +106,10 @@ impl Nomad {
     /// The main task of the space's newest allocation, and whether it runs.
     pub(crate) async fn task_of(&self, space_id: &str) -> Result<Option<(Task, bool)>, RuntimeError> {
         let Some(job) = self.newest_job(space_id).await? else { return Ok(None) };
+        if let Some(silence) = job.silence() {
+            return Err(RuntimeError::Scheduler(silence));
+        }
+
         let name = job.meta(TASK);
         Ok(job.newest().map(|allocation| (self.task(allocation, name), allocation.runs(name))))
     }
@@ -123,8 +127,12 @@ impl Nomad {
         let mut jobs = self.jobs(PREFIX).await?;
         // A token without rights gets empty lists of all namespaces, as if every space had gone.
         self.check_token().await?;
-        // A job without a generation is no start: it only finds a node for a space's volumes.
-        jobs.retain(|job| self.owns(job) && job.generation() > 0);
+        jobs.retain(|job| self.owns(job));
+
+        // A job without a generation is no start: it only finds a node for a space's volumes. If a crash has left one,
+        // it is deleted with its space.
+        let scouts = jobs.extract_if(.., |job| job.generation() == 0);
+        let mut kept: BTreeSet<String> = scouts.map(|scout| scout.meta(SPACE).to_owned()).collect();
 
         let filter = encoded(&format!("JobID matches \"^{PREFIX}\""));
         let call = Call::get(format!("/v1/allocations?namespace=*&filter={filter}"));
@@ -141,7 +149,9 @@ impl Nomad {
             self.correct_status(&mut job).await?;
             containers.push(job.seen());
         }
-        Ok(Here { containers, kept: self.spaces_with_volumes(&nodes).await? })
+
+        kept.extend(self.spaces_with_volumes(&nodes).await?);
+        Ok(Here { containers, kept })
     }
 
     /// Marks a job as dead if Nomad will not place it again. Nomad itself calls it pending while the timer of a node
@@ -182,6 +192,7 @@ impl Nomad {
         definition["Meta"][SPACE] = json!(start.space_id);
         definition["Meta"][TASK] = json!(task);
         job::wait_for_silent_node(&mut definition);
+        job::run_one_at_a_time(&mut definition);
 
         // The generation comes last: the job that finds a node for the volumes copies `Meta`, and must not count as a
         // start.
@@ -223,9 +234,13 @@ impl Nomad {
                     job.namespace, job.id
                 )));
             } else if job.generation() < start.generation {
+                self.vacate_home(start.space_id, &job).await?;
                 self.purge(&job).await?;
             } else if job.generation() == start.generation && self.owns(&job) {
                 is_started = true;
+            } else if job.generation() == start.generation {
+                let why = "another server has started it at the same time, as in a partition: start it again";
+                return Err(RuntimeError::Scheduler(why.to_owned()));
             } else {
                 let space = start.space_id.to_owned();
                 return Err(RuntimeError::Newer { space, asked: start.generation, here: job.generation() });
@@ -297,8 +312,7 @@ impl Nomad {
         self.ask("list evaluations", Call::get(job.path("/evaluations"))).await
     }
 
-    /// Stops a job. Returns once its tasks have ended, so that no two jobs share a space's volumes. It does not wait
-    /// for a node that is away: the volumes there are out of any job's reach too.
+    /// Stops a job, and returns once its tasks have ended. It does not wait for a node that is away.
     async fn halt(&self, job: &Job) -> Result<(), RuntimeError> {
         const WHAT: &str = "stop the job";
         optional(self.ask::<IgnoredAny>(WHAT, Call::delete(job.path(""))).await)?;
@@ -347,12 +361,22 @@ impl Nomad {
         self.ask::<Vec<IgnoredAny>>(&what, call).await.map(drop)
     }
 
+    /// The job's allocations. Those that should stop on a node that is away count as lost.
     async fn allocations_of(&self, job: &Job) -> Result<Vec<Allocation>, RuntimeError> {
-        let mut all: Vec<Allocation> = self.ask("list allocations", Call::get(job.path("/allocations"))).await?;
+        let mut all = self.reported_allocations(job).await?;
         if all.iter().any(Allocation::is_stopping) {
             self.nodes().await?.write_off(&mut all);
         }
         Ok(all)
+    }
+
+    /// An allocation that should stop, and whose node has not confirmed that.
+    async fn unconfirmed_stop(&self, job: &Job) -> Result<Option<Allocation>, RuntimeError> {
+        Ok(self.reported_allocations(job).await?.into_iter().find(Allocation::is_stopping))
+    }
+
+    async fn reported_allocations(&self, job: &Job) -> Result<Vec<Allocation>, RuntimeError> {
+        self.ask("list allocations", Call::get(job.path("/allocations"))).await
     }
 
     async fn allocation(&self, id: &str) -> Result<Option<Allocation>, RuntimeError> {

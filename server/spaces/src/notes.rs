@@ -42,6 +42,8 @@ pub struct Notes {
     pub replaced_in: u64,
     /// The last container that a scheduler has run, until its end is noted.
     pub(crate) run: Option<Run>,
+    /// The ids that a scheduler has given to the space's volumes.
+    pub(crate) volume_ids: Vec<String>,
 }
 
 /// One container of a scheduler.

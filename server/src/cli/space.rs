@@ -403,6 +403,9 @@ async fn report_outcome<T>(
     }
 
     let space = wait_for_state(client, id, goal, wait.wait_timeout).await?;
+    if let Some(reason) = &space.reason {
+        eprintln!("warning: {}", printable(reason));
+    }
     space.print_or(args, format_args!("{sentence}; it is {goal} on {}", printable(&space.node_hostname)))
 }
 

@@ -11,11 +11,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
+use super::job::constrain;
 use super::nodes::Nodes;
 use super::read::Job;
 use super::volumes::Request;
-use super::{Nomad, PREFIX};
+use super::{Nomad, POLL_INTERVAL, PREFIX};
 use crate::runtime::{Call, RuntimeError};
 use crate::templates::VolumeType;
 
@@ -46,13 +48,40 @@ impl Nomad {
 
     /// Why the space's home accepts no job, if that is so.
     pub(super) async fn closed_home(&self, space_id: &str) -> Result<Option<String>, RuntimeError> {
-        let volumes = self.volumes_of(space_id).await?;
-        let Some(node_id) = volumes.iter().find_map(|volume| volume.node_id()) else { return Ok(None) };
+        let Some(node_id) = self.home(space_id).await? else { return Ok(None) };
 
         let nodes = self.nodes().await?;
-        let name = nodes.name(node_id);
-        let problem = nodes.problem(node_id);
+        let name = nodes.name(&node_id);
+        let problem = nodes.problem(&node_id);
         Ok(problem.map(|problem| format!("Nomad cannot place it: its volumes are on the node {name}, which {problem}")))
+    }
+
+    /// Stops an earlier job of the space, and waits until its home has confirmed that.
+    ///
+    /// A silent node ends the old container only after its return. It would start the new one at the same moment, and
+    /// both would write to the volumes.
+    pub(super) async fn vacate_home(&self, space_id: &str, job: &Job) -> Result<(), RuntimeError> {
+        self.halt(job).await?;
+
+        let deadline = Instant::now() + self.agent.placement_timeout;
+        while let Some(allocation) = self.unconfirmed_stop(job).await?
+            && self.home(space_id).await?.as_ref() == Some(&allocation.node_id)
+        {
+            if Instant::now() >= deadline {
+                return Err(RuntimeError::Scheduler(format!(
+                    "its volumes are on the node {}, which does not respond and may still run its former container; \
+                     start it again when that node is back in service",
+                    allocation.node_name
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The id of the space's home, if it has one.
+    async fn home(&self, space_id: &str) -> Result<Option<String>, RuntimeError> {
+        Ok(self.volumes_of(space_id).await?.iter().find_map(|volume| volume.node_id()).map(str::to_owned))
     }
 
     /// The scout, with as many crowded nodes excluded as leave it room. `None` if it fits nowhere.
@@ -74,7 +103,14 @@ impl Nomad {
 
     /// The nodes that have homes, the most crowded first. The spaces of all knot clusters count.
     async fn crowded_nodes(&self) -> Result<Vec<String>, RuntimeError> {
-        let volumes = self.volumes(VolumeType::Host).await?;
+        let volumes = match self.volumes(VolumeType::Host).await {
+            // An earlier release responds with an empty body.
+            Err(RuntimeError::Refused { status: 200..=400, .. }) => {
+                return Err(RuntimeError::Scheduler("its volumes need Nomad 1.10 or later".to_owned()));
+            }
+            listed => listed?,
+        };
+
         let mut homes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (node_id, space_id) in volumes.iter().filter_map(|volume| volume.node_id().zip(volume.space_id())) {
             homes.entry(node_id).or_default().insert(space_id);
@@ -125,13 +161,6 @@ fn scout(space_id: &str, job: &Value, absent: &[&Request]) -> Value {
 /// Copies `keys`, the constraints and the affinities of a job, a group or a task.
 fn placement_fields(from: &Value, keys: &[&str]) -> Value {
     keys.iter().chain(&["Constraints", "Affinities"]).map(|key| (*key, from[key].clone())).collect()
-}
-
-fn constrain(job: &mut Value, constraint: Value) {
-    match job["Constraints"].as_array_mut() {
-        Some(constraints) => constraints.push(constraint),
-        None => job["Constraints"] = Value::Array(vec![constraint]),
-    }
 }
 
 /// Whether the author of a job file prefers some nodes. Excluding nodes would overrule that.

@@ -164,6 +164,19 @@ pub(super) fn wait_for_silent_node(job: &mut Value) {
     group["Disconnect"] = rules.into();
 }
 
+/// Makes a replacement on the same node wait until the old container has ended, as after a cancelled drain. Otherwise
+/// both would write to the space's volumes.
+pub(super) fn run_one_at_a_time(job: &mut Value) {
+    constrain(job, json!({"Operand": "distinct_hosts", "RTarget": "true"}));
+}
+
+pub(super) fn constrain(job: &mut Value, constraint: Value) {
+    match job["Constraints"].as_array_mut() {
+        Some(constraints) => constraints.push(constraint),
+        None => job["Constraints"] = Value::Array(vec![constraint]),
+    }
+}
+
 /// Whether the job has files that outlast its tasks: in a volume of Nomad or Docker, or in a folder of its node.
 fn has_volumes(job: &Value) -> bool {
     if job["TaskGroups"][0]["Volumes"].as_object().is_some_and(|volumes| !volumes.is_empty()) {

@@ -138,6 +138,12 @@ impl Job {
         !self.allocations.is_empty() && !self.allocations.iter().any(Allocation::is_live)
     }
 
+    /// Names the node of the newest allocation, if that node is silent.
+    pub(super) fn silence(&self) -> Option<String> {
+        let node = &self.newest().filter(|allocation| allocation.is_silent())?.node_name;
+        Some(format!("its node {node} does not respond to Nomad; the space may still run there"))
+    }
+
     /// Why a container of this job has ended. `None` if it may still run.
     pub(super) fn end_of(&self, run: &Run) -> Option<String> {
         let Some(allocation) = self.allocations.iter().find(|allocation| allocation.id == run.allocation_id) else {
@@ -145,8 +151,10 @@ impl Job {
         };
 
         let task = self.meta(TASK);
+        // A replacement on another node can run before the old container has ended.
+        let is_newest = self.newest().is_some_and(|newest| newest.id == allocation.id);
         let is_same_container = allocation.runs(task) && allocation.started_at(task) == Some(run.started_at);
-        if is_same_container || (allocation.is_silent() && !allocation.is_stopping()) {
+        if (is_newest && is_same_container) || (allocation.is_silent() && !allocation.is_stopping()) {
             return None;
         }
         Some(allocation.interruption(task))
@@ -208,8 +216,7 @@ impl Allocation {
 
     /// Whether a seed task could not even be started, as in an image without a shell.
     pub(super) fn cannot_seed(&self) -> bool {
-        let mut seeds = self.task_states.iter().filter(|(name, _)| name.starts_with(SEED_PREFIX));
-        seeds.any(|(_, seed)| seed.events.iter().any(|event| event.kind == "Driver Failure"))
+        self.seed_events().any(|event| event.kind == "Driver Failure")
     }
 
     pub(super) fn runs(&self, task: &str) -> bool {
@@ -240,7 +247,13 @@ impl Allocation {
         let has_run = self.task_states.get(task).is_some_and(|task| task.started_at.is_some());
         let reason = format!("Nomad {}: {why}", if has_run { "has ended it" } else { "could not start it" });
         // The start has not waited long enough to retry without the seed task. Now the node has the image.
-        let hint = if self.cannot_seed() { "; if its image has no shell, start it again" } else { "" };
+        let hint = if self.cannot_seed() {
+            "; if its image has no shell, start it again"
+        } else if self.seed_events().any(|event| event.kind == "Terminated" && event.exit_code != 0) {
+            "; that task fills its volumes, so check that the image has the job's `user`, and that the node has room"
+        } else {
+            ""
+        };
         Remains { verdict: Some(Verdict { reason: shortened(&reason) + hint, has_run }), ..Remains::default() }
     }
 
@@ -317,6 +330,11 @@ impl Allocation {
             return None;
         }
         self.last_end(task).filter(|end| end.kind == "Terminated")
+    }
+
+    fn seed_events(&self) -> impl Iterator<Item = &TaskEvent> {
+        let seeds = self.task_states.iter().filter(|(name, _)| name.starts_with(SEED_PREFIX));
+        seeds.flat_map(|(_, seed)| &seed.events)
     }
 
     fn events(&self, task: &str) -> &[TaskEvent] {

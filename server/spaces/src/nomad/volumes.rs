@@ -135,6 +135,8 @@ impl Nomad {
             fields["Source"] = json!(found.map_or_else(|| self.volume_name(request), |volume| volume.name.clone()));
             fields["AccessMode"] = json!(request.capability.access_mode);
             fields["AttachmentMode"] = json!(request.capability.attachment_mode);
+            // Nomad would look for `NAME[0]`. The volume is the space's own anyway.
+            fields["PerAlloc"] = json!(false);
         }
 
         // CSI volumes come first, because they can restrict the choice of a node.
@@ -209,6 +211,10 @@ impl Nomad {
 
     pub(super) async fn volumes_of(&self, space_id: &str) -> Result<Vec<Volume>, RuntimeError> {
         Ok(self.all_volumes().await?.into_iter().filter(|volume| volume.space_id() == Some(space_id)).collect())
+    }
+
+    pub(super) async fn volume_ids(&self, space_id: &str) -> Result<Vec<String>, RuntimeError> {
+        Ok(self.volumes_of(space_id).await?.into_iter().map(|volume| volume.id).collect())
     }
 
     /// The volumes of each type that the release of Nomad and the token allow.

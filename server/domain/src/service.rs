@@ -456,7 +456,7 @@ impl Accounts {
         self.tokens.authenticate(token).await
     }
 
-    /// Whether this is an API token of the cluster, valid or not.
+    /// Whether this is an API token, valid or not. Without the prefix, it counts only if this server has its record.
     #[doc(hidden)]
     pub async fn has_issued(&self, token: &Secret) -> Result<bool, AccountError> {
         self.tokens.has_issued(token).await

@@ -5,6 +5,9 @@ use std::fmt;
 use data_encoding::{BASE64URL, HEXLOWER};
 use serde::Deserialize;
 
+/// Begins every new API token, so that a server can recognize one whose record it lacks.
+const TOKEN_PREFIX: &str = "knot_tk_";
+
 /// A secret string that is never logged.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
@@ -21,6 +24,17 @@ impl Secret {
     #[must_use]
     pub fn fresh(bytes: [u8; 32]) -> Self {
         Self(BASE64URL.encode(&bytes))
+    }
+
+    /// An API token. Its prefix takes the place of 6 of the random bytes, so it has the form of any other secret.
+    pub(crate) fn fresh_token(bytes: [u8; 32]) -> Self {
+        let mut text = BASE64URL.encode(&bytes);
+        text.replace_range(..TOKEN_PREFIX.len(), TOKEN_PREFIX);
+        Self(text)
+    }
+
+    pub(crate) fn has_token_prefix(&self) -> bool {
+        self.0.starts_with(TOKEN_PREFIX)
     }
 
     /// The clear text. Do not log it.

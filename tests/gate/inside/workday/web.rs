@@ -194,6 +194,10 @@ pub(super) fn no_token_of_knot_reaches_an_application(Team { ann, servers, .. }:
     assert!(!port.ask("GET /", &twice).expect(200).text().contains(ann.token()));
     assert!(!arrives(&bearer(&Server::start(Setup::new("stranger", "au")))));
 
+    // This server has no record of the token, as during a partition.
+    let token = ann.client.post("/api/tokens", &serde_json::json!({"name": "new"})).expect(201).json()["token"].take();
+    assert!(!arrives(&format!("Bearer {}{}=", &token.as_str().unwrap()[..8], "A".repeat(35))));
+
     let join = |name: &str, token: Option<&str>, binary| {
         let mut setup = Setup::cluster(&["gb"]).remove(0);
         setup.cluster.as_mut().unwrap().peers.clone_from(&servers[ENTRY].setup.cluster.as_ref().unwrap().peers);

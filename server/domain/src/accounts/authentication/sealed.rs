@@ -152,7 +152,7 @@ impl SealedTokens {
         self.check_enabled()?;
         self.store.ready().await?;
 
-        let secret = self.store.fresh_secret();
+        let secret = Secret::fresh_token(self.store.fresh_key());
         let token = Token::fresh(&secret, name, scopes, expires_at);
         self.tokens.check_new(by, &token)?;
 

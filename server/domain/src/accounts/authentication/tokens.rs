@@ -106,7 +106,7 @@ impl Tokens {
     }
 
     pub(crate) async fn has_issued(&self, token: &Secret) -> Result<bool, AccountError> {
-        Ok(self.uses.stored_token(&token.digest()).await?.is_some())
+        Ok(token.has_token_prefix() || self.uses.stored_token(&token.digest()).await?.is_some())
     }
 
     /// The earliest expiry among the user's tokens, in Unix milliseconds.
@@ -124,7 +124,7 @@ impl Tokens {
 
     pub(crate) async fn create(&self, by: &Caller, new: NewToken) -> Result<(Token, Secret), AccountError> {
         let NewToken { name, scopes, grants, expires_at } = new;
-        let secret = self.store.fresh_secret();
+        let secret = Secret::fresh_token(self.store.fresh_key());
         let token = self.insert(by, Token::fresh(&secret, name, scopes, expires_at), grants, None).await?;
         Ok((token, secret))
     }

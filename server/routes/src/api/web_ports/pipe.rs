@@ -14,9 +14,9 @@ use knot_netcheck::Pipe;
 use knot_netcheck::dial::WebRoute;
 use knot_node::tls::{Trust, peer_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::proxy::bad_gateway;
+use super::proxy::{RESPONSE_TIMEOUT, bad_gateway};
 use super::{Refused, Visit};
 use crate::api::inside::bearer;
 use crate::api::state::{Shared, stopped};
@@ -54,7 +54,7 @@ fn spawn_relay(api: Shared, visit: Visit, incoming: Incoming, outgoing: Outgoing
         let mut stopping = api.stopping.clone();
         let outcome = tokio::select! {
             outcome = copy_output(incoming, &mut to_client) => outcome,
-            () = copy_input(from_client, outgoing) => Ok(()),
+            outcome = copy_input(from_client, outgoing) => outcome,
             why = Box::pin(until_access_is_lost(&api, &visit)) => Err(why),
             () = stopped(&mut stopping) => Err("the server is shutting down".to_owned()),
         };
@@ -93,13 +93,18 @@ async fn copy_output(mut incoming: Incoming, to_client: &mut DuplexStream) -> Re
     }
 }
 
-async fn copy_input(mut from_client: DuplexStream, mut outgoing: Outgoing) {
+/// Passes on what the client sends. While the application does not read, nothing shows whether that client still
+/// exists, so the wait has a limit.
+async fn copy_input(mut from_client: DuplexStream, mut outgoing: Outgoing) -> Result<(), String> {
+    let stalled = |_| "the application has read nothing for ten minutes".to_owned();
     let mut buffer = vec![0; BUFFER_BYTES];
     while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
-        outgoing.input(&buffer[..length]).await;
+        timeout(RESPONSE_TIMEOUT, outgoing.input(&buffer[..length])).await.map_err(stalled)?;
     }
-    outgoing.control(Control::Eof).await;
+
+    timeout(RESPONSE_TIMEOUT, outgoing.control(Control::Eof)).await.map_err(stalled)?;
     sleep(CLOSE_TIMEOUT).await;
+    Ok(())
 }
 
 /// Checks the visitor's access periodically, and returns the reason once it is gone.

@@ -45,7 +45,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// it.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// The time until the head of the response must arrive. It includes the upload of the request.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+/// hyper's default of 100 is too few for an application that sends a `Link` for each of its files.
+const RESPONSE_HEADERS_MAX: usize = 500;
 
 /// The pools of this server.
 #[derive(Default)]
@@ -254,7 +256,8 @@ impl Connector<'_> {
 
 impl Connection {
     async fn from_pipe(pipe: Box<dyn Pipe>) -> Result<Self, Refused> {
-        let (sender, connection) = http1::handshake(TokioIo::new(pipe)).await.map_err(|error| bad_gateway(&error))?;
+        let handshake = http1::Builder::new().max_headers(RESPONSE_HEADERS_MAX).handshake(TokioIo::new(pipe));
+        let (sender, connection) = handshake.await.map_err(|error| bad_gateway(&error))?;
         // This task ends with the pipe.
         tokio::spawn(connection.with_upgrades());
         Ok(Self { sender, is_reused: false })

@@ -26,7 +26,7 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 27] = [
+    let parts: [Part; 28] = [
         ("logs", commands::logs_are_read_and_followed),
         ("end of a log", commands::a_follower_gets_the_last_lines_of_a_container),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),
@@ -53,6 +53,7 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
         ("disconnect", endings::a_disconnect_hangs_up_as_ssh_does),
         ("stall", endings::a_stalled_reader_blocks_the_writer),
         ("runtime restart", endings::a_command_ends_after_a_restart_of_the_runtime),
+        ("new session", endings::streams_outlast_the_session_between_two_servers),
         ("crash", endings::streams_end_with_the_hosting_server),
     ];
     for (name, part) in parts {

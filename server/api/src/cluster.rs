@@ -281,6 +281,9 @@ pub struct LeaveOutcome {
     pub name: Option<String>,
     /// `leaving` or `left`.
     pub status: LeaveState,
+    /// How many spaces stay behind on the server's machine; absent if none do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spaces: Option<usize>,
 }
 
 open_enum! {

@@ -68,6 +68,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::AutomergeDocument;
+use knot_engine::membership::Closed;
 use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
@@ -553,6 +554,9 @@ impl Driver {
         let stream = self.streams.remove(session);
         if let Some(stream) = &stream {
             self.observe_end(session, stream, error, now);
+            if error.closed() == Closed::Refused {
+                self.resources.links.handle_refusal(&stream.address);
+            }
         }
 
         let dialed = stream.as_ref().map(|stream| Address::from(stream.address.as_str()));

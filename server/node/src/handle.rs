@@ -48,6 +48,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Editor};
+use knot_engine::membership::Status;
 use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
@@ -410,6 +411,20 @@ impl Handle {
     /// Opens a byte stream to another server. If it needs a relay, that one is in `within_zone`.
     pub async fn open_tunnel(&self, to: NodeId, within_zone: Option<&str>) -> Result<Tunnel, TunnelError> {
         TunnelRouter::open(self, to, within_zone).await
+    }
+
+    /// Whether a server's process has ended: it has left, or it has failed and its machine refuses connections.
+    ///
+    /// A server that is only silent may still run behind a partition.
+    #[doc(hidden)]
+    pub async fn has_stopped(&self, server: NodeId) -> Result<bool, Stopped> {
+        let links = self.links().clone();
+        self.query(move |engine, _| {
+            let Some(member) = engine.member(&server) else { return true };
+            let has_refused = member.record.addresses.iter().any(|address| links.has_just_refused(&address.0));
+            member.status == Status::Left || (member.status == Status::Failed && has_refused)
+        })
+        .await
     }
 
     /// The tunnels that other servers open to this one. They are refused before the first call; later calls get `None`.

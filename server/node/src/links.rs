@@ -6,6 +6,7 @@ mod addresses;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use knot_engine::seal::KeyId;
 use knot_engine::{Instant, NodeId, SessionId, Wall};
@@ -19,6 +20,9 @@ const EXPIRY_MS: i64 = 15 * 60_000;
 
 /// A stream must last this long to resolve a problem, since a peer may refuse it after the handshake.
 const STABLE_AFTER_MS: i64 = 30_000;
+
+/// How long a refused connection counts as a sign that no server runs at its address.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
 /// A stream's transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +126,8 @@ struct LinkTable {
     streams: HashMap<SessionId, OpenStream>,
     /// The latest problem of each address.
     problems: BTreeMap<String, LinkProblem>,
+    /// When each address has last refused a connection, within [`REFUSAL_MEMORY`].
+    refusals: BTreeMap<String, tokio::time::Instant>,
     stalls: Vec<Stall>,
     unmet_peers: usize,
 }
@@ -217,6 +223,16 @@ impl Links {
 
     pub(crate) fn handle_closed(&self, session: SessionId) {
         self.state().streams.remove(&session);
+    }
+
+    pub(crate) fn handle_refusal(&self, address: &str) {
+        let refusals = &mut self.state().refusals;
+        refusals.retain(|_, at| at.elapsed() < REFUSAL_MEMORY);
+        refusals.insert(address.to_owned(), tokio::time::Instant::now());
+    }
+
+    pub(crate) fn has_just_refused(&self, address: &str) -> bool {
+        self.state().refusals.get(address).is_some_and(|at| at.elapsed() < REFUSAL_MEMORY)
     }
 
     /// Marks the problem as tentatively resolved.

@@ -37,7 +37,7 @@ pub enum TunnelError {
     #[error("it cannot be reached directly, nor through a server in zone {0}")]
     UnreachableWithin(String),
     /// The request got no reply, as is the case with an earlier release.
-    #[error("it does not answer; it may run an earlier release of knot")]
+    #[error("it does not answer; the network may be down, or it may run an earlier release of knot")]
     Silent,
     /// The target or a relay gave this reason, or the session ended.
     #[error("{0}")]

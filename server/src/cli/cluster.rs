@@ -183,6 +183,13 @@ async fn leave(wait: Option<Duration>, close_zone: bool, args: &ClientArgs) -> R
     let ask = request(Method::POST, "/api/cluster/leave", &build!(LeaveRequest { wait: true, close_zone }))?;
     let answer = retry_handover(&client, &ask.waiting(RETIREMENT_TIMEOUT), wait).await?;
 
+    if let Some(count) = answer.spaces {
+        eprintln!(
+            "warning: its spaces ({count}) keep their containers and volumes, and become unreachable; \
+             start each on another server with `knot space start NAME --node SERVER`"
+        );
+    }
+
     // Release 4524b05 answers before it has left.
     let is_leaving = answer.status == LeaveState::Leaving;
     if is_leaving || wait.is_some() {

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
 
 use serde_json::json;
+use steps::keys::{NEW, reload_keys};
+use support::cluster::{JOIN_TIMEOUT, wait_for_status};
 use support::podman::Podman;
 use support::{Server, wait_until};
 
@@ -80,6 +82,33 @@ pub(super) fn a_command_ends_after_a_restart_of_the_runtime(World { ann, web, po
     podman.start_service();
     wait_until("the command ends", || !web.processes(podman).contains("sleep 996"));
     wait_until("the runtime is found", || ann.knot(&["exec", "web", "--", "true"]).finish().code == Some(0));
+}
+
+pub(super) fn streams_outlast_the_session_between_two_servers(World { ann, servers, web, .. }: &mut World) {
+    let mut command = ann.knot(&["exec", "web", "--", "cat"]);
+    let (_forward, address) = ports::forward(ann, "web", 7);
+    let mut connection = ports::connect(address);
+    let mut check = |word: &str| {
+        command.stdin().write_all(word.as_bytes()).unwrap();
+        command.wait_for(word);
+        ports::echo(&mut connection, word.as_bytes());
+    };
+    check("begun ");
+
+    let old = servers[HOST].setup.cluster.as_ref().unwrap().keys[0].clone();
+    for keys in [&[&old, NEW][..], &[NEW, &old], &[NEW]] {
+        for server in servers.iter_mut() {
+            reload_keys(server, keys);
+        }
+    }
+    check("rotated ");
+
+    servers[HOST].while_suspended(|| {
+        wait_for_status(&servers[ENTRY], "n1", "failed", JOIN_TIMEOUT);
+    });
+    check("resumed");
+    assert_eq!(command.expect(0), "begun rotated resumed");
+    web.wait_until(ann, "running");
 }
 
 pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, servers, .. }: &mut World) {

@@ -110,6 +110,15 @@ pub(super) fn ssh_and_rsync_use_the_stored_key(World { ann, has_ssh, .. }: &mut 
     }
     assert!(fs::read(ann.home.join("back/deep/data")).unwrap() == noise(1 << 20));
 
+    // An idle stop waits for a command, but not for the job that it leaves behind.
+    let has_command = || !ann.sh("web", include_str!("../../../server/spaces/src/inside/ssh_command.sh")).is_empty();
+    let script = "sleep 600 >/dev/null 2>&1 & echo begun; cat";
+    let waiting = spawn(ann.command("ssh").args(["-F", "config", "-i", "first", "web.knot", script]));
+    waiting.wait_for("begun");
+    assert!(has_command());
+    waiting.expect(0);
+    wait_until("the end of the command", || !has_command());
+
     store_key("second");
     log_in("second");
     ssh("first", "web.knot").expect_error(255, "Permission denied");

@@ -1,6 +1,7 @@
 //! The networks of owners take small subnets that nothing else needs.
 
 use serde_json::{Value, json};
+use steps::operate::Shell;
 use steps::spaces::{act, create_space, template, text, user};
 use support::podman::{BUSYBOX, IMAGE, Podman};
 use support::{Client, Server, Setup, wait_for};
@@ -51,4 +52,52 @@ fn owners_get_the_free_subnets_of_the_range_and_return_them() {
     ann.delete(&format!("/api/spaces/{of_ann}")).expect(200);
     let is_gone = || (ann.get(&format!("/api/spaces/{of_ann}")).status == 404).then_some(());
     wait_for("the deletion of the stopped space", CONTAINER_TIMEOUT, is_gone);
+}
+
+#[test]
+fn no_two_spaces_answer_to_one_name() {
+    let Some(podman) = Podman::start_in_own_network() else { return };
+    let mut setup = Setup::new("n1", "gb");
+    setup.variables.push(("KNOT_SPACES_RUNTIME", podman.socket().display().to_string()));
+    let server = Server::start(setup);
+    let job = format!("image: {IMAGE}\ncommand: [{BUSYBOX}, sleep, '600']\nstop_signal: SIGKILL\n");
+    let template_id = template(&server.client(), "box", &json!({"job": job, "volumes": ""}));
+    let (_, ann) = user(&server.client(), "ann", &json!({}));
+
+    let old = create_space(&ann, "db", &template_id, &json!({}));
+    start(&ann, &old, "running");
+    ann.put(&format!("/api/spaces/{old}"), &json!({"name": "old"})).expect(200);
+
+    let new = create_space(&ann, "db", &template_id, &json!({}));
+    let reason = text(&start(&ann, &new, "failed")["reason"]);
+    assert!(reason.contains(&format!("{old} was called db")), "{reason}");
+
+    act(&ann, &old, "restart", &json!({})).expect(200);
+    start(&ann, &new, "running");
+}
+
+#[test]
+fn a_server_that_leaves_warns_of_its_spaces_and_its_successor_removes_their_network() {
+    let Some(podman) = Podman::start_in_own_network() else { return };
+    let mut setups = Setup::cluster(&["gb", "gb"]);
+    for setup in &mut setups {
+        setup.variables.push(("KNOT_SPACES_RUNTIME", podman.socket().display().to_string()));
+    }
+    let servers = support::cluster::start(setups);
+    let job = format!("image: {IMAGE}\ncommand: [{BUSYBOX}, sleep, '600']\nstop_signal: SIGKILL\n");
+    let template_id = template(&servers[0].client(), "box", &json!({"job": job, "volumes": ""}));
+    let (_, ann) = user(&servers[0].client(), "ann", &json!({}));
+    let id = create_space(&ann, "db", &template_id, &json!({}));
+    let start_on = |node: &str| {
+        let start = || (act(&ann, &id, "start", &json!({"node": node})).status == 200).then_some(());
+        wait_for("a start", CONTAINER_TIMEOUT, start);
+        wait_for_state(&ann, &id, "running");
+    };
+
+    start_on("n1");
+    Shell::on(&servers[1]).expect("knot cluster leave --wait", 0, "its spaces (1)");
+    wait_for_state(&ann, &id, "unreachable");
+
+    start_on("n0");
+    assert_eq!(podman.run(&["network", "ls", "--quiet"]).matches("knot-owner-").count(), 1);
 }

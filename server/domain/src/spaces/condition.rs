@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use knot_spaces::auto_stop::StopCause;
 use knot_spaces::notes::{Failure, PlannedStop, Published};
-use knot_spaces::record::{Shown, SpaceRecord, State, Wanted};
+use knot_spaces::record::{Report, Shown, SpaceRecord, State, Wanted};
 
 use super::access::is_web_port;
 use super::local::LocalServer;
@@ -92,6 +92,13 @@ impl Conditions {
         self.coming_stop(&directory, directory.spaces().records().get(space_id)?)
     }
 
+    /// The report of this start of a space, if it says that a container runs.
+    pub(super) fn running_report(&self, space_id: &str, generation: u64) -> Option<Report> {
+        let directory = self.store.directory();
+        let report = directory.spaces().report(directory.spaces().records().get(space_id)?)?;
+        (report.generation == generation && report.state == State::Running).then(|| report.clone())
+    }
+
     /// Why this run of a space ends, if a user or a limit of its template has asked for that.
     pub(super) fn why_stopped(&self, space_id: &str, generation: u64) -> Option<String> {
         let directory = self.store.directory();
@@ -102,6 +109,12 @@ impl Conditions {
 
         let stop = planned_stop(&directory, record).filter(|stop| stop.is_due)?;
         Some(format!("the space was stopped because of {}", stop.cause.words()))
+    }
+
+    pub(super) fn count_assigned(&self) -> usize {
+        let directory = self.store.directory();
+        let records = directory.spaces().records().values();
+        records.filter(|record| record.node_id == self.local.node_id() && record.wanted != Wanted::Deleted).count()
     }
 
     pub(super) fn runtime_problem(&self) -> Option<String> {
@@ -124,7 +137,10 @@ impl Conditions {
             }
             Shown::Deleting => self.lost_runtime_reason(directory, record).or_else(|| obstacle(directory, record)),
             Shown::Stopping => obstacle(directory, record).or_else(|| auto_stop_reason(directory, record)),
-            Shown::Stopped => auto_stop_reason(directory, record).or_else(|| exit_reason(view)),
+            Shown::Stopped => {
+                let cause = || auto_stop_reason(directory, record).or_else(|| exit_reason(view));
+                obstacle(directory, record).or_else(cause)
+            }
             Shown::Starting => obstacle(directory, record),
             Shown::Running => replacement_reason(directory, view),
             Shown::Pending | Shown::Removed => None,

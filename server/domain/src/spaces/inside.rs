@@ -1,7 +1,7 @@
 //! Streams into spaces: logs, commands, terminals, ports and files.
 //!
 //! The *entry server* is the one that the user talks to, and the *hosting server* has the container. If they are the
-//! same server, a pipe in memory replaces the tunnel.
+//! same server, a pipe in memory replaces the tunnel. Otherwise `bridge` lets the stream outlast its tunnel.
 //!
 //! ```text
 //! client --WebSocket--> entry server --tunnel--> hosting server --container API--> container
@@ -9,9 +9,10 @@
 //!                       writes the audit entry   hangs up after a disconnect
 //! ```
 //!
-//! Both servers check the right twice a second, because either may learn of a revocation first. No part queues more
-//! than a few messages, so a reader that stalls blocks the process in the container.
+//! Both servers check the right twice a second, because either may learn of a revocation first. Every queue has a
+//! limit, so a reader that stalls blocks the process in the container.
 
+mod bridge;
 mod budget;
 mod entry;
 mod hosting;
@@ -23,6 +24,7 @@ mod slots;
 mod stream;
 mod terminals;
 mod visitors;
+mod waiting;
 mod warnings;
 
 use knot_api::inside::{Event, Reason};
@@ -72,6 +74,7 @@ impl From<StreamError> for Event {
 impl From<AccountError> for StreamError {
     fn from(error: AccountError) -> Self {
         match error {
+            AccountError::Refused(Refusal::Unknown("web port")) => Self::new(Reason::Denied, "the web port was closed"),
             AccountError::Refused(Refusal::Unknown(_)) => {
                 Self::new(Reason::Denied, "the space was deleted, or you may no longer enter it")
             }

@@ -74,8 +74,7 @@ impl Spaces {
         let rights = Arc::new(EntryRights::new(store, clock, &local, &records));
         let slots = Slots::default();
         let hosting_server = Arc::new(HostingServer::new(store, &local, &conditions, &rights, &slots));
-        let entry_server =
-            Arc::new(EntryServer::new(store.handle(), &local, &records, &rights, &slots, &hosting_server));
+        let entry_server = Arc::new(EntryServer::new(store, &local, &records, &rights, &slots, &hosting_server));
 
         Self {
             operations: Operations::new(store, clock, &local, &records),
@@ -247,6 +246,13 @@ impl Spaces {
     #[must_use]
     pub fn auto_stop(&self, space_id: &str) -> Option<AutoStop> {
         self.conditions.auto_stop(space_id)
+    }
+
+    /// How many spaces run on this server, or have last run here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_assigned(&self) -> usize {
+        self.conditions.count_assigned()
     }
 
     /// Why this server cannot control the spaces that it last saw running. `None` if it can, or if there are none.

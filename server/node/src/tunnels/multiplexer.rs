@@ -27,7 +27,8 @@ use super::frame::{self, Message, TunnelId};
 
 /// What one direction of a tunnel may have written and not yet read.
 pub(super) const WINDOW_BYTES: usize = 1 << 20;
-pub(super) const TUNNELS_MAX: usize = 512;
+/// Well above the default limits on the streams of spaces, so that those settings decide.
+pub(super) const TUNNELS_MAX: usize = 16_384;
 /// A reader returns credit once it has taken this much.
 const ROOM_BYTES_MIN: usize = WINDOW_BYTES / 4;
 /// Tunnels take turns with pieces of this size.
@@ -36,7 +37,7 @@ const PIECE_BYTES: usize = 16 << 10;
 const UNSENT_BYTES_MAX: usize = 128 << 10;
 /// The limit of queued signals. It is more than all tunnels can have waiting, unless the peer keeps asking and never
 /// reads.
-const SIGNALS_MAX: usize = 16 * TUNNELS_MAX;
+const SIGNALS_MAX: usize = 8 * TUNNELS_MAX;
 const TOO_MANY: &str = "too many streams are open between two servers";
 const SESSION_ENDED: &str = "the connection between two servers ended";
 

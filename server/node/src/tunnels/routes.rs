@@ -18,7 +18,7 @@ use crate::links::Links;
 /// How many accepted tunnels may wait for a task to take them.
 const ARRIVALS_MAX: usize = 256;
 /// How many tunnels this server relays for others at a time.
-const RELAYED_TUNNELS_MAX: usize = 256;
+const RELAYED_TUNNELS_MAX: usize = 4_096;
 /// How many relays are asked for one tunnel, the nearest first.
 const RELAYS_MAX: usize = 8;
 /// The head start of each relay over the next. A relay of an earlier release never answers.

@@ -221,8 +221,8 @@ fn a_peer_that_breaks_a_rule_ends_the_session() {
     for frame in [&[69][..], &[69, 3, 1, 0, 0, 0, 0, 0, 0, 0], &[69, 200, 1, 0, 0, 0, 0, 0, 0, 0]] {
         assert!(end.handle_frame(frame).unwrap().is_none(), "short and unknown frames are skipped");
     }
-    let asked = (1..100_000).map_while(|number| send(&end, 2 * number + 1, Message::Open(TARGET)).ok());
+    let asked = (1..1_000_000).map_while(|number| send(&end, 2 * number + 1, Message::Open(TARGET)).ok());
     let asked: Vec<Option<Offer>> = asked.collect();
     assert_eq!(asked.iter().flatten().count(), TUNNELS_MAX - 1);
-    assert!(asked.len() < 10_000, "the refusals that it does not read are bounded");
+    assert!(asked.len() < 10 * TUNNELS_MAX, "the refusals that it does not read are bounded");
 }

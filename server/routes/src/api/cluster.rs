@@ -130,11 +130,12 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
         return Err(leave_refusal(&api, close_zone).await?.into());
     }
 
+    let spaces = Some(api.spaces.count_assigned()).filter(|count| *count > 0);
     let mut retirement = api.handle.transitions().watch_retirement();
     api.handle.look(move |engine, now| engine.give_up_zone(close_zone, now)).await?;
     api.handle.leave(true).await?;
     if !wait {
-        let leaving = build!(LeaveOutcome { status: LeaveState::Leaving });
+        let leaving = build!(LeaveOutcome { status: LeaveState::Leaving, spaces });
         return Ok((StatusCode::ACCEPTED, axum::Json(leaving)).into_response());
     }
 
@@ -146,7 +147,7 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     let outcome = *retirement.borrow();
     match outcome {
         Retirement::Done => {
-            let left = build!(LeaveOutcome { status: LeaveState::Left, name: Some(api.name.to_string()) });
+            let left = build!(LeaveOutcome { status: LeaveState::Left, name: Some(api.name.to_string()), spaces });
             Ok(axum::Json(left).into_response())
         }
         Retirement::Refused => Err(leave_refusal(&api, close_zone).await?.into()),

@@ -30,10 +30,11 @@ use tokio::time::timeout;
 use self::relay::Relay;
 pub use self::routes::{PortRoutes, RunningSpace};
 use super::attach::{self, Framing};
-use super::{Channel, Container, InsideError, Mark, os};
+use super::{Channel, Container, InsideError, Mark, collect, os};
 use crate::runtime::CALL_TIMEOUT;
 
 const SSH: &str = concat!(include_str!("environment.sh"), include_str!("ssh.sh"));
+const SSH_COMMAND: &str = include_str!("ssh_command.sh");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ports of SSH servers begin here, above the ephemeral ports.
 const SSH_PORT_FIRST: u16 = 61_000;
@@ -102,6 +103,15 @@ impl Container {
     pub async fn ssh(&self, login: &SshLogin, mark: &Mark) -> Result<Channel, InsideError> {
         let port = self.prepare_ssh(login, mark).await?;
         Box::pin(self.route()).await?.connect(port, Closing::MayReset).await
+    }
+
+    /// Whether an SSH server of the container runs a command without a terminal.
+    #[doc(hidden)]
+    pub async fn has_ssh_command(&self) -> Result<bool, InsideError> {
+        const WHAT: &str = "look for SSH commands";
+        let command = [self.require_shell(WHAT).await?, &["-c", SSH_COMMAND]].concat();
+        let Channel { output, input: _input, .. } = self.start(&command, None, None).await?;
+        Ok(!collect(WHAT, output, 1).await?.is_empty())
     }
 
     /// Returns the port of the visitor's SSH server, once that runs and knows the keys.

@@ -28,6 +28,8 @@ fn spaces_with_volumes_stay_with_their_nodes() {
     neighbour.start(&team.ann, None);
     a_silent_node_keeps_work_and_delays_no_deletion(&team.ann, nomad, neighbour, &listed);
     a_restart_by_nomad_is_explained(&team.ann, nomad, neighbour);
+    a_lost_volume_is_explained(&team.ann, nomad, neighbour);
+    a_cancelled_drain_runs_no_two_containers(&team, nomad);
 }
 
 fn an_image_with_a_user_writes_to_its_home(Team { ann, admin, .. }: &Team, nomad: &Nomad) -> Space {
@@ -91,7 +93,9 @@ fn a_silent_node_keeps_work_and_delays_no_deletion(ann: &Person, nomad: &Nomad, 
     assert!(reason.as_str().unwrap().contains(&format!("its node {node} does not respond")), "{reason}");
     ann.knot(&["start", &kept.name, "--wait"]).expect_error(1, "may still run there");
 
-    ann.knot(&["stop", &deleted.name, "--wait"]).expect(0);
+    ann.knot(&["exec", &kept.name, "--", "true"]).expect_error(1, "may still run there");
+
+    ann.knot(&["stop", &deleted.name, "--wait"]).expect_error(0, "can run until that node is back");
     ann.knot(&["start", &deleted.name, "--wait"]).expect_error(1, "which does not respond");
     ann.knot(&["delete", &deleted.name]).expect(0);
     wait_until("the deletion", || ann.client.get(&deleted.path("")).status == 404);
@@ -123,13 +127,41 @@ fn an_outage_of_the_api_fails_no_waiting_space(ann: &Person, nomad: &Nomad, spac
 
 fn a_restart_by_nomad_is_explained(ann: &Person, nomad: &Nomad, space: &Space) {
     let allocation = ann.sh(&space.name, "printf $NOMAD_ALLOC_ID");
+    let sleeper = ann.sleeper(&space.name, "600");
     nomad.admin.post(&format!("/v1/client/allocation/{allocation}/restart"), &json!({})).expect(200);
+    sleeper.expect_error(6, "lost its container");
     wait_until("the reason", || {
         show(ann, &space.name)["reason"].as_str().is_some_and(|reason| reason.starts_with("it runs in a new container"))
     });
 
     ann.knot(&["restart", &space.name, "--wait"]).expect(0);
     assert_eq!(show(ann, &space.name)["reason"], Value::Null);
+}
+
+fn a_lost_volume_is_explained(ann: &Person, nomad: &Nomad, space: &Space) {
+    ann.knot(&["stop", &space.name, "--wait"]).expect(0);
+    let id = volume(nomad, space).unwrap()["ID"].take();
+    nomad.admin.delete(&format!("/v1/volume/host/{}?namespace=spaces", id.as_str().unwrap())).expect(200);
+    ann.knot(&["start", &space.name, "--wait"]).expect_error(0, "got an empty one");
+}
+
+fn a_cancelled_drain_runs_no_two_containers(Team { ann, admin, .. }: &Team, nomad: &Nomad) {
+    let script = "echo begin >> /log/runs; trap 'sleep 7; echo end >> /log/runs; exit' TERM; sleep 9999 & wait";
+    let job = json!({"image": IMAGE, "volumes": ["log:/log"], "command": ["sh", "-c", script]});
+    let volumes = json!({"volumes": "volumes:\n  log: {}"});
+    let slow = Space::create(ann, "slow", &template(admin, "slow", &job, &volumes), &json!({}));
+    slow.start(ann, None);
+
+    let allocation = format!("/v1/allocation/{}?namespace=spaces", ann.sh("slow", "printf $NOMAD_ALLOC_ID"));
+    let drain = format!("/v1/node/{}/drain", volume(nomad, &slow).unwrap()["NodeID"].as_str().unwrap());
+    nomad.admin.post(&drain, &json!({"DrainSpec": {"Deadline": -1}})).expect(200);
+    wait_until("the stop", || nomad.admin.get(&allocation).json()["DesiredStatus"] == "stop");
+    nomad.admin.post(&drain, &json!({"DrainSpec": null, "MarkEligible": true})).expect(200);
+
+    wait_until("the new container", || {
+        show(ann, "slow")["reason"].as_str().is_some_and(|reason| reason.starts_with("it runs in a new container"))
+    });
+    assert_eq!(ann.sh("slow", "cat /log/runs"), "begin\nend\nbegin\n");
 }
 
 fn volume(nomad: &Nomad, space: &Space) -> Option<Value> {

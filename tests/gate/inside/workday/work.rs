@@ -27,8 +27,16 @@ pub(super) fn traffic_and_postponements_move_an_idle_stop(Team { ann, admin, .. 
 
     idle.start(ann, None);
     let first = stop_after(&idle, 0);
-    let _busy = ann.knot(&["exec", "idle", "--", "sh", "-c", "while echo; do sleep 1; done"]);
+    let busy = ann.knot(&["exec", "idle", "--", "sh", "-c", "while echo; do sleep 1; done"]);
     stop_after(&idle, first + 5_000);
+    drop(busy);
+
+    // A request that gets no answer counts too.
+    ann.sh("idle", "setsid nc -ll -p 9 -e /bin/sleep 600 >/dev/null 2>&1 &");
+    let (_forward, address) = crate::inside::ports::forward(ann, "idle", 9);
+    let mut connection = crate::inside::ports::connect(address);
+    connection.write_all(b"a slow query").unwrap();
+    stop_after(&idle, stop_after(&idle, 0) + 20_000);
 }
 
 pub(super) fn an_idle_space_has_stopped(Team { ann, .. }: &mut Team) {

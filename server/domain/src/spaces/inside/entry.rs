@@ -9,14 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use knot_api::inside::{Control, Event, Open, Reason, Terminal};
-use knot_node::handle::Handle;
 use knot_spaces::record::SpaceRecord;
 
 use super::StreamError;
+use super::bridge::Route;
 use super::hosting::HostingServer;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
 use super::rights::{Entrant, EntryRights, Identity};
 use super::slots::{Hop, Slot, Slots};
+use crate::accounts::store::IndexedStore;
 use crate::spaces::local::LocalServer;
 use crate::spaces::store::SpaceStore;
 
@@ -93,7 +94,7 @@ impl Incoming {
 
 /// Opens streams for the users of this server.
 pub(in crate::spaces) struct EntryServer {
-    handle: Handle,
+    store: Arc<IndexedStore>,
     local: Arc<LocalServer>,
     records: Arc<SpaceStore>,
     rights: Arc<EntryRights>,
@@ -103,7 +104,7 @@ pub(in crate::spaces) struct EntryServer {
 
 impl EntryServer {
     pub(in crate::spaces) fn new(
-        handle: &Handle,
+        store: &Arc<IndexedStore>,
         local: &Arc<LocalServer>,
         records: &Arc<SpaceStore>,
         rights: &Arc<EntryRights>,
@@ -111,7 +112,7 @@ impl EntryServer {
         hosting: &Arc<HostingServer>,
     ) -> Self {
         Self {
-            handle: handle.clone(),
+            store: store.clone(),
             local: local.clone(),
             records: records.clone(),
             rights: rights.clone(),
@@ -150,44 +151,57 @@ impl EntryServer {
         open: Open,
         audit: impl Future<Output = ()>,
     ) -> Result<Entered, StreamError> {
-        let request =
-            Request { space_id: record.id.clone(), identity, open, entry_id: self.local.node_id().to_owned() };
-        let slot = self.slots.take(&request, self.hop_to(&record.node_id).await)?;
-        let Link { reader, mut writer, .. } = self.link_to_host(record).await?;
+        let route = self.route_to_host(record)?;
+        let request = Request {
+            space_id: record.id.clone(),
+            identity,
+            open,
+            entry_id: self.local.node_id().to_owned(),
+            bridge_id: if route.is_some() { self.store.fresh_id() } else { String::new() },
+        };
+        let slot = self.slots.take(&request, &record.user_id, self.hop(route.as_ref()).await)?;
+        let mut link = self.open_link(route.as_ref()).await?;
 
         audit.await;
         // If this fails, so does the first read.
-        let _ = writer.send_json(&request).await;
-        Ok(Entered { outgoing: Outgoing(writer), incoming: Incoming { reader, _slot: slot } })
-    }
-
-    async fn hop_to<'a>(&self, host_id: &'a str) -> Hop<'a> {
-        if host_id == self.local.node_id() {
-            return Hop::None;
+        let _ = link.writer.send_json(&request).await;
+        if let Some(route) = route {
+            link = route.bridge(request, link).await;
         }
-
-        // Without a valid id, no link will open either.
-        let Ok(host) = host_id.parse() else { return Hop::None };
-        let is_direct = self.handle.query(move |engine, _| engine.is_direct_to(host)).await.unwrap_or(false);
-        if is_direct { Hop::Direct(host_id) } else { Hop::Relayed }
+        Ok(Entered { outgoing: Outgoing(link.writer), incoming: Incoming { reader: link.reader, _slot: slot } })
     }
 
-    async fn link_to_host(&self, record: &SpaceRecord) -> Result<Link, StreamError> {
-        let unreachable = |why: &dyn fmt::Display| {
-            StreamError::new(Reason::Unreachable, format!("cannot connect to the space's server: {why}"))
-        };
+    /// `None` if this server has the container.
+    fn route_to_host(&self, record: &SpaceRecord) -> Result<Option<Route>, StreamError> {
         if record.node_id.is_empty() {
             return Err(StreamError::new(Reason::NotRunning, "the space has never been started"));
         }
         if record.node_id == self.local.node_id() {
-            return self.hosting.connect_locally().await.ok_or_else(|| unreachable(&"it is shutting down"));
+            return Ok(None);
         }
 
-        let host = record.node_id.parse().map_err(|_| unreachable(&"its id is invalid"))?;
+        let host = record.node_id.parse().map_err(|_| unreachable("its id is invalid"))?;
         // Only the servers of a resident space's zone hold its record, so this one is in that zone too.
-        let zone = record.resident.then_some(record.zone.as_str());
-        self.handle.open_tunnel(host, zone).await.map(Link::from_tunnel).map_err(|error| unreachable(&error))
+        let zone = record.resident.then(|| record.zone.clone());
+        Ok(Some(Route { handle: self.store.handle().clone(), host, zone }))
     }
+
+    async fn hop(&self, route: Option<&Route>) -> Hop {
+        let Some(&Route { host, .. }) = route else { return Hop::Direct };
+        let is_direct = self.store.handle().query(move |engine, _| engine.is_direct_to(host)).await.unwrap_or(false);
+        if is_direct { Hop::Direct } else { Hop::Relayed }
+    }
+
+    async fn open_link(&self, route: Option<&Route>) -> Result<Link, StreamError> {
+        match route {
+            Some(route) => route.open().await.map_err(unreachable),
+            None => self.hosting.connect_locally().await.ok_or_else(|| unreachable("it is shutting down")),
+        }
+    }
+}
+
+fn unreachable(why: impl fmt::Display) -> StreamError {
+    StreamError::new(Reason::Unreachable, format!("cannot connect to the space's server: {why}"))
 }
 
 /// Validates a request, and returns its words for the audit log. They omit a command's arguments, which may be secret.

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::StreamError;
+use super::bridge::Bridges;
 use super::link::{FrameWriter, Link, Request};
 use super::rights::EntryRights;
 use super::slots::{Hop, STREAMS_MAX, Slot, Slots};
@@ -54,6 +55,7 @@ pub(in crate::spaces) struct HostingServer {
     visitors: Visitors,
     slots: Slots,
     ports: PortRoutes,
+    bridges: Bridges,
     /// Carries the streams that enter on this server.
     pipes: mpsc::Sender<Link>,
     /// The other end of `pipes`, until [`HostingServer::run`] takes it.
@@ -76,6 +78,7 @@ impl HostingServer {
             rights: rights.clone(),
             slots: slots.clone(),
             ports: PortRoutes::default(),
+            bridges: Bridges::default(),
             terminals: Terminals::default(),
             visitors: Visitors::new(store, local, rights),
             pipes,
@@ -88,6 +91,13 @@ impl HostingServer {
         let (near, far) = Link::pair();
         self.pipes.send(far).await.ok()?;
         Some(near)
+    }
+
+    /// Counts a stream from another server. That one has counted the relay, if there is one.
+    fn take_slot(&self, request: &Request) -> Result<Slot, StreamError> {
+        let directory = self.store.directory();
+        let record = directory.spaces().records().get(&request.space_id);
+        self.slots.take(request, record.map_or("", |record| &record.user_id), Hop::Direct)
     }
 
     /// Accepts links until shutdown. A second call returns at once.
@@ -112,7 +122,7 @@ impl HostingServer {
                 Some(link) = pipes.recv() => link,
                 else => return,
             };
-            tasks.spawn(Box::pin(serve(self.clone(), run.clone(), link)));
+            tasks.spawn(Box::pin(serve_link(self.clone(), run.clone(), link)));
         }
     }
 }
@@ -143,9 +153,26 @@ enum TurnEnd {
     Replaced(Box<Client>),
 }
 
+/// Serves a new link, which begins a stream or carries an existing one on.
+async fn serve_link(server: Arc<HostingServer>, run: Arc<str>, mut link: Link) {
+    let Ok(Ok(first_frame)) = timeout(REQUEST_TIMEOUT, link.reader.next()).await else { return };
+    if let Some(bridge_id) = Bridges::resumed_by(&first_frame) {
+        return server.bridges.resume(bridge_id, link).await;
+    }
+
+    let Some(mut client) = admit(&server, link, &first_frame).await else { return };
+    let Request { entry_id, bridge_id, .. } = &client.request;
+    match entry_id.parse() {
+        Ok(entry) if !bridge_id.is_empty() => {
+            let bridge = server.bridges.insert(server.store.handle(), entry, &client.request, &mut client.link);
+            tokio::join!(Box::pin(bridge), Box::pin(serve(&server, &run, client)));
+        }
+        Ok(_) | Err(_) => Box::pin(serve(&server, &run, client)).await,
+    }
+}
+
 /// Serves one stream to its end.
-async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
-    let Some(client) = admit(&server, link).await else { return };
+async fn serve(server: &HostingServer, run: &str, client: Client) {
     let visitor = Visitor::from_request(&client.request);
     let (mut client, mut terminal) = if let Open::Session { name, .. } = client.request.open.clone() {
         match server.terminals.join(&visitor.tag(), &visitor.user_id, name, client) {
@@ -157,13 +184,13 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
         (client, None)
     };
 
-    let mark = Mark::of_visitor(&run, &visitor.tag(), &server.store.fresh_id());
+    let mark = Mark::of_visitor(run, &visitor.tag(), &server.store.fresh_id());
     // Nothing cancels this, because it would lose track of a process that is just starting.
-    let (mut channel, mut events) =
-        match Box::pin(open_channel(&server, mark, &client.request, client.generation)).await {
-            Ok(opened) => opened,
-            Err(error) => return fail(&mut client.link.writer, error).await,
-        };
+    let (mut channel, mut events) = match Box::pin(open_channel(server, mark, &client.request, client.generation)).await
+    {
+        Ok(opened) => opened,
+        Err(error) => return fail(&mut client.link.writer, error).await,
+    };
 
     // Commands and SSH servers can leave processes that outlive the stream.
     let is_command = client.request.is_command();
@@ -176,7 +203,7 @@ async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
     }
 
     let space_id = client.request.space_id.clone();
-    let ending = Box::pin(relay(&server, client, &mut channel, terminal.as_mut(), events)).await;
+    let ending = Box::pin(relay(server, client, &mut channel, terminal.as_mut(), events)).await;
     drop(terminal);
 
     let is_cut = ending.outcome.is_err();
@@ -216,15 +243,14 @@ async fn finish(Ending { client, outcome }: Ending, close_channel: impl Future<O
     }
 }
 
-/// Reads the request on a new link, and checks the limits and the right. After a refusal, it sends the error.
-async fn admit(server: &HostingServer, mut link: Link) -> Option<Client> {
-    let frame = timeout(REQUEST_TIMEOUT, link.reader.next()).await.ok()?.ok()?;
+/// Checks the limits and the right for the request in `frame`. After a refusal, it sends the error.
+async fn admit(server: &HostingServer, mut link: Link, frame: &[u8]) -> Option<Client> {
     let is_local = link.is_local;
     let admitted = async {
         let why = "the space's server does not know this request; it may run an earlier release of knot";
         let request: Request =
             serde_json::from_slice(&frame[1..]).map_err(|_| StreamError::new(Reason::Invalid, why))?;
-        let slot = if is_local { None } else { Some(server.slots.take(&request, Hop::Direct(&request.entry_id))?) };
+        let slot = if is_local { None } else { Some(server.take_slot(&request)?) };
         let generation = await_right(server, &request).await?;
         Ok((generation, request, slot))
     };

@@ -7,6 +7,7 @@
 //! | 0 | JSON: first a [`Request`], then `Control` messages | JSON: an `Event` |
 //! | 1 | input | standard output |
 //! | 2 | | standard error |
+//! | 3 to 6 | the messages of [bridges](super::bridge) | the same |
 //!
 //! A frame of output, from its tag on, is the client's binary message.
 //!
@@ -29,7 +30,7 @@ pub(super) const JSON: u8 = 0;
 pub(super) const INPUT: u8 = 1;
 const LENGTH_BYTES: usize = 4;
 /// Leaves room for the rest of a [`Request`] around the largest `Open`.
-const FRAME_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
+pub(super) const FRAME_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 const LOCAL_BUFFER_BYTES: usize = 256 << 10;
 
 /// The first frame.
@@ -41,11 +42,18 @@ pub(super) struct Request {
     /// The entry server's id. Release 0.1.2 does not send it.
     #[serde(default)]
     pub(super) entry_id: String,
+    /// Names the stream's bridge. It is empty within one server, and from release 0.1.2.
+    #[serde(default)]
+    pub(super) bridge_id: String,
 }
 
 impl Request {
     pub(super) fn is_command(&self) -> bool {
         matches!(self.open, Open::Exec { .. } | Open::Shell { .. } | Open::Session { .. })
+    }
+
+    pub(super) fn is_port(&self) -> bool {
+        matches!(self.open, Open::Forward { .. } | Open::Web { .. })
     }
 
     pub(super) fn terminal(&self) -> Option<&Terminal> {
@@ -62,7 +70,7 @@ pub(super) struct Link {
     pub(super) writer: FrameWriter,
     /// Resolves when the other end has gone, even while frames are unread.
     pub(super) closed: BoxFuture<'static, ()>,
-    /// The entry server is also the hosting server.
+    /// The other end is on this server.
     pub(super) is_local: bool,
 }
 
@@ -90,7 +98,7 @@ impl Link {
 fn halves(stream: BoxedStream, alive: Option<oneshot::Sender<()>>) -> (FrameReader, FrameWriter) {
     let (reader, writer) = tokio::io::split(stream);
     let reader = FrameReader { stream: reader, arrived: BytesMut::new(), _alive: alive };
-    (reader, FrameWriter { stream: writer, unsent: BytesMut::new() })
+    (reader, FrameWriter { stream: writer, unsent: BytesMut::new(), is_end_unsent: false })
 }
 
 pub(super) struct FrameReader {
@@ -118,12 +126,26 @@ impl FrameReader {
                 wanted += length + LENGTH_BYTES;
             }
 
-            let missing = wanted - self.arrived.len();
-            self.arrived.reserve(missing);
-            if self.stream.read_buf(&mut (&mut self.arrived).limit(missing)).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
+            self.read_up_to(wanted).await?;
         }
+    }
+
+    /// The tag of the next frame, which stays unread.
+    pub(super) async fn peek_tag(&mut self) -> io::Result<u8> {
+        while self.arrived.len() <= LENGTH_BYTES {
+            self.read_up_to(LENGTH_BYTES + 1).await?;
+        }
+        Ok(self.arrived[LENGTH_BYTES])
+    }
+
+    /// Reads once, and leaves at most `wanted_bytes` in the buffer.
+    async fn read_up_to(&mut self, wanted_bytes: usize) -> io::Result<()> {
+        let missing = wanted_bytes - self.arrived.len();
+        self.arrived.reserve(missing);
+        if self.stream.read_buf(&mut (&mut self.arrived).limit(missing)).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
     }
 }
 
@@ -131,15 +153,14 @@ pub(super) struct FrameWriter {
     stream: WriteHalf<BoxedStream>,
     /// A cancelled call leaves the rest of its frame here, so that a last event can still follow it.
     unsent: BytesMut,
+    /// The end of the stream follows `unsent`.
+    is_end_unsent: bool,
 }
 
 impl FrameWriter {
     pub(super) async fn send(&mut self, tag: u8, payload: &[u8]) -> io::Result<()> {
-        self.unsent.put_u32(u32::try_from(payload.len() + 1).map_err(io::Error::other)?);
-        self.unsent.put_u8(tag);
-        self.unsent.put_slice(payload);
-        self.stream.write_all_buf(&mut self.unsent).await?;
-        self.stream.flush().await
+        self.queue(tag, payload);
+        self.flush().await
     }
 
     pub(super) async fn send_json(&mut self, message: &(impl Serialize + Sync)) -> io::Result<()> {
@@ -147,6 +168,41 @@ impl FrameWriter {
     }
 
     pub(super) async fn finish(&mut self) -> io::Result<()> {
-        self.stream.shutdown().await
+        self.queue_end();
+        self.flush().await
+    }
+
+    /// Adds a frame for the next flush. The reader refuses one that is longer than [`FRAME_BYTES_MAX`].
+    pub(super) fn queue(&mut self, tag: u8, payload: &[u8]) {
+        self.unsent.put_u32(u32::try_from(payload.len() + 1).unwrap_or(u32::MAX));
+        self.unsent.put_u8(tag);
+        self.unsent.put_slice(payload);
+    }
+
+    pub(super) fn queue_end(&mut self) {
+        self.is_end_unsent = true;
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty() || self.is_end_unsent
+    }
+
+    /// Writes what is queued. Cancelling the call loses nothing.
+    pub(super) async fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all_buf(&mut self.unsent).await?;
+        self.stream.flush().await?;
+        if self.is_end_unsent {
+            self.stream.shutdown().await?;
+            self.is_end_unsent = false;
+        }
+        Ok(())
+    }
+
+    /// As [`FrameWriter::flush`], but drops what the other end no longer takes.
+    pub(super) async fn flush_or_discard(&mut self) {
+        if self.flush().await.is_err() {
+            self.unsent.clear();
+            self.is_end_unsent = false;
+        }
     }
 }

@@ -2,14 +2,13 @@
 //!
 //! | Kind | Counts against |
 //! |---|---|
-//! | a connection to a web port or a forwarded port | its space, and the tunnels between the two servers |
+//! | a connection to a web port or a forwarded port | its space, that space's owner, and any relay |
 //! | any other stream, such as a terminal | its user |
 //!
 //! The two kinds share no [`Budget`], so no traffic to a port can block a terminal.
 //!
 //! The *entry server* is the one that the user talks to, and the *hosting server* has the container.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use knot_api::inside::{Open, Reason};
@@ -24,10 +23,8 @@ pub const STREAMS_MAX: usize = 256;
 pub const STREAMS_A_USER_MAX: usize = 64;
 const CONNECTIONS_MAX: usize = 4_096;
 const CONNECTIONS_A_SPACE_MAX: usize = 512;
-/// Two servers have 512 tunnels for both directions. Connections to ports leave a quarter to the other streams.
-const DIRECT_TUNNELS_MAX: usize = 384;
-/// A third server relays 256 tunnels. Connections to ports leave a quarter of those too.
-const RELAYED_TUNNELS_MAX: usize = 192;
+/// A third server relays 4,096 tunnels. Connections to ports leave a quarter of them to the other streams.
+const RELAYED_TUNNELS_MAX: usize = 3_072;
 
 /// The limits in `[server.spaces]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,12 +66,10 @@ pub fn port_holder(space_id: &str, open: &Open) -> Option<String> {
 }
 
 /// How a stream gets from its entry server to its hosting server.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Hop<'a> {
-    /// They are the same server.
-    None,
-    /// Through a tunnel between this server and the one with this id.
-    Direct(&'a str),
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hop {
+    /// They are the same server, or have a session with each other.
+    Direct,
     /// Through a third server.
     Relayed,
 }
@@ -87,17 +82,17 @@ pub(in crate::spaces) struct Slots(Arc<Mutex<Budgets>>);
 struct Budgets {
     /// By user id. The admin token has the empty id.
     streams: Budget,
+    /// By space.
     connections: Budget,
-    /// By the id of the other server.
-    direct_tunnels: BTreeMap<String, Budget>,
+    /// The same connections by owner. An owner could otherwise get a further share with each space.
+    owners: Budget,
     relayed_tunnels: Budget,
 }
 
 /// One open stream, which counts until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slot {
-    _stream: Claim,
-    _tunnel: Option<Claim>,
+    _claims: Vec<Claim>,
 }
 
 impl Default for Slots {
@@ -112,10 +107,11 @@ impl Slots {
         *self.budgets() = Budgets::new(limits);
     }
 
-    pub(super) fn take(&self, request: &Request, hop: Hop<'_>) -> Result<Slot, StreamError> {
-        let mut budgets = self.budgets();
+    /// `owner_id` is that of the space's owner.
+    pub(super) fn take(&self, request: &Request, owner_id: &str, hop: Hop) -> Result<Slot, StreamError> {
+        let budgets = self.budgets();
         let slot = match port_holder(&request.space_id, &request.open) {
-            Some(holder) => budgets.take_connection(&holder, hop),
+            Some(holder) => budgets.take_connection(&holder, owner_id, hop),
             None => budgets.take_stream(request.identity.user_id.as_deref().unwrap_or_default()),
         };
         slot.map_err(|message| StreamError::new(Reason::TooMany, message))
@@ -131,14 +127,15 @@ impl Budgets {
         Self {
             streams: Budget::new(limits.streams, limits.user_streams),
             connections: Budget::new(limits.connections, limits.space_connections),
-            direct_tunnels: BTreeMap::new(),
+            // One space can take two thirds, so this always leaves some to the owner's other spaces.
+            owners: Budget::new(usize::MAX, limits.connections - limits.connections / 5),
             relayed_tunnels: Budget::new(RELAYED_TUNNELS_MAX, RELAYED_TUNNELS_MAX),
         }
     }
 
     fn take_stream(&self, user: &str) -> Result<Slot, String> {
         match self.streams.claim(user) {
-            Ok(claim) => Ok(Slot { _stream: claim, _tunnel: None }),
+            Ok(claim) => Ok(Slot { _claims: vec![claim] }),
             Err(Exhausted::Holder(max)) => {
                 Err(format!("you have reached the limit of {max} streams on a server (`user_streams`); close some"))
             }
@@ -148,7 +145,7 @@ impl Budgets {
         }
     }
 
-    fn take_connection(&mut self, holder: &str, hop: Hop<'_>) -> Result<Slot, String> {
+    fn take_connection(&self, holder: &str, owner_id: &str, hop: Hop) -> Result<Slot, String> {
         let connection = self.connections.claim(holder).map_err(|exhausted| match exhausted {
             Exhausted::Holder(max) => {
                 format!("the space has reached its limit of {max} connections (`space_connections`); retry later")
@@ -158,22 +155,33 @@ impl Budgets {
             }
         })?;
 
-        let tunnel = self.tunnels(hop).map(|tunnels| tunnels.claim(holder)).transpose().map_err(|_| {
-            "the space has its share of the connections between two servers; retry later, or use the server that runs it"
-                .to_owned()
-        })?;
-        Ok(Slot { _stream: connection, _tunnel: tunnel })
-    }
+        let of_owner = self.owners.claim(owner_id).map_err(
+            |_| "the spaces of its owner have their share of a server's connections (`max_connections`); retry later",
+        )?;
 
-    fn tunnels(&mut self, hop: Hop<'_>) -> Option<&Budget> {
-        match hop {
-            Hop::None => None,
-            Hop::Relayed => Some(&self.relayed_tunnels),
-            Hop::Direct(peer) => {
-                self.direct_tunnels.retain(|_, tunnels| tunnels.used() > 0);
-                let tunnels = self.direct_tunnels.entry(peer.to_owned());
-                Some(tunnels.or_insert_with(|| Budget::new(DIRECT_TUNNELS_MAX, DIRECT_TUNNELS_MAX)))
-            }
+        let mut claims = vec![connection, of_owner];
+        if hop == Hop::Relayed {
+            claims.push(self.relayed_tunnels.claim(holder).map_err(
+                |_| "the space has its share of the relayed connections; retry later, or use the server that runs it",
+            )?);
         }
+        Ok(Slot { _claims: claims })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_number_of_spaces_lets_one_owner_take_all_connections() {
+        let budgets = Budgets::new(StreamLimits { connections: 100, ..StreamLimits::default() });
+        let fill = |space: &str, owner: &str| -> Vec<Slot> {
+            std::iter::from_fn(|| budgets.take_connection(space, owner, Hop::Direct).ok()).collect()
+        };
+
+        let of_eve = ["a", "b", "c", "d"].map(|space| fill(space, "eve"));
+        assert_eq!(of_eve.each_ref().map(Vec::len), [67, 13, 0, 0]);
+        assert_eq!(fill("e", "bob").len(), 14);
     }
 }

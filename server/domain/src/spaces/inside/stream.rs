@@ -20,6 +20,7 @@ use knot_spaces::agent::{Container, Seen};
 use knot_spaces::auto_stop::StopCause;
 use knot_spaces::containers::Hosting;
 use knot_spaces::inside::{CHUNK_BYTES_MAX, Chunk, Input, Output, Process};
+use knot_spaces::record::Report;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
@@ -28,10 +29,10 @@ use super::StreamError;
 use super::hosting::HostingServer;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
 use super::resize::Resizer;
+use super::waiting::Waiting;
 use super::warnings::Warnings;
-use crate::spaces::condition::AutoStop;
 
-/// How often a stream looks for a coming auto-stop, and a silent command counts as traffic.
+/// How often a stream looks for a coming auto-stop, and a user's wait counts as traffic.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A runtime reports that a container has ended only after its commands have.
 const CONTAINER_END_DELAY: Duration = Duration::from_secs(1);
@@ -82,6 +83,9 @@ pub(super) struct Stream<'a> {
     was_reset: AtomicBool,
     /// The command has ended, and its output lasts until the input is shut down.
     finished: Notify,
+    waiting: Waiting,
+    /// The container that the space was reported to run in when the stream began.
+    container: Option<Report>,
 }
 
 impl<'a> Stream<'a> {
@@ -99,6 +103,8 @@ impl<'a> Stream<'a> {
             has_input: false.into(),
             was_reset: false.into(),
             finished: Notify::new(),
+            waiting: Waiting::default(),
+            container: server.conditions.running_report(&request.space_id, generation),
         }
     }
 
@@ -136,19 +142,6 @@ impl<'a> Stream<'a> {
         self.request.terminal().is_some()
     }
 
-    /// Whether the stream ends by itself, and its user waits for that. A shell on a terminal or a connection can instead
-    /// stay open unused.
-    fn is_awaited(&self) -> bool {
-        matches!(
-            self.request.open,
-            Open::Exec { .. } | Open::Shell { terminal: None } | Open::Download { .. } | Open::Upload { .. }
-        )
-    }
-
-    fn coming_stop(&self) -> Option<AutoStop> {
-        self.server.conditions.auto_stop(&self.request.space_id)
-    }
-
     /// Sends the greeting, the output and warnings of an auto-stop. Returns the last event when the output has ended.
     async fn copy_output(
         &self,
@@ -161,8 +154,6 @@ impl<'a> Stream<'a> {
         let mut warnings = Warnings::default();
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Warnings are for people. ssh shows what its proxy command prints.
-        let shows_warnings = self.request.is_command() || self.is_awaited() || self.is_ssh();
 
         let mut may_lack_output = false;
         loop {
@@ -170,13 +161,14 @@ impl<'a> Stream<'a> {
                 chunk = output.try_next() => {
                     let Some(chunk) = chunk.map_err(|error| self.requested_stop().unwrap_or(error.into()))? else { break };
                     self.record_traffic();
+                    self.waiting.handle_output();
                     // Podman stops copying the output at once if a process exits with unread input.
                     if chunk == Chunk::InputUnread {
                         may_lack_output = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
                     }
                     self.forward(chunk, writer).await
                 }
-                _ = ticks.tick(), if shows_warnings => self.on_tick(&mut warnings, writer).await,
+                _ = ticks.tick() => self.on_tick(&mut warnings, writer).await,
             };
             sent.map_err(|_| disconnected())?;
         }
@@ -185,12 +177,18 @@ impl<'a> Stream<'a> {
     }
 
     async fn on_tick(&self, warnings: &mut Warnings, writer: &mut FrameWriter) -> io::Result<()> {
-        let mut stop = self.coming_stop();
-        if self.is_awaited() {
+        let is_waiting = self.waiting.is_waiting(self.server, self.request).await;
+        if is_waiting {
             self.record_traffic();
-            stop = stop.filter(|stop| stop.cause != StopCause::Idle);
         }
 
+        // Warnings are for people. ssh shows what its proxy command prints.
+        if self.request.is_port() || matches!(self.request.open, Open::Logs { .. }) {
+            return Ok(());
+        }
+
+        let mut stop = self.server.conditions.auto_stop(&self.request.space_id);
+        stop.take_if(|stop| is_waiting && stop.cause == StopCause::Idle);
         match warnings.advance(stop) {
             Some(message) => writer.send_json(&Event::Notice { message }).await,
             None => Ok(()),
@@ -213,8 +211,7 @@ impl<'a> Stream<'a> {
     /// The event that follows the end of the output. It is an error if Podman may have dropped some output.
     async fn last_event(&self, may_lack_output: bool) -> Result<Event, StreamError> {
         // SSH notices a reset by itself.
-        let is_port = matches!(self.request.open, Open::Forward { .. } | Open::Web { .. });
-        if is_port && self.was_reset.load(Ordering::Relaxed) {
+        if self.request.is_port() && self.was_reset.load(Ordering::Relaxed) {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
 
@@ -258,7 +255,10 @@ impl<'a> Stream<'a> {
         }
 
         if code == KILLED && Box::pin(self.has_container_ended()).await {
-            return Some(StreamError::new(Reason::NotRunning, "the space has stopped; `knot space show` says why"));
+            return Some(StreamError::new(
+                Reason::NotRunning,
+                "the space has stopped, or lost its container; `knot space show` says why",
+            ));
         }
         None
     }
@@ -273,8 +273,14 @@ impl<'a> Stream<'a> {
         let Hosting::On(runtime) = self.server.local.hosting() else { return false };
         tokio::time::sleep(CONTAINER_END_DELAY).await;
 
-        let is_running = |seen: &Seen| seen.space_id == self.request.space_id && seen.state == Container::Running;
-        runtime.list().await.is_ok_and(|here| !here.containers.iter().any(is_running))
+        runtime.list().await.is_ok_and(|here| !here.containers.iter().any(|seen| self.is_own_container(seen)))
+    }
+
+    /// Whether `seen` runs, and is the stream's container. A scheduler may have replaced that one, or be about to.
+    fn is_own_container(&self, seen: &Seen) -> bool {
+        let runs = seen.state == Container::Running && !seen.container_id.is_empty();
+        let is_same = |own: &Report| own.container_id == seen.container_id && own.started_at == seen.started_at;
+        seen.space_id == self.request.space_id && runs && self.container.as_ref().is_none_or(is_same)
     }
 
     /// Passes input on until the command has ended, and discards it from then on. Resolves when the entry server has
@@ -324,6 +330,7 @@ impl<'a> Stream<'a> {
     /// A process may close its input and go on, so a failed write ends nothing.
     async fn write_input(&self, data: &[u8], input: &mut Input) {
         self.record_traffic();
+        self.waiting.handle_input();
         self.has_input.store(true, Ordering::Relaxed);
         if input.write_all(data).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
             self.was_reset.store(true, Ordering::Relaxed);

@@ -121,11 +121,12 @@ async fn the_last_frames_outlast_the_hosting_stream_and_an_outage() {
     let end_during_outage = async move {
         sleep(Duration::from_secs(1)).await;
         send_all(&mut hosting.writer, 3).await;
+        drop(hosting);
     };
     tokio::join!(network.fail_for(RESUME_TIMEOUT - Duration::from_secs(1)), end_during_outage);
 
     expect_all(&mut entry.reader, 3).await;
-    assert!(entry.reader.next().await.is_err());
+    assert!(timeout(Duration::from_secs(1), entry.reader.next()).await.unwrap().is_err());
     drop(entry);
     timeout(Duration::from_secs(1), hosting_bridge).await.unwrap().unwrap();
 }
@@ -135,7 +136,7 @@ async fn a_long_outage_cuts_both_streams() {
     let Pair { mut entry, hosting, network, .. } = pair(0);
     network.fail_for(RESUME_TIMEOUT + Duration::from_secs(1)).await;
 
-    assert!(entry.reader.next().await.is_err());
+    assert!(timeout(Duration::from_secs(1), entry.reader.next()).await.unwrap().is_err());
     timeout(Duration::from_secs(1), hosting.closed).await.unwrap();
 }
 

@@ -147,7 +147,8 @@ fn a_lost_volume_is_explained(ann: &Person, nomad: &Nomad, space: &Space) {
 
 fn a_cancelled_drain_runs_no_two_containers(Team { ann, admin, .. }: &Team, nomad: &Nomad) {
     let script = "echo begin >> /log/runs; trap 'sleep 7; echo end >> /log/runs; exit' TERM; sleep 9999 & wait";
-    let job = json!({"image": IMAGE, "volumes": ["log:/log"], "command": ["sh", "-c", script]});
+    let job =
+        json!({"image": IMAGE, "volumes": ["log:/log"], "command": ["sh", "-c", script], "stop_signal": "SIGTERM"});
     let volumes = json!({"volumes": "volumes:\n  log: {}"});
     let slow = Space::create(ann, "slow", &template(admin, "slow", &job, &volumes), &json!({}));
     slow.start(ann, None);

@@ -31,10 +31,11 @@ pub(super) fn traffic_and_postponements_move_an_idle_stop(Team { ann, admin, .. 
     stop_after(&idle, first + 5_000);
     drop(busy);
 
-    // A request that gets no answer counts too.
-    ann.sh("idle", "setsid nc -ll -p 9 -e /bin/sleep 600 >/dev/null 2>&1 &");
+    // A request that gets no answer counts too. This service echoes only the first byte.
+    ann.sh("idle", "setsid nc -ll -p 9 -e /bin/sh -c 'head -c 1; sleep 600' >/dev/null 2>&1 &");
     let (_forward, address) = crate::inside::ports::forward(ann, "idle", 9);
     let mut connection = crate::inside::ports::connect(address);
+    crate::inside::ports::echo(&mut connection, b"?");
     connection.write_all(b"a slow query").unwrap();
     stop_after(&idle, stop_after(&idle, 0) + 20_000);
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | has an allocation whose main task runs | a running container, with the allocation's id |
 //! | waits for a node or an image, also after Nomad has lost or drained a node | a running container without an id |
-//! | is on a silent node, for which Nomad waits | the same; only the [notes](explain) tell the two apart |
+//! | is on a silent node, for which Nomad waits | the same; only the [notes](crate::notes) tell the two apart |
 //! | was stopped, or Nomad has given up | a container that has exited |
 //!
 //! An *allocation* is Nomad's placement of a job on one machine. *The agent* in the table is knot's planner, whereas

@@ -132,6 +132,12 @@ fn a_removal_reaches_both_replays_of_a_value() {
 }
 
 #[test]
+fn all_servers_read_one_order_after_a_doubled_element_is_replaced() {
+    let edits = [(1, Verb::PutOnce), (1, Verb::Append), (2, Verb::ReplaceFirst)];
+    assert_merges([Return::Parted, Return::PartedInTurn], &edits);
+}
+
+#[test]
 fn a_restored_element_keeps_the_conflict_of_its_removal() {
     let verbs = [Verb::RemoveFirst, Verb::EditFirst, Verb::ReplaceFirst];
     assert_chosen_merge(&[Return::Apart, Return::AtOnce], 3, |history| history.has_exactly(&verbs));

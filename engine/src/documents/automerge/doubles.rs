@@ -20,6 +20,10 @@ use super::links;
 use super::op::{Author, Id};
 use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 
+/// If a search removes the first double of an element, reads show the element at another place. Only a second search
+/// can check that place.
+const SEARCHES_MAX: u8 = 2;
+
 /// The replays since the snapshot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Doubles {
@@ -37,7 +41,8 @@ pub(super) struct Doubles {
     joining_creations: Vec<Id>,
     /// The first operation and the last counter of each correction that has written copies.
     corrections: Vec<(Id, u32)>,
-    is_unchecked: bool,
+    /// How many searches may still find something.
+    searches_due: u8,
 }
 
 /// A change that replays one late change.
@@ -105,12 +110,13 @@ impl Doubles {
     pub(super) fn handle_concurrent_change(&mut self) {
         let has_two_replayers = || self.coverage.values().any(|authors| authors.len() > 1);
         let may_have_skipped = !self.joining_creations.is_empty() && has_two_replayers();
-        self.is_unchecked =
+        let may_be_stale =
             may_have_skipped || !self.doubled.is_empty() || self.creations.len() > 1 || self.corrections.len() > 1;
+        self.searches_due = if may_be_stale { SEARCHES_MAX } else { 0 };
     }
 
     pub(super) const fn is_unchecked(&self) -> bool {
-        self.is_unchecked
+        self.searches_due > 0
     }
 
     /// Whether the operation belongs to a write with a base, and `has_seen` selects another attempt of that.

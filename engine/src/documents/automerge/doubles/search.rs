@@ -51,9 +51,7 @@ pub(in crate::documents::automerge) fn take_correction(
     state: &mut DocumentState,
     may_remove: impl Fn(Id) -> bool,
 ) -> Option<Drafted> {
-    if !std::mem::take(&mut state.doubles.is_unchecked) {
-        return None;
-    }
+    let searches_left = std::mem::take(&mut state.doubles.searches_due).checked_sub(1)?;
 
     let tree = state.trees.merged();
     let mut search = StaleSearch { state, tree, found: BTreeMap::new() };
@@ -84,7 +82,12 @@ pub(in crate::documents::automerge) fn take_correction(
     for element in misplaced {
         element.correct(tree, &mut draft);
     }
-    Some(draft.finish().into_correction())
+    let correction = draft.finish().into_correction();
+
+    if !found.is_empty() {
+        state.doubles.searches_due = searches_left;
+    }
+    Some(correction)
 }
 
 impl<'a> StaleSearch<'a> {

@@ -21,6 +21,8 @@ const { template_id } = await json("POST", "/api/templates", { name: "code", job
 const [{ user_id }] = (await json("GET", "/api/users")).users;
 const { space_id } = await json("POST", "/api/spaces", { name: "code", template_id, user_id, zone: "us" });
 await until("the space starts", async () => (await api(0, "POST", `/api/spaces/${space_id}/start`, {})).ok);
+// Until then, the port's address leads to the page of the space.
+await until("the space runs", async () => (await json("GET", `/api/spaces/${space_id}`)).state === "running");
 const [{ url }] = (await json("GET", `/api/spaces/${space_id}`)).web_ports;
 
 // VS Code has a policy and errors of its own, so this page is not watched.

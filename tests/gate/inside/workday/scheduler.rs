@@ -68,6 +68,8 @@ pub(super) fn nomads_refusals_reach_the_user(Team { ann, admin, runtime, servers
         ann.knot(&["start", name, "--wait"]).expect_error(1, words);
         assert!(nomad.list(&format!("jobs?prefix=knot-{}&", space.id)).iter().all(|job| job["Status"] == "dead"));
     }
+
+    let with_token = servers[HOST].setup.variables.clone();
     servers[HOST].kill();
     servers[HOST].configure(|setup| setup.variables.retain(|(name, _)| *name != "KNOT_NOMAD_TOKEN"));
     servers[HOST].restart();
@@ -75,4 +77,9 @@ pub(super) fn nomads_refusals_reach_the_user(Team { ann, admin, runtime, servers
         show(ann, "web")["reason"].as_str().is_some_and(|it| it.contains("check `token`"))
     });
     assert_eq!(show(ann, "web")["state"], "unreachable");
+
+    servers[HOST].kill();
+    servers[HOST].configure(|setup| setup.variables = with_token);
+    servers[HOST].restart();
+    wait_until("the space runs again", || show(ann, "web")["state"] == "running");
 }

@@ -7,6 +7,7 @@
 pub(super) mod bases;
 mod histories;
 mod readings;
+mod repetitions;
 
 use std::ops::Range;
 use std::time::Duration;

@@ -30,6 +30,7 @@
 //! | [`receipts`] | decides where that note names the request |
 //! | [`fields`] | describes late changes for a person, if they are only listed |
 //! | [`branch`] | replays a client's edit of an earlier version |
+//! | [`repetitions`] | finds what a retry has repeated of the elements that such an edit removes |
 //!
 //! Each replay records the actor and sequence number of its original. That record survives trimming, so it is all the
 //! state that must be durable: after a crash, a restore, or another node's replay, the recorded changes are skipped.
@@ -43,6 +44,7 @@ mod fate;
 mod fields;
 mod old_log;
 mod receipts;
+pub(crate) mod repetitions;
 mod retried_puts;
 mod translation;
 mod unseen;

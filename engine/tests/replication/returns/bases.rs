@@ -39,7 +39,7 @@ impl Route {
 
 /// Why a write with a base was not acknowledged.
 #[derive(Debug, PartialEq)]
-enum Refusal {
+pub(super) enum Refusal {
     UnknownBase,
     LostDelete,
     Edit(EditError),
@@ -359,12 +359,18 @@ impl Clients<'_> {
 }
 
 /// Takes the steps of a driver. Returns the client's next base.
-fn write(cluster: &mut Cluster, node: usize, request: EditRequest, base: Etag, key: &str) -> Result<Etag, Refusal> {
+pub(super) fn write(
+    cluster: &mut Cluster,
+    node: usize,
+    request: EditRequest,
+    base: Etag,
+    key: &str,
+) -> Result<Etag, Refusal> {
     write_on_kept(cluster, node, request, base, key, &mut None)
 }
 
 /// Like [`write`], for a driver that keeps the client's branch from one edit to the next.
-fn write_on_kept(
+pub(super) fn write_on_kept(
     cluster: &mut Cluster,
     node: usize,
     request: EditRequest,

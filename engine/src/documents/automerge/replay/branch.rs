@@ -25,7 +25,8 @@ use serde_json::Value;
 use super::Permit;
 use super::counterparts::{Counterparts, SeenAttempts, Traces};
 use super::fate::{self, Fate};
-use super::old_log::OldLog;
+use super::old_log::{LateChange, OldLog};
+use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
 use crate::documents::automerge::links::{self, Original};
@@ -65,6 +66,7 @@ pub struct Branch {
     /// The branch before its last change, unless that is its only one.
     previous: Option<DocumentState>,
     seen_attempts: SeenAttempts,
+    repetitions: Repetitions,
 }
 
 /// The replay of a branch's last change.
@@ -91,6 +93,7 @@ pub(crate) struct ClientVersion {
     /// What the previous edit of the branch has computed, if that was kept.
     log: Option<OldLog>,
     seen_attempts: SeenAttempts,
+    repetitions: Repetitions,
 }
 
 impl KeyedEdit<'_> {
@@ -112,8 +115,8 @@ impl KeyedEdit<'_> {
 }
 
 impl ClientVersion {
-    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>) -> Self {
-        Self { document, unseen, log: None, seen_attempts: SeenAttempts::default() }
+    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>, repetitions: Repetitions) -> Self {
+        Self { document, unseen, log: None, seen_attempts: SeenAttempts::default(), repetitions }
     }
 
     pub(crate) fn exists(&mut self) -> bool {
@@ -152,13 +155,13 @@ impl ClientVersion {
             return Ok(None);
         };
 
-        let Self { document, log, seen_attempts, .. } = self;
+        let Self { document, log, seen_attempts, repetitions, .. } = self;
         let log = match log {
             Some(log) => log.with_last_change_of(&document),
             None => OldLog::new(&document, &is_of_branch),
         };
         let log = log.expect("the changes have just been applied");
-        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts }))
+        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, repetitions }))
     }
 }
 
@@ -180,7 +183,8 @@ impl Branch {
 
     /// The version for the client's next edit, which must be no delete. The log has gained the `newer` changes.
     pub(crate) fn into_version(self, newer: Vec<Bytes>) -> ClientVersion {
-        ClientVersion { document: self.document, unseen: newer, log: Some(self.log), seen_attempts: self.seen_attempts }
+        let Self { document, log, seen_attempts, repetitions, .. } = self;
+        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, repetitions }
     }
 
     /// Whether the last change creates the document.
@@ -227,13 +231,27 @@ impl Branch {
         }
 
         let retried_puts = RetriedPuts::default();
-        let translation = Translation::new(change, counterparts, &permit, &retried_puts);
+        let mut translation = Translation::new(change, counterparts, &permit, &retried_puts);
+        translation.remove_repetitions(&self.repetitions_in(present, change));
         let (mut drafted, copied) = translation.with_previous(self.previous.as_ref()).run();
         drafted.carry_original(change, &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)));
         Ok(DraftedReplay {
             plan: Plan::from_draft(drafted).with_key(self.receipt.key()),
             is_stranded: !copied.is_empty(),
         })
+    }
+
+    /// The repetitions that matter to `change`. A second attempt may have arrived since the log was read.
+    fn repetitions_in(&self, present: &DocumentState, change: &LateChange) -> Repetitions {
+        let old = self.log.tree();
+        let removes_element = change.overwritten.iter().any(|value| old.is_position(old.slot_of(*value)));
+        if !removes_element {
+            return Repetitions::default();
+        }
+
+        let mut repetitions = self.repetitions.clone();
+        repetitions.add_those_of(present);
+        repetitions
     }
 
     /// The edit was checked only against the client's version, which stays small however many clients add to it.
@@ -295,7 +313,7 @@ pub(in crate::documents::automerge) fn delete_after<'a>(
 }
 
 /// The request of a change whose client has named a base.
-fn branch_request(chunk: &[u8]) -> Option<Receipt> {
+pub(super) fn branch_request(chunk: &[u8]) -> Option<Receipt> {
     let change = Encoded::read(chunk)?;
     let original = Original::from_note(&Note::from_change(&change)?, change.first)?;
     original.is_of_branch().then_some(original.request)

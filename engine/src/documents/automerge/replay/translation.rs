@@ -14,6 +14,7 @@ use super::attempts::OtherAttempts;
 use super::counterparts::Counterparts;
 use super::draft::{Draft, Drafted};
 use super::old_log::LateChange;
+use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::unseen::UnseenSearch;
 use crate::documents::automerge::op::{Atom, Id, OpKey, Target};
@@ -70,6 +71,17 @@ impl<'a> Translation<'a> {
     /// values the change may outdate.
     pub(super) fn with_previous(self, previous: Option<&'a DocumentState>) -> Self {
         Self { previous, ..self }
+    }
+
+    /// Removes the [repetitions](super::repetitions) of the elements that the change removes or replaces.
+    pub(super) fn remove_repetitions(&mut self, repetitions: &Repetitions) {
+        for &value in &self.change.overwritten {
+            for repetition in repetitions.unseen_of(value, &self.found) {
+                if !self.draft.overwrites(repetition) {
+                    self.draft.overwrite(repetition);
+                }
+            }
+        }
     }
 
     /// Returns the operations, and the old values that they write as losers.

@@ -24,6 +24,22 @@ pub(crate) fn depends_on(change: &Bytes, other: &Bytes) -> bool {
     parse(change).deps().contains(&parse(other).hash())
 }
 
+/// A change and its ancestors, in the order of the `log`.
+pub(crate) fn with_ancestors(change: &Bytes, log: &[Bytes]) -> Vec<Bytes> {
+    let mut wanted = BTreeSet::from([parse(change).hash()]);
+    let mut found = Vec::new();
+    for candidate in log.iter().rev() {
+        let parsed = parse(candidate);
+        if wanted.contains(&parsed.hash()) {
+            wanted.extend(parsed.deps());
+            found.push(candidate.clone());
+        }
+    }
+
+    found.reverse();
+    found
+}
+
 pub(crate) fn operations(change: &Bytes) -> Vec<(OpId, Op)> {
     let change = parse(change).decode();
     let ids = (change.start_op.get()..).map(|counter| OpId(counter, change.actor_id.clone()));

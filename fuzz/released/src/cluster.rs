@@ -105,7 +105,7 @@ impl Cluster<'_> {
         let forged = [forged];
         self.trace.push(format!("  replaces that with a forgery ({forgery:?}):{}", changes::describe(&forged)));
         self.pairs[replica] = before;
-        let verdict = self.pairs[replica].receive(&forged)?;
+        let verdict = self.pairs[replica].receive(&forged, self.counts)?;
         self.trace.push(format!("  judges it: {verdict:?}"));
 
         self.counts.add_forgery(forgery, &verdict);
@@ -126,7 +126,7 @@ impl Cluster<'_> {
         for batch in missing.chunks(random.pick(&[1, 3, usize::MAX])) {
             self.trace.push(format!("{replica} receives {}", changes::names(batch)));
             let is_late_after_pruning = self.is_large && pair.is_late(&batch[0]) && pair.is_pruned();
-            if pair.receive(batch)?.is_ok() {
+            if pair.receive(batch, self.counts)?.is_ok() {
                 self.counts.merges += batch.len();
                 self.counts.late_after_pruning += usize::from(is_late_after_pruning);
             }

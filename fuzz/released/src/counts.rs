@@ -25,6 +25,8 @@ pub(crate) struct Counts {
     pub(crate) excused_by_twins: usize,
     pub(crate) excused_by_forgery: usize,
     pub(crate) excused_panics: usize,
+    pub(crate) excused_by_order: usize,
+    pub(crate) excused_snapshots: usize,
 }
 
 impl Counts {
@@ -71,6 +73,8 @@ impl fmt::Display for Counts {
             ("excused: other bytes with twin arrays", self.excused_by_twins),
             ("excused: other bytes after a forgery", self.excused_by_forgery),
             ("excused: panics of the release after a forgery", self.excused_panics),
+            ("excused: refusals of the release in one order of arrival", self.excused_by_order),
+            ("excused: snapshots that only today's engine takes", self.excused_snapshots),
         ];
         for (name, count) in self.required().chain(excuses) {
             writeln!(f, "{count:>9}  {name}")?;

@@ -41,8 +41,27 @@ impl Pair {
         equal("value or conflicts", self.released.read(), self.current.read())
     }
 
-    pub(crate) fn receive(&mut self, changes: &[Bytes]) -> Result<Verdict, Difference> {
-        equal("verdict", self.released.receive(changes), self.current.receive(changes))
+    pub(crate) fn receive(&mut self, changes: &[Bytes], counts: &mut Counts) -> Result<Verdict, Difference> {
+        let held = self.changes().len();
+        let released = self.released.receive(changes);
+        let current = self.current.receive(changes);
+        if released == current || !self.is_refusal_due_to_order() {
+            return equal("verdict", released, current);
+        }
+
+        counts.excused_by_order += 1;
+        self.released.truncate(held);
+        self.current.truncate(held);
+        Ok(released)
+    }
+
+    /// Whether the first change that only the release has refused is one that it accepts right after its ancestors.
+    fn is_refusal_due_to_order(&self) -> bool {
+        let Some(refused) = self.changes().iter().find(|change| !self.released.changes().contains(change)) else {
+            return false;
+        };
+        let mut other = released::Replica::new(changes::author(0));
+        other.receive(&changes::with_ancestors(refused, self.changes())).is_ok()
     }
 
     /// Serves a request, and returns the changes that both sides have added.
@@ -114,6 +133,13 @@ impl Pair {
     pub(crate) fn compact(&mut self, lag: usize, random: &mut Random, counts: &mut Counts) -> Result<(), Difference> {
         let released = self.released.compact(lag);
         let current = self.current.compact(lag);
+
+        // The release gives up if its snapshot would read differently. It must still read today's.
+        if let (None, Some(current)) = (&released, &current) {
+            counts.excused_snapshots += 1;
+            self.released.resume(lag, current);
+            return Ok(());
+        }
         equal("ability to compact", released.is_some(), current.is_some())?;
         let (Some(released), Some(current)) = (released, current) else { return Ok(()) };
 

@@ -129,6 +129,15 @@ impl Replica {
         let replaced = usize::try_from(cut.changes()).expect("histories are short");
         self.document = AutomergeDocument::resume(&id(), &cut, snapshot).expect("the other engine's snapshot loads");
         self.document.apply(&self.changes[replaced..]).expect("the changes after the snapshot load");
+        self.compacted_at = self.changes.len();
+    }
+
+    /// Forgets all but the first `count` changes.
+    pub(crate) fn truncate(&mut self, count: usize) {
+        let changes = std::mem::take(&mut self.changes);
+        self.log = Log::new(&AutomergeDocument::genesis_hash(&id()));
+        self.reload();
+        self.receive(&changes[..count]).expect("these changes were accepted in this order");
     }
 
     /// Loads the whole history, without a snapshot.

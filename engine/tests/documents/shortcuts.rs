@@ -497,8 +497,9 @@ fn both_documents_judge_forged_notes_alike() {
     assert!(accepted > sampled(40), "{accepted}");
 }
 
-#[test]
-fn a_note_that_names_a_concurrent_author_has_one_verdict_in_any_order() {
+/// Receives an honest change and a concurrent one with a forged role, in both orders. `role` is the encoding of that
+/// role up to its last field, which is the honest change's author. The honest change sets `b` to 1, the forgery to 2.
+fn assert_verdict_in_any_order(role: &[u8], is_accepted: bool, b: u8) {
     use automerge::ScalarValue::Str;
     use automerge::legacy::OpType::Put;
     use data_encoding::BASE64_NOPAD;
@@ -510,8 +511,7 @@ fn a_note_that_names_a_concurrent_author_has_one_verdict_in_any_order() {
         start.thorough.clone().edit(&actor(author), &edit, false, Wall(0)).unwrap().unwrap().chunk
     });
 
-    // The only role says that operation 0 is a copy of the other author's operation 2.
-    let note = [&[0, 0, 0, 1, 0, 1, 1, 2], &actor(1).0[..], &[0, 0]].concat();
+    let note = [&[0, 0, 0, 1], role, &actor(1).0[..], &[0, 0]].concat();
     let mut forged = expanded(&template);
     let text = format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note)));
     forged.operations[1].action = Put(Str(text.into()));
@@ -519,9 +519,23 @@ fn a_note_that_names_a_concurrent_author_has_one_verdict_in_any_order() {
 
     for order in [[&honest, &forged], [&forged, &honest]] {
         let mut pair = start.clone();
-        assert_eq!(order.map(|change| pair.receive(change)), [true, true]);
-        assert_eq!(pair.usual.value(), json!({"a": 0, "b": 1}));
+        let expected = order.map(|change| is_accepted || *change == honest);
+        assert_eq!(order.map(|change| pair.receive(change)), expected);
+        assert_eq!(pair.usual.value(), json!({"a": 0, "b": b}));
     }
+}
+
+#[test]
+fn a_note_that_names_a_concurrent_author_has_one_verdict_in_any_order() {
+    // Operation 0 is a copy of the other author's operation 2.
+    assert_verdict_in_any_order(&[0, 1, 1, 2], true, 1);
+}
+
+#[test]
+fn a_role_without_an_operation_is_refused_whichever_author_it_names() {
+    // Operation 0 shows the other author's position 2. The change has no operation 1.
+    assert_verdict_in_any_order(&[0, 4, 2], true, 2);
+    assert_verdict_in_any_order(&[1, 4, 2], false, 1);
 }
 
 #[test]

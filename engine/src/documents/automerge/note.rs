@@ -128,6 +128,12 @@ impl Note {
         self.roles.iter().any(|(_, role)| *role == OpRole::Loses)
     }
 
+    /// Whether the roles are in order, and each belongs to one of this many operations.
+    pub(super) fn are_roles_in_place(&self, ops: usize) -> bool {
+        let indices = self.roles.iter().map(|(index, _)| *index as usize);
+        indices.clone().is_sorted() && indices.max().is_none_or(|last| last < ops)
+    }
+
     /// Removes the selected ids wherever the note only mentions an operation, and needs no effect of it.
     pub(super) fn remove_mentions(&mut self, is_selected: impl Fn(Id) -> bool) {
         self.roles.retain(|(_, role)| !matches!(role, OpRole::Shows(position) if is_selected(*position)));

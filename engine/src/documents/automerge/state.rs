@@ -193,7 +193,10 @@ impl DocumentState {
 
         // Only a forged note mentions an author without a change among its ancestors. Earlier releases accept it unless
         // such a change has arrived first. To ignore the mention gives their verdict in every order of arrival.
-        if let Some(note) = &mut note {
+        // They always refuse a misplaced role, which must therefore stay.
+        if let Some(note) = &mut note
+            && note.are_roles_in_place(change.steps.len())
+        {
             note.remove_mentions(|id| !self.history.sees_author(&stamp.clock, &id.author));
         }
         let note = note.as_ref();

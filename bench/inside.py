@@ -57,15 +57,19 @@ class Bench:
         return time.monotonic() - start
 
 
-def monitors(folder: Path) -> list[int]:
-    """The conmon processes of this run's Podman."""
+def processes_of(program: str, folder: Path) -> list[int]:
+    """The processes of a program that use this run's store."""
     found = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
             words = path.read_bytes()
-            if words.split(b"\0")[0].endswith(b"/conmon") and f"{folder}/".encode() in words:
+            if words.split(b"\0")[0].endswith(f"/{program}".encode()) and f"{folder}/".encode() in words:
                 found.append(int(path.parent.name))
     return found
+
+
+def monitors(folder: Path) -> list[int]:
+    return processes_of("conmon", folder)
 
 
 def serve_podman(stack: contextlib.ExitStack, folder: Path, env: dict[str, str]) -> list[str]:
@@ -83,6 +87,9 @@ def end_monitors(folder: Path) -> None:
     for pid in monitors(folder):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
+
+    # A cleanup that a monitor has started would create the store again while the folder is being removed.
+    wait_until("Podman's cleanups end", lambda: not monitors(folder) and not processes_of("podman", folder), 60)
 
 
 def start(stack: contextlib.ExitStack, options: argparse.Namespace) -> Bench:

@@ -3,9 +3,9 @@
 //! With the feature `marks`, [`sometimes!`](crate::sometimes) counts hits per thread. Otherwise it compiles to nothing.
 //!
 //! The table below pairs each mark's name with the behaviour that a run has tested if it reaches the mark. To see the
-//! exact condition, search the engine for the name.
+//! exact condition, search the engine for the name. The crates above the engine have tables of their own.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 /// A state that a campaign must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -221,14 +221,35 @@ macro_rules! sometimes {
     };
 }
 
+/// Like [`sometimes!`](crate::sometimes), for a mark in the table of another crate. Only the [`Listener`] sees it.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! sometimes_in {
+    ($table:expr, $name:literal) => {
+        $crate::sometimes_in!($table, $name, true)
+    };
+    ($table:expr, $name:literal, $reached:expr) => {
+        if $crate::marks::ENABLED && $reached {
+            $crate::marks::announce(const { $table[$crate::marks::place_in($table, $name) as usize].name });
+        }
+    };
+}
+
 /// The index of `name` in [`MARKS`].
 ///
 /// # Panics
 /// If it is not listed.
 #[must_use]
 pub const fn place(name: &str) -> u32 {
+    place_in(MARKS, name)
+}
+
+/// The index of `name` in a table of marks.
+#[doc(hidden)]
+#[must_use]
+pub const fn place_in(table: &[Mark], name: &str) -> u32 {
     let mut index = 0;
-    let mut rest = MARKS;
+    let mut rest = table;
     while let Some((mark, others)) = rest.split_first() {
         if equal(mark.name.as_bytes(), name.as_bytes()) {
             return index;
@@ -262,17 +283,40 @@ impl Hits {
     }
 }
 
+/// Receives the name of each mark at the moment of its hit, so that a simulator can inject a fault there.
+#[doc(hidden)]
+pub type Listener = Box<dyn FnMut(&'static str)>;
+
 thread_local! {
     static HITS: [Cell<u32>; MARKS.len()] = const { [const { Cell::new(0) }; MARKS.len()] };
+    static LISTENER: RefCell<Option<Listener>> = const { RefCell::new(None) };
 }
 
 /// Counts a mark on this thread.
 pub fn hit(index: u32) {
+    let Some(mark) = MARKS.get(index as usize) else { return };
     HITS.with(|hits| {
         if let Some(count) = hits.get(index as usize) {
             count.set(count.get().saturating_add(1));
         }
     });
+    announce(mark.name);
+}
+
+/// Tells this thread's listener of a hit.
+#[doc(hidden)]
+pub fn announce(name: &'static str) {
+    LISTENER.with_borrow_mut(|listener| {
+        if let Some(listener) = listener {
+            listener(name);
+        }
+    });
+}
+
+/// Replaces this thread's listener. A listener must not run code that has marks.
+#[doc(hidden)]
+pub fn listen(listener: Option<Listener>) {
+    LISTENER.set(listener);
 }
 
 /// Returns and resets this thread's counts.

@@ -6,10 +6,15 @@ use std::time::Duration;
 
 use knot_domain::spaces::{Containers, Source};
 use knot_engine::Faults;
+use knot_engine::marks::Mark;
 use knot_node::hooks::Hooks;
 pub use knot_node::hooks::{Defect, Later};
 
 use crate::wiring::Wiring;
+
+/// The coverage marks of the crates above the engine.
+#[doc(hidden)]
+pub const MARKS: [&[Mark]; 2] = [knot_node::marks::MARKS, knot_domain::marks::MARKS];
 
 /// What the simulator controls in a server. With these hooks, the server spawns no threads.
 #[derive(Clone)]

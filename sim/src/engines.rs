@@ -51,7 +51,9 @@ mod unchanged;
 mod upgrades;
 mod versions;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use knot_engine::documents::{AutomergeDocument, Document, ModelDocument};
@@ -81,11 +83,12 @@ use crate::models::later::LaterRelease;
 use crate::models::ledger::Outcome;
 use crate::models::network::RETRANSMIT;
 use crate::models::tap::Tap;
+use crate::models::triggers::{Listening, Triggers};
 use crate::models::workload::custom::Application;
 use crate::observation::watch::Watch;
 use crate::results::recording::Recording;
 use crate::results::report::Report;
-use crate::scenario::{DiskFaults, DocumentKind, Scenario};
+use crate::scenario::{DiskFaults, DocumentKind, Scenario, Tuning};
 
 /// The largest cluster with pairwise checks, which are too expensive beyond it.
 const SERVERS_MAX: usize = 64;
@@ -101,14 +104,16 @@ const STREAM_DELAY_MAX: Duration = RETRANSMIT.saturating_mul(8);
 /// Runs a scenario, optionally with an application instead of the built-in workload.
 pub(crate) fn play(
     scenario: Scenario,
+    tuning: &Tuning,
     planted: Faults,
     watch: Watch,
     application: Option<Box<dyn Application>>,
 ) -> Report {
-    match scenario.document {
-        DocumentKind::Model => World::<ModelDocument>::new(scenario, planted, watch, application).run(),
-        DocumentKind::Automerge => World::<AutomergeDocument>::new(scenario, planted, watch, application).run(),
-    }
+    let triggers = Triggers::new(&scenario, tuning);
+    tuning.with_knobs(|| match scenario.document {
+        DocumentKind::Model => World::<ModelDocument>::new(scenario, planted, watch, application).run(triggers),
+        DocumentKind::Automerge => World::<AutomergeDocument>::new(scenario, planted, watch, application).run(triggers),
+    })
 }
 
 /// One run: the cluster, its workloads and its checkers.
@@ -117,6 +122,9 @@ struct World<D: Document> {
     backlogs: Backlogs<D>,
     circuits: Circuits,
     disk_faults: DiskFaults,
+    triggers: Triggers,
+    /// The marks that were hit since the world last looked. They belong to the engine that it has called.
+    marks: Rc<RefCell<Vec<&'static str>>>,
     /// The peer identity for each stream end that has not opened yet, by stream number and side.
     introductions: BTreeMap<(u64, usize), PeerIdentity>,
     /// Draws how long each background verification of changes takes, up to `verification_max_us`.
@@ -167,6 +175,8 @@ impl<D: Document> World<D> {
             backlogs: Backlogs::new(nodes.len()),
             circuits: Circuits::new(scenario.seed),
             disk_faults: DiskFaults::default(),
+            triggers: Triggers::default(),
+            marks: Rc::default(),
             introductions: BTreeMap::new(),
             verification_max_us: outputs::verification_max_us(&mut verdicts),
             verdicts,
@@ -217,7 +227,11 @@ impl<D: Document> World<D> {
     }
 
     /// Runs until the first violation or the end of the final audit.
-    fn run(mut self) -> Report {
+    fn run(mut self, triggers: Triggers) -> Report {
+        self.triggers = triggers;
+        let marks = Rc::clone(&self.marks);
+        let _listening = Listening::begin(Box::new(move |mark| marks.borrow_mut().push(mark)));
+
         let quiet = self.cluster.scenario.quiet_at();
         self.run_until(quiet);
         if !self.cluster.scenario.core.is_empty() {
@@ -306,6 +320,8 @@ impl<D: Document> World<D> {
     }
 
     fn handle(&mut self, event: SimEvent<D>) {
+        // Checkers run the engine's code too.
+        self.marks.borrow_mut().clear();
         if !event.is_routine() {
             self.busy_at = self.cluster.now;
         }
@@ -339,7 +355,9 @@ impl<D: Document> World<D> {
                 self.drain_if_asked(asked);
             }
 
+            SimEvent::FaultBegins(index) if self.triggers.arm(index) => {}
             SimEvent::FaultBegins(index) => self.on_fault_begins(index),
+            SimEvent::FaultEnds(index) if self.triggers.disarm(index) => {}
             SimEvent::FaultEnds(index) => self.on_fault_ends(index),
             SimEvent::Start(node) => self.start(node),
             SimEvent::Exit(process) => self.on_exit(process),

@@ -9,6 +9,7 @@
 //! | [`network`], [`wire`] | datagrams and streams on faulty links, and the names of their frames |
 //! | [`workload`], [`edits`] | what the clients write |
 //! | [`hostile`], [`later`] | what a malicious member and a later release send |
+//! | [`triggers`] | faults that wait for a coverage mark |
 //! | [`ledger`], [`tap`] | what the clients wrote and what the disks hold, recorded independently of the engine |
 
 pub(crate) mod disk;
@@ -19,5 +20,6 @@ pub(crate) mod ledger;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod tap;
+pub(crate) mod triggers;
 pub(crate) mod wire;
 pub(crate) mod workload;

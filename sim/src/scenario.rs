@@ -11,11 +11,14 @@ pub(crate) mod envelope;
 mod fault;
 mod file;
 mod generate;
+pub(crate) mod knobs;
 pub(crate) mod level;
+pub(crate) mod marks;
 mod network;
 pub(crate) mod operations;
 mod plots;
 mod promises;
+mod tuning;
 pub(crate) mod words;
 
 use knot_engine::Instant;
@@ -33,6 +36,7 @@ pub(crate) use self::generate::zones;
 pub use self::generate::{Length, Profile, Shape};
 pub use self::network::{LinkSpec, NetworkSpec, Spread};
 pub use self::promises::Promises;
+pub(crate) use self::tuning::{FaultOptions, Tuning};
 
 /// Which [`Document`](knot_engine::documents::Document) is replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]

@@ -6,7 +6,8 @@
 //! | Modules | Job |
 //! |---|---|
 //! | `simulation`, `play` | build the machines, and advance time while they apply the faults |
-//! | `host`, `leaf` | one machine, which starts the production server again and again |
+//! | `strikes` | lets a fault take effect in the middle of a tick, at a coverage mark |
+//! | `host`, `leaf`, `current` | one machine, which starts the production server again and again |
 //! | `disk`, `network`, `wires`, `containers`, `runtimes`, `provider` | replace the real world for that server |
 //! | `watched`, `panics`, `server_log` | collect its commits, its panics and its log |
 //! | `draw` | turns a seed into a scenario |
@@ -14,6 +15,7 @@
 
 pub mod away;
 mod containers;
+mod current;
 mod disk;
 mod draw;
 pub mod expiry;
@@ -28,6 +30,7 @@ mod provider;
 mod runtimes;
 mod server_log;
 mod simulation;
+mod strikes;
 pub mod swarm;
 mod watched;
 mod wires;
@@ -37,8 +40,8 @@ pub use knot_server::simulated::Defect;
 
 pub(crate) use self::draw::generate;
 use crate::results::report::Report;
-use crate::scenario::Scenario;
 use crate::scenario::level::Level;
+use crate::scenario::{Scenario, Tuning};
 
 /// Bugs to plant in every server.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,5 +61,5 @@ pub fn run(scenario: Scenario, planted: Planted) -> Report {
     let missing = Level::Servers.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 2 does not play {}", missing.join(", "));
 
-    swarm::run_plain(scenario, planted)
+    swarm::run_plain(scenario, &Tuning::default(), planted)
 }

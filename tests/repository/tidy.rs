@@ -222,8 +222,8 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
     ];
     const FOLDERS: [(&str, &str); 7] = [
         ("primitives", "histogram jobs shared"),
-        ("models", "later wire disk network workload edits ledger tap hostile node"),
-        ("observation", "state watch trace spread"),
+        ("models", "later wire disk network workload edits ledger tap hostile node triggers"),
+        ("observation", "state watch trace spread coverage"),
         ("compat", "costs parts"),
         ("results", "recording report panics"),
         ("search", "netcheck level campaign recorder shrink matrix"),

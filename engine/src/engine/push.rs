@@ -26,6 +26,7 @@ use crate::api::{EditId, Edited, Event};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
+use crate::knob;
 use crate::membership::Status;
 use crate::replication::{DurableEdit, Ticket};
 use crate::time::Instant;
@@ -403,7 +404,7 @@ fn split(changes: Vec<(DocumentId, Bytes)>) -> Vec<Vec<DocumentChanges>> {
         let bytes = name_bytes(&document) + chunk.len();
         if pushes.is_empty() || bytes > room {
             pushes.push(Vec::new());
-            room = PUSH_BYTES;
+            room = knob!("push_bytes", PUSH_BYTES);
         }
         room = room.saturating_sub(bytes);
 

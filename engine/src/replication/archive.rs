@@ -30,6 +30,7 @@ use super::store::stored::{Chunks, StoredLog};
 use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
+use crate::knob;
 use crate::storage::{Query, Table, Write};
 
 const PAGE_BYTES: usize = 1 << 20;
@@ -348,7 +349,8 @@ struct RowCursor<'a, E> {
 impl<'a, E> RowCursor<'a, E> {
     fn new(scan: &'a dyn Fn(&Query) -> Result<Vec<KeyValue>, E>, table: Table, prefix: &'static [u8]) -> Self {
         let end = prefix_end(prefix).unwrap_or_default().into();
-        let next_page = Some(Query { table, start: prefix.into(), end, bytes_max: PAGE_BYTES });
+        let next_page =
+            Some(Query { table, start: prefix.into(), end, bytes_max: knob!("archive_page_bytes", PAGE_BYTES) });
         Self { scan, prefix_bytes: prefix.len(), next_page, page: VecDeque::new() }
     }
 

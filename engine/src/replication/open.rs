@@ -77,8 +77,8 @@ use super::store::records::DocKey;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
-use crate::sometimes;
 use crate::stats::Queue;
+use crate::{knob, sometimes};
 
 /// After this many consecutive trials, requests take priority, so remote writes cannot starve them.
 const TRIALS_AWAITED_MAX: u8 = 2;
@@ -362,7 +362,7 @@ impl<D: Document> Documents<D> {
     /// They would otherwise displace the documents that clients are editing. The next batch also reuses their memory
     /// while the processor still has it cached.
     pub(crate) fn on_created(&mut self, store: &Store, keys: &[DocKey]) {
-        if keys.len() < BULK_CREATIONS_MIN {
+        if keys.len() < knob!("bulk_creations", BULK_CREATIONS_MIN) {
             return;
         }
 

@@ -33,6 +33,8 @@ pub mod excerpt;
 #[cfg(test)]
 mod fixture;
 pub mod leaves;
+#[doc(hidden)]
+pub mod marks;
 pub mod records;
 mod registry;
 mod service;

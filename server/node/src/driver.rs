@@ -68,6 +68,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::AutomergeDocument;
+use knot_engine::knob;
 use knot_engine::membership::Closed;
 use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
@@ -97,6 +98,7 @@ pub(crate) use self::supervisor::Supervisor;
 use self::upkeep::Upkeep;
 use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, ValuePublisher, WallClock};
 use crate::links::{Links, Pipe};
+use crate::marks::sometimes;
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
 use crate::netcheck::{Call, Checker, Netcheck};
 use crate::storage::Storage;
@@ -358,6 +360,7 @@ impl Driver {
         };
 
         self.persist_handshakes();
+        sometimes!("driver stopped");
         self.damage.end_salvage(&self.committer);
 
         let Self { committer, workers, input_receiver, commit_outcomes, .. } = self;
@@ -427,7 +430,7 @@ impl Driver {
     }
 
     fn take<T>(&mut self, next: impl Fn(&mut Self) -> Option<T>, handle: impl Fn(&mut Self, T)) {
-        for _ in 1..INPUTS_AT_ONCE {
+        for _ in 1..knob!("inputs_at_once", INPUTS_AT_ONCE) {
             let Some(input) = next(self) else { break };
             handle(self, input);
         }
@@ -439,7 +442,9 @@ impl Driver {
     }
 
     fn on_queued_input(&mut self, input: Input) {
-        if matches!(&input, Input::Session(_, SessionEvent::Frame(frame), _) if frame.len() >= BULK_FRAME_BYTES) {
+        if matches!(&input, Input::Session(_, SessionEvent::Frame(frame), _) if frame.len() >= knob!("bulk_frame_bytes", BULK_FRAME_BYTES))
+        {
+            sometimes!("bulk frame deferred");
             self.bulk_frame = Some(input);
         } else {
             self.on_input(input);
@@ -497,6 +502,7 @@ impl Driver {
         }
 
         let has_opened = matches!(event, SessionEvent::Opened(_));
+        sometimes!("stream opened", has_opened);
         self.observe_session_event(session, &event, now);
         self.engine.handle_session(session, event, now);
         if has_opened {
@@ -568,6 +574,7 @@ impl Driver {
             self.report_end(stream, peer, role, error);
         }
 
+        sometimes!("stream ended");
         self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
     }
 
@@ -667,6 +674,7 @@ impl Driver {
         for _ in &group.requests {
             self.pacing.handle_edit(now);
         }
+        sometimes!("edits grouped");
         self.edits.handle_group(group, &mut self.engine, (self.resources.wall)(), now);
     }
 
@@ -749,6 +757,7 @@ impl Driver {
     fn send_paced(&mut self, session: SessionId, frame: Bytes) {
         let now = self.now();
         if self.pacing.hold(session, &frame, now) {
+            sometimes!("push held");
             return;
         }
 
@@ -802,10 +811,12 @@ impl Driver {
     /// Begins a graceful stop. With `retire`, the cluster also stops expecting this server.
     fn leave(&mut self, retire: bool) {
         let now = self.now();
+        sometimes!("shutdown begun");
         self.leaving.begin(retire, &mut self.engine, &self.resources, now);
     }
 
     fn set_keys(&mut self, keys: KeyRing) {
+        sometimes!("keys replaced");
         self.streams.close_outdated(&keys);
         self.engine.set_keys(keys.clone());
         if let Some(session) = &self.resources.session {
@@ -865,6 +876,7 @@ impl Driver {
         match event {
             Event::Edited(id, answer) => {
                 let now = self.now();
+                sometimes!("edit answered");
                 self.edits.handle_outcome(id, answer, &mut self.engine, now);
                 if self.edits.is_empty() {
                     self.pacing.handle_idle(now);
@@ -880,6 +892,7 @@ impl Driver {
                     self.queues.handle_expiry(&summary);
                 }
                 self.queues.handle_update(&summary);
+                sometimes!("update published");
                 let _ = self.feed.send(summary);
             }
 

@@ -12,6 +12,8 @@ pub mod handle;
 pub mod hooks;
 pub mod hosts;
 pub mod links;
+#[doc(hidden)]
+pub mod marks;
 pub mod net;
 pub mod netcheck;
 mod node;

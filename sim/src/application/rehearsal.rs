@@ -14,7 +14,7 @@ use crate::analysis::page::{Page, default_folder, file_name};
 use crate::engines::play;
 use crate::observation::watch::Watch;
 use crate::results::report::Report;
-use crate::scenario::{DocumentKind, Length, Profile, Scenario, Shape};
+use crate::scenario::{DocumentKind, Length, Profile, Scenario, Shape, Tuning};
 use crate::search::level::Level;
 use crate::search::recorder::record_with;
 use crate::search::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
@@ -200,7 +200,7 @@ impl<W: Workload + 'static> Rehearsal<W> {
     }
 
     fn run_scenario(&self, scenario: Scenario, bound: &BoundWorkload<W>, watch: Watch) -> Report {
-        play(scenario, self.planted, watch, Some(Box::new(bound.clone())))
+        play(scenario, &Tuning::default(), self.planted, watch, Some(Box::new(bound.clone())))
     }
 }
 

@@ -13,7 +13,6 @@ use super::selection::{RunOptions, Selection, pick};
 use super::{CliError, Exit};
 use crate::observation::watch::Sink;
 use crate::observation::watch::Watch;
-use crate::search::campaign::run_watched;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -115,7 +114,7 @@ fn first_difference(one: Selection, other: Selection, context: usize) -> Diverge
 fn stream_log(selection: Selection) -> Receiver<String> {
     let (sender, receiver) = sync_channel(LINES_AHEAD);
     std::thread::spawn(move || {
-        let report = run_watched(selection.scenario, selection.planted, watch(sender.clone()));
+        let report = selection.run_watched(selection.scenario.clone(), watch(sender.clone()));
         for violation in report.violations {
             // The receiver is gone if the runs have already diverged.
             let _ = sender.send(format!("BROKEN {violation}"));

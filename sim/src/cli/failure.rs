@@ -3,14 +3,12 @@
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-use knot_engine::Faults;
-
 use super::CliError;
 use super::output::write_file;
 use super::selection::Selection;
 use crate::analysis::page::{Page, file_name};
 use crate::analysis::plan::Plan;
-use crate::results::recording::record;
+use crate::observation::watch::Watch;
 use crate::results::report::Report;
 use crate::scenario::Scenario;
 use crate::search::level::Level;
@@ -27,15 +25,15 @@ pub(super) fn page_path(selection: &Selection, folder: &Path) -> PathBuf {
 /// Writes the page of a failed run into `folder`, and returns its path.
 pub(super) fn write_page(selection: &Selection, report: &Report, folder: &Path) -> Result<PathBuf, CliError> {
     let path = page_path(selection, folder);
-    let report = recorded(selection.level, &selection.scenario, selection.planted, report);
+    let report = recorded(selection, &selection.scenario, report);
     render_page(selection, &report, None, &path)?;
     Ok(path)
 }
 
 /// Returns the report with a recording. Level 1 is replayed with a recorder; the other levels always record.
-pub(super) fn recorded<'a>(level: Level, scenario: &Scenario, planted: Faults, report: &'a Report) -> Cow<'a, Report> {
-    match level {
-        Level::Engines => Cow::Owned(record(scenario.clone(), planted, None, None, false)),
+pub(super) fn recorded<'a>(selection: &Selection, scenario: &Scenario, report: &'a Report) -> Cow<'a, Report> {
+    match selection.level {
+        Level::Engines => Cow::Owned(selection.record(scenario.clone(), Watch::default())),
         Level::Servers | Level::Processes => Cow::Borrowed(report),
     }
 }

@@ -12,7 +12,7 @@ use super::output::{number, print, print_json, print_report, printing_log, rende
 use super::selection::{Selection, SelectionArgs};
 use super::{CliError, Exit, failure};
 use crate::observation::state::{Disagreement, MemberState, NodeState, ProcessState, disagreements};
-use crate::results::recording::record;
+use crate::observation::watch::Watch;
 use crate::results::report::Report;
 use crate::search::level::Level;
 
@@ -83,7 +83,8 @@ pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
 fn replay_engines(args: &ReplayArgs, selection: &Selection) -> Result<Report, CliError> {
     let until = args.until.map(|moment| moment.0);
     let log = (args.log || args.trace).then(printing_log);
-    let report = record(selection.scenario.clone(), selection.planted, until, log, args.trace);
+    let report =
+        selection.record(selection.scenario.clone(), Watch { log, every_event: args.trace, observer: None, until });
     // The run may have ended earlier.
     let stopped = until.is_some_and(|until| report.simulated_us >= until.as_micros());
 

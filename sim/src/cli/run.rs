@@ -18,7 +18,7 @@ use super::{CliError, Exit, account, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{into_inner, lock};
 use crate::results::report::Report;
-use crate::scenario::Shape;
+use crate::scenario::{Shape, Tuning};
 use crate::search::campaign::{self, Campaign, FAILURES_MAX, Listener, Progress, Runs, Summary};
 use crate::search::level::Level;
 
@@ -102,29 +102,29 @@ fn minutes(text: &str) -> Result<Duration, String> {
 }
 
 impl RunArgs {
-    fn campaign(&self) -> Result<Campaign, CliError> {
+    fn campaign(&self) -> Result<(Campaign, Tuning), CliError> {
         let planted = self.plant.unwrap_or_default();
         let level = self.level.playable(planted)?;
         if self.require_marks && level != Level::Engines {
             return Err(CliError::Usage("--require-marks needs level 1; remove it or remove --level".to_owned()));
         }
 
-        let runs = self.runs(level)?;
+        let (runs, tuning) = self.runs(level)?;
         let seeds = self.seed_range(&runs, level)?;
         // Parallel runs would distort the timing of real processes.
         let jobs = if level == Level::Processes { self.jobs.unwrap_or(1) } else { jobs(self.jobs) };
-        Ok(Campaign { seeds, lasting: self.minutes, level, runs, planted, jobs })
+        Ok((Campaign { seeds, lasting: self.minutes, level, runs, planted, jobs }, tuning))
     }
 
     /// Loads the scenario of `--scenario`. Without that option, each seed generates its own.
-    fn runs(&self, level: Level) -> Result<Runs, CliError> {
+    fn runs(&self, level: Level) -> Result<(Runs, Tuning), CliError> {
         let shape = self.shape.shape();
-        let Some(name) = &self.scenario else { return Ok(Runs::Drawn(shape)) };
+        let Some(name) = &self.scenario else { return Ok((Runs::Drawn(shape), Tuning::default())) };
 
-        let (scenario, _) = read_scenario(name)?;
+        let (scenario, tuning) = read_scenario(name)?;
         ShapeArgs::check_unused(&shape)?;
-        check_supported(level, name, &scenario)?;
-        Ok(Runs::Of(Box::new(scenario)))
+        check_supported(level, name, &scenario, &tuning)?;
+        Ok((Runs::Of(Box::new(scenario)), tuning))
     }
 
     /// The seeds that the user asked for, or else the default for this kind of campaign.
@@ -193,7 +193,7 @@ impl Listener for Reporter<'_> {
 }
 
 pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
-    let campaign = args.campaign()?;
+    let (campaign, tuning) = args.campaign()?;
     let reporter = Reporter {
         line: ProgressLine::new(),
         scenario: args.scenario.as_deref(),
@@ -211,7 +211,7 @@ pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
     let suite = args.scenario.as_deref().unwrap_or("generated scenarios");
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, suite)).transpose()?;
 
-    let summary = campaign::run(&campaign, &reporter);
+    let summary = campaign::run_with_tuning(&campaign, &tuning, &reporter);
     reporter.line.clear();
     let summary = summary?;
     if summary.runs == 0 {

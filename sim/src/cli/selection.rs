@@ -11,17 +11,19 @@ use knot_engine::Faults;
 use super::CliError;
 use super::arguments::{LevelArgs, ShapeArgs, bugs_by_name};
 use crate::library::{about, named};
+use crate::observation::watch::Watch;
 use crate::results::report::Report;
 use crate::scenario::bugs::{Bugs, PlantedBug};
-use crate::scenario::{Scenario, Shape};
-use crate::search::campaign::{options, plant_option, planted_names};
+use crate::scenario::{Scenario, ScenarioError, Shape, Tuning};
+use crate::search::campaign::{options, plant_option, planted_names, run_tuned};
 use crate::search::level::{Level, NotRun};
+use crate::search::recorder::record_with;
 #[cfg(feature = "l2")]
 use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
 /// Fails if the level does not support the scenario.
-pub(super) fn check_supported(level: Level, name: &str, scenario: &Scenario) -> Result<(), CliError> {
-    let missing = level.cannot_play(scenario);
+pub(super) fn check_supported(level: Level, name: &str, scenario: &Scenario, tuning: &Tuning) -> Result<(), CliError> {
+    let missing = level.cannot_play_tuned(scenario, tuning);
     if missing.is_empty() {
         return Ok(());
     }
@@ -111,6 +113,7 @@ pub(super) struct Selection {
     /// The leading comment of the scenario file.
     pub(super) about: Option<String>,
     pub(super) scenario: Scenario,
+    pub(super) tuning: Tuning,
     pub(super) planted: Faults,
     pub(super) level: Level,
     /// The arguments that select it again, without its [options](Self::options).
@@ -130,6 +133,7 @@ impl Selection {
             about: None,
             swarm_bug: None,
             scenario,
+            tuning: Tuning::default(),
             planted: run_options.planted,
             level: run_options.level,
             arguments,
@@ -172,7 +176,7 @@ impl Selection {
         }
 
         let selection = Self::new(swarm.to_shrinkable(), label, RunOptions { level, ..run_options });
-        Ok(Self { swarm: Some(swarm), ..selection })
+        Ok(Self { tuning: swarm.tuning.clone(), swarm: Some(swarm), ..selection })
     }
 
     /// Plants a bug outside the engine, if one is given.
@@ -210,7 +214,17 @@ impl Selection {
         if let Some(outcome) = self.run_swarm(scenario.clone()) {
             return Ok(outcome?.report);
         }
-        self.level.run(scenario, self.planted)
+        self.level.run_tuned(scenario, &self.tuning, self.planted)
+    }
+
+    /// Runs the selected scenario, or a part of it, at level 1 with a log or an observer.
+    pub(super) fn run_watched(&self, scenario: Scenario, watch: Watch) -> Report {
+        run_tuned(scenario, &self.tuning, self.planted, watch)
+    }
+
+    /// Like [`Self::run_watched`], but fills [`Report::recording`].
+    pub(super) fn record(&self, scenario: Scenario, watch: Watch) -> Report {
+        record_with(watch, |watch| self.run_watched(scenario, watch))
     }
 
     /// The file of the selected scenario, or of a part of it.
@@ -219,7 +233,7 @@ impl Selection {
         if let Some(swarm) = &self.swarm {
             return swarm.with_shrunk(scenario.clone()).to_toml();
         }
-        scenario.to_toml()
+        self.tuning.to_toml(scenario)
     }
 
     /// Maps log indices to server names, if they differ.
@@ -270,10 +284,12 @@ pub(super) fn pick(
 
 /// Selects the scenario in `text`, which was read from `what`.
 fn pick_text(what: &str, text: &str, seed: Option<u64>, run_options: RunOptions) -> Result<Selection, CliError> {
-    let (mut scenario, about) = parse_scenario(what, text)?;
+    let (mut scenario, tuning) = parse_scenario(what, text)?;
     scenario.seed = seed.unwrap_or(scenario.seed);
-    let selection = Selection { about, ..Selection::new(scenario, RunLabel::from_scenario(what, seed), run_options) };
-    check_supported(run_options.level, &selection.name, &selection.scenario)?;
+    let about = Some(about(text)).filter(|about| !about.is_empty());
+    let selection = Selection::new(scenario, RunLabel::from_scenario(what, seed), run_options);
+    let selection = Selection { about, tuning, ..selection };
+    check_supported(run_options.level, &selection.name, &selection.scenario, &selection.tuning)?;
     Ok(selection)
 }
 
@@ -314,16 +330,16 @@ fn quoted(word: &str) -> String {
     if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
-/// Loads a built-in scenario or a file, with its description.
-pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Option<String>), CliError> {
+/// Loads a built-in scenario or a file.
+pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Tuning), CliError> {
     parse_scenario(what, &read_text(what)?)
 }
 
-fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Option<String>), CliError> {
-    let scenario =
-        Scenario::from_toml(text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
-    let about = Some(about(text)).filter(|about| !about.is_empty());
-    Ok((scenario, about))
+fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Tuning), CliError> {
+    let invalid = |source| CliError::BadScenario { what: what.to_owned(), source };
+    let (scenario, tuning) = Tuning::parse(text).map_err(invalid)?;
+    scenario.check().map_err(|why| invalid(ScenarioError::Invalid(why)))?;
+    Ok((scenario, tuning))
 }
 
 /// The text of the built-in scenario with this name, or else of the file at this path.

@@ -61,7 +61,7 @@ fn print_progress(replays: usize, events: usize) {
 /// Writes the page of the minimized run.
 fn write_page(selection: &Selection, shrunk: &Shrunk, path: &Path) -> Result<(), CliError> {
     let options = selection.options();
-    let report = failure::recorded(selection.level, &shrunk.scenario, selection.planted, &shrunk.report);
+    let report = failure::recorded(selection, &shrunk.scenario, &shrunk.report);
     let page = Page {
         name: &format!("{}, shrunk", selection.name),
         level: selection.level,

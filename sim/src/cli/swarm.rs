@@ -200,7 +200,7 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
         ("mistake", at_level_3 && swarm.settings.planted_bug.is_some()),
     ];
     let settings = settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name);
-    level.cannot_play(&scenario).into_iter().chain(settings).collect()
+    level.cannot_play_tuned(&scenario, &swarm.tuning).into_iter().chain(settings).collect()
 }
 
 /// Runs a swarm at level 3 if asked to, and otherwise at level 2.

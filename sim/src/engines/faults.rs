@@ -13,10 +13,22 @@ use knot_engine::documents::Document;
 use super::{World, disks};
 use crate::models::network::Plan;
 use crate::models::node::PendingCrash;
+use crate::observation::coverage;
 use crate::observation::watch::{End, Observed};
 use crate::scenario::{FaultKind, RESTART_AFTER};
 
 impl<D: Document> World<D> {
+    /// Begins the faults that wait for the marks which this server has just hit, before its next output.
+    pub(super) fn on_marks(&mut self, node: usize) {
+        for mark in self.marks.borrow_mut().drain(..) {
+            coverage::on_mark(node, mark, self.cluster.now);
+            self.triggers.handle_mark(node, mark, self.cluster.now);
+        }
+        while let Some(index) = self.triggers.poll_fired() {
+            self.on_fault_begins(index);
+        }
+    }
+
     pub(super) fn on_fault_begins(&mut self, index: usize) {
         if self.cluster.is_past_healing() {
             return;
@@ -26,6 +38,7 @@ impl<D: Document> World<D> {
         self.cluster.trace.add(self.cluster.now, 0, "fault", &(index as u64).to_le_bytes());
         self.cluster.trace.log(self.cluster.now, 0, || format!("FAULT {fault:?}"));
         self.cluster.trace.observe(self.cluster.now, || Observed::FaultBegins(index));
+        coverage::on_fault(&fault.kind, true, self.cluster.now);
 
         self.cluster.counts.faults += 1;
         self.cluster.calm.fault_begins(index, &fault, self.cluster.scenario.hasty, self.cluster.now);
@@ -101,6 +114,7 @@ impl<D: Document> World<D> {
         let fault = self.cluster.scenario.faults[index].clone();
         self.cluster.trace.log(self.cluster.now, 0, || format!("END {fault:?}"));
         self.cluster.trace.observe(self.cluster.now, || Observed::FaultEnds(index));
+        coverage::on_fault(&fault.kind, false, self.cluster.now);
 
         self.cluster.calm.fault_ends(index, &fault, self.cluster.now);
         self.cluster.timeline.on_fault(&fault.kind, self.cluster.now);

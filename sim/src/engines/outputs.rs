@@ -36,6 +36,7 @@ impl<D: Document> World<D> {
     /// Executes all outputs, then schedules the next timer.
     pub(super) fn drain(&mut self, process: Process) {
         let mut outputs = 0;
+        self.on_marks(process.node);
         while let Some(running) = &mut self.cluster.nodes[process.node].running
             && running.start == process.start
             && let Some(output) = running.engine.poll_output()
@@ -47,7 +48,9 @@ impl<D: Document> World<D> {
                 return;
             }
             self.perform(process, output);
+            self.on_marks(process.node);
         }
+        self.on_marks(process.node);
         self.cluster.schedule_wake(process);
     }
 

@@ -8,6 +8,7 @@ use knot_engine::Instant;
 
 use super::fencing::clone_pair;
 use super::{Findings, Loss, at_ms};
+use crate::models::triggers::Triggers;
 use crate::primitives::shared::Shared;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
 
@@ -49,10 +50,11 @@ pub(crate) enum Command {
     Heal,
 }
 
-/// An event of the schedule. `End` and `Begin` have the index of a fault, and `Release` has a machine. Simultaneous
-/// events happen in the order of the variants.
+/// An event of the schedule. `Release` has a machine, and the others the index of a fault. Simultaneous events
+/// happen in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
+    Fire(usize),
     End(usize),
     Begin(usize),
     Release(usize),
@@ -81,6 +83,7 @@ pub(crate) struct Schedule {
     queue: VecDeque<Queued>,
     /// When each active `Restore` or `Clone` fault took its copy.
     copied: BTreeMap<usize, Instant>,
+    triggers: Shared<Triggers>,
     is_healed: bool,
 }
 
@@ -92,6 +95,7 @@ impl Schedule {
             due: BTreeMap::new(),
             queue: VecDeque::new(),
             copied: BTreeMap::new(),
+            triggers: Shared::default(),
             is_healed: false,
         };
 
@@ -107,6 +111,11 @@ impl Schedule {
             schedule.add(at_ms(scenario.quiet_at_ms), Due::Heal);
         }
         schedule
+    }
+
+    /// Lets these triggers delay their faults.
+    pub(crate) fn with_triggers(self, triggers: &Shared<Triggers>) -> Self {
+        Self { triggers: triggers.clone(), ..self }
     }
 
     pub(crate) fn release_at(&mut self, at: Instant, node: usize) {
@@ -128,11 +137,14 @@ impl Schedule {
                 Some(Queued::ReleaseAfter(node, delay)) => self.release_at(now + delay, node),
                 None => match self.pop_due(now)? {
                     Due::Begin(_) | Due::End(_) if self.is_healed => {}
-                    Due::Begin(index) => return Some(self.begin_fault(index, now)),
+                    Due::Begin(index) if self.triggers.lock().arm(index) => {}
+                    Due::End(index) if self.triggers.lock().disarm(index) => {}
+                    Due::Begin(index) | Due::Fire(index) => return Some(self.begin_fault(index, now)),
                     Due::End(index) => return Some(self.end_fault(index)),
                     Due::Release(node) => return Some(Command::Release(node)),
                     Due::Heal => {
                         self.is_healed = true;
+                        self.triggers.lock().disarm_all();
                         return Some(Command::Heal);
                     }
                 },
@@ -157,6 +169,10 @@ impl Schedule {
     }
 
     fn pop_due(&mut self, now: Instant) -> Option<Due> {
+        if let Some(index) = self.triggers.lock().poll_fired() {
+            return Some(Due::Fire(index));
+        }
+
         let mut first = self.due.first_entry().filter(|first| first.key().0 <= now)?;
         let (_, due) = *first.key();
         *first.get_mut() -= 1;

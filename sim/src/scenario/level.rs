@@ -3,7 +3,7 @@
 //! The names in this file are fields of `Scenario`. `administrators` and `tenants` are the workloads on accounts and
 //! spaces, `hasty` speeds up membership timers, and a `core` names the only servers whose faults end.
 
-use super::{Bounds, FaultKind, NodeSpec, Scenario};
+use super::{Bounds, FaultKind, NodeSpec, Scenario, Tuning, marks};
 use crate::draw::Draw;
 
 /// How much of the server is real. All levels share the scenario format; see [`Level::cannot_play`].
@@ -53,6 +53,25 @@ impl Level {
         }
         missing.sort_unstable();
         missing.dedup();
+        missing
+    }
+
+    /// Like [`Self::cannot_play`], with knobs and the options of faults.
+    pub(crate) fn cannot_play_tuned(self, scenario: &Scenario, tuning: &Tuning) -> Vec<&'static str> {
+        let mut missing = self.cannot_play(scenario);
+        let mut awaited = scenario.faults.iter().filter_map(|fault| tuning.options(fault).at_mark.as_deref());
+        let is_reachable = |name: &str| match self {
+            Self::Engines => marks::of_servers().all(|mark| mark.name != name),
+            Self::Servers => true,
+            Self::Processes => false,
+        };
+
+        if !awaited.all(is_reachable) {
+            missing.push("at_mark");
+        }
+        if self == Self::Processes && !tuning.knobs.is_empty() {
+            missing.push("knobs");
+        }
         missing
     }
 

@@ -17,7 +17,7 @@ use crate::observation::watch::Watch;
 use crate::primitives::jobs;
 use crate::results::panics::caught;
 use crate::results::report::{Counts, Report};
-use crate::scenario::{DocumentKind, Profile, Scenario, Shape};
+use crate::scenario::{DocumentKind, Profile, Scenario, Shape, Tuning};
 use crate::search::level::{Level, NotRun};
 
 /// Failing seeds after which a campaign stops.
@@ -38,7 +38,12 @@ pub fn run_scenario(scenario: Scenario, planted: Faults, log: Option<Sink>) -> R
 /// Runs a scenario with a log or an observer.
 #[must_use]
 pub fn run_watched(scenario: Scenario, planted: Faults, watch: Watch) -> Report {
-    caught(scenario, |scenario| play(scenario, planted, watch, None))
+    run_tuned(scenario, &Tuning::default(), planted, watch)
+}
+
+/// Like [`run_watched`], with knobs and the options of faults.
+pub(crate) fn run_tuned(scenario: Scenario, tuning: &Tuning, planted: Faults, watch: Watch) -> Report {
+    caught(scenario, |scenario| play(scenario, tuning, planted, watch, None))
 }
 
 /// The command that replays a seed.
@@ -229,6 +234,15 @@ struct Totals {
 /// # Errors
 /// If a seed cannot be run. `listener` has already received any earlier failures.
 pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotRun> {
+    run_with_tuning(campaign, &Tuning::default(), listener)
+}
+
+/// Like [`run`], with the knobs and the fault options of the campaign's scenario.
+pub(crate) fn run_with_tuning(
+    campaign: &Campaign,
+    tuning: &Tuning,
+    listener: &dyn Listener,
+) -> Result<Summary, NotRun> {
     let begun = Instant::now();
     let totals = Mutex::new(Totals::default());
     let not_run = Mutex::new(None);
@@ -239,7 +253,7 @@ pub fn run(campaign: &Campaign, listener: &dyn Listener) -> Result<Summary, NotR
         }
 
         let clock = CpuClock::start();
-        let report = match campaign.level.run(campaign.scenario(seed), campaign.planted) {
+        let report = match campaign.level.run_tuned(campaign.scenario(seed), tuning, campaign.planted) {
             Ok(report) => report,
             Err(why) => {
                 jobs::lock(&not_run).get_or_insert(why);

@@ -9,7 +9,7 @@ use crate::processes::Unready;
 use crate::results::panics::caught;
 use crate::results::report::Report;
 pub use crate::scenario::level::Level;
-use crate::scenario::{Scenario, Shape};
+use crate::scenario::{Scenario, Shape, Tuning};
 
 impl Level {
     /// Generates a scenario that this level supports.
@@ -30,16 +30,21 @@ impl Level {
     /// # Errors
     /// If the scenario is unsupported or the run cannot finish.
     pub fn run(self, scenario: Scenario, planted: Faults) -> Result<Report, NotRun> {
-        let missing = self.cannot_play(&scenario);
+        self.run_tuned(scenario, &Tuning::default(), planted)
+    }
+
+    /// Like [`Self::run`], with knobs and the options of faults.
+    pub(crate) fn run_tuned(self, scenario: Scenario, tuning: &Tuning, planted: Faults) -> Result<Report, NotRun> {
+        let missing = self.cannot_play_tuned(&scenario, tuning);
         if !missing.is_empty() {
             return Err(NotRun::NotPlayed { level: self.number(), missing });
         }
         match self {
-            Self::Engines => Ok(caught(scenario, |scenario| play(scenario, planted, Watch::default(), None))),
+            Self::Engines => Ok(caught(scenario, |scenario| play(scenario, tuning, planted, Watch::default(), None))),
             #[cfg(feature = "l2")]
             Self::Servers => {
                 let planted = crate::servers::Planted { faults: planted, defect: None };
-                Ok(caught(scenario, |scenario| crate::servers::run(scenario, planted)))
+                Ok(caught(scenario, |scenario| crate::servers::swarm::run_plain(scenario, tuning, planted)))
             }
             // The real binary has no planted bugs.
             #[cfg(all(feature = "l3", target_os = "linux"))]

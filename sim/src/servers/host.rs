@@ -21,7 +21,7 @@ use super::network::SimNetwork;
 use super::runtimes::Runtimes;
 use super::watched::WatchedStorage;
 use super::wires::Wires;
-use super::{Planted, provider};
+use super::{Planted, current, provider};
 use crate::checker::Invariant;
 use crate::draw::Draw;
 use crate::harness::{Findings, Loss, TOKEN, config};
@@ -209,6 +209,7 @@ impl Host {
 
     /// Runs the server, and restarts it whenever it ends, as systemd would.
     pub(super) async fn supervise(self) -> turmoil::Result {
+        current::enter(self.node);
         let starts = Duration::from_millis(self.scenario.nodes[self.node].start_at_ms);
         tokio::time::sleep(starts.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
 

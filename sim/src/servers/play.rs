@@ -3,7 +3,9 @@
 //! Each crash or stop puts a *hold* on its machine, which starts again once all holds are released. A disk's *fuse*
 //! counts writes and syncs down, and *blows* at zero to crash the process in the middle of its storage work.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 
 use knot_engine::Instant;
@@ -12,6 +14,7 @@ use turmoil::Sim;
 use super::host::Host;
 use super::wires::Wires;
 use crate::harness::{Command, Schedule};
+use crate::observation::coverage;
 use crate::observation::watch::{End, Observed, Observer};
 use crate::primitives::shared::Shared;
 use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario};
@@ -28,6 +31,8 @@ pub(super) struct SimulatedMachines<'a> {
     fuses: BTreeMap<usize, Fuse>,
     disk_faults: DiskFaults,
     pub(super) crashes: u64,
+    /// When the current tick began.
+    pub(super) tick_began: Rc<Cell<Instant>>,
 }
 
 /// The crash that follows once the fuse of a machine's disk has blown.
@@ -41,7 +46,17 @@ impl<'a> SimulatedMachines<'a> {
         let held_down = vec![0; hosts.len()];
         let fuses = BTreeMap::new();
         let disk_faults = DiskFaults::default();
-        Self { scenario, hosts, wires, schedule, held_down, fuses, disk_faults, crashes: 0 }
+        Self {
+            scenario,
+            hosts,
+            wires,
+            schedule,
+            held_down,
+            fuses,
+            disk_faults,
+            crashes: 0,
+            tick_began: Rc::new(Cell::new(Instant::ZERO)),
+        }
     }
 
     /// Runs until the clients finish or `is_over`. Fails if turmoil times out.
@@ -52,6 +67,7 @@ impl<'a> SimulatedMachines<'a> {
         is_over: impl Fn() -> bool,
     ) -> Result<(), String> {
         loop {
+            self.tick_began.set(now(sim));
             self.apply_due(sim, orders);
             self.wires.lock().advance(sim.elapsed());
             let stepped = sim.step();
@@ -111,6 +127,7 @@ impl<'a> SimulatedMachines<'a> {
         self.wires.lock().recording.observe(now(sim), event);
 
         let kind = &self.scenario.faults[index].kind;
+        coverage::on_fault(kind, on, now(sim));
         match *kind {
             FaultKind::Reset { node } if on => self.wires.lock().reset(node),
             FaultKind::HalfOpen { node } if on => self.wires.lock().make_half_open(node),
@@ -235,7 +252,7 @@ impl<'a> SimulatedMachines<'a> {
 }
 
 /// How a process ends in a fault with the field `power`.
-fn crash_kind(power: bool) -> End {
+pub(super) fn crash_kind(power: bool) -> End {
     if power { End::Power } else { End::Killed }
 }
 

@@ -11,12 +11,14 @@ use super::host::Host;
 use super::panics::PanicWatch;
 use super::play::SimulatedMachines;
 use super::runtimes::Runtimes;
+use super::strikes::Strikes;
 use super::wires::{Network, Wires};
 use crate::checker::{Invariant, settle_bound};
 use crate::harness::{self, Command, Findings, Schedule};
+use crate::models::triggers::Triggers;
 use crate::primitives::shared::Shared;
 use crate::results::report::Report;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, Tuning};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Time for the final reads after convergence.
@@ -25,6 +27,8 @@ const AUDIT_WITHIN: Duration = Duration::from_secs(600);
 /// A run before its start. The caller can adjust the machines, and build its clients from the shared parts.
 pub(super) struct Simulation {
     pub(super) scenario: Arc<Scenario>,
+    pub(super) tuning: Tuning,
+    pub(super) triggers: Shared<Triggers>,
     pub(super) findings: Shared<Findings>,
     pub(super) wires: Wires,
     pub(super) runtimes: Shared<Runtimes>,
@@ -34,7 +38,7 @@ pub(super) struct Simulation {
 }
 
 impl Simulation {
-    pub(super) fn new(scenario: Scenario, planted: Planted) -> Self {
+    pub(super) fn new(scenario: Scenario, tuning: &Tuning, planted: Planted) -> Self {
         let scenario = Arc::new(scenario.expanded());
         let findings = Shared::new(Findings::default());
         let wires = Wires::new(Network::new(&scenario));
@@ -42,12 +46,13 @@ impl Simulation {
         let hosts: Vec<Host> = (0..scenario.nodes.len())
             .map(|node| Host::new(node, &scenario, &wires, &findings, &runtimes, planted))
             .collect();
-        Self { scenario, findings, wires, runtimes, hosts, orders: Shared::default() }
+        let triggers = Shared::new(Triggers::new(&scenario, tuning));
+        Self { scenario, tuning: tuning.clone(), triggers, findings, wires, runtimes, hosts, orders: Shared::default() }
     }
 
     /// Runs the machines and the faults until `clients` returns or a violation ends the run.
     pub(super) fn run(self, clients: impl Future<Output = ()> + 'static) -> Report {
-        let Self { scenario, findings, wires, hosts, orders, .. } = self;
+        let Self { scenario, tuning, triggers, findings, wires, hosts, orders, .. } = self;
         let mut sim = new_turmoil(&scenario);
         for host in &hosts {
             let host = host.clone();
@@ -60,8 +65,16 @@ impl Simulation {
 
         let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
         let panics = PanicWatch::begin(has_damage);
-        let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
-        let ended = machines.play(&mut sim, &orders, || panics.recorded().is_some() || findings.lock().is_over);
+        let schedule = Schedule::new(&scenario, &findings).with_triggers(&triggers);
+        let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, schedule);
+        let tick_began = machines.tick_began.clone();
+        let strikes =
+            Strikes { scenario: scenario.clone(), triggers, hosts: hosts.clone(), wires: wires.clone(), tick_began };
+
+        let listening = strikes.listen();
+        let is_over = || panics.recorded().is_some() || findings.lock().is_over;
+        let ended = tuning.with_knobs(|| machines.play(&mut sim, &orders, is_over));
+        drop(listening);
         let crashes = machines.crashes;
         let elapsed = sim.elapsed();
 

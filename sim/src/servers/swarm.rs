@@ -23,8 +23,8 @@ use crate::harness::Findings;
 use crate::primitives::shared::Shared;
 use crate::results::panics::caught;
 use crate::results::report::Report;
-use crate::scenario::Scenario;
 use crate::scenario::bugs::{Bugs, PlantedBug};
+use crate::scenario::{Scenario, Tuning};
 use crate::swarm::clients::{self, DynWorkload};
 pub use crate::swarm::clients::{Cluster, Response, Workload};
 use crate::swarm::history::History;
@@ -62,7 +62,7 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
     GrantDefect::choose(swarm.settings.planted_bug.and_then(grant_defect));
     let (report, log_lines) = server_log::collect(|| {
         caught(swarm.scenario_to_run(), |scenario| {
-            simulate(Simulation::new(scenario, planted), &swarm, &history, workloads)
+            simulate(Simulation::new(scenario, &swarm.tuning, planted), &swarm, &history, workloads)
         })
     });
     GrantDefect::choose(None);
@@ -72,10 +72,10 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
 }
 
 /// Runs a scenario that has no table `[swarm]`.
-pub(super) fn run_plain(scenario: Scenario, planted: Planted) -> Report {
-    let swarm = Arc::new(draw::plain(scenario));
+pub(crate) fn run_plain(scenario: Scenario, tuning: &Tuning, planted: Planted) -> Report {
+    let swarm = Arc::new(Swarm { tuning: tuning.clone(), ..draw::plain(scenario) });
     let history = Shared::new(History::default());
-    let report = simulate(Simulation::new(swarm.scenario_to_run(), planted), &swarm, &history, Vec::new());
+    let report = simulate(Simulation::new(swarm.scenario_to_run(), tuning, planted), &swarm, &history, Vec::new());
     Outcome::new(&swarm, &history.lock(), report, Vec::new()).report
 }
 
@@ -88,6 +88,7 @@ fn simulate(
 ) -> Report {
     let site = Arc::new(SimulatedSite::new(&mut simulation, swarm));
     let findings = simulation.findings.clone();
+    let triggers = simulation.triggers.clone();
     let clients = Box::pin(clients::run(site, swarm.clone(), history.clone(), findings.clone(), workloads));
     let illegal_start = until_illegal_start(swarm.clone(), history.clone(), findings.clone());
     let report = simulation.run(async move {
@@ -99,6 +100,7 @@ fn simulate(
     });
 
     history.lock().copy_findings(&findings.lock());
+    history.lock().faults = Some(triggers.lock().as_fired(&swarm.scenario.faults));
     history.lock().archive = findings.lock().archive.take();
     report
 }

@@ -27,7 +27,7 @@ mod shelves;
 use self::requests::Requests;
 use super::scenario::{SET_UP_MS, Settings, Step, Swarm};
 use crate::draw::Draw;
-use crate::scenario::{DocumentKind, FORMAT, LEAF_ZONE, NodeSpec, Scenario};
+use crate::scenario::{DocumentKind, FORMAT, LEAF_ZONE, NodeSpec, Scenario, Tuning};
 
 /// When the requests and the faults end.
 const QUIET_AT_MS: u64 = SET_UP_MS + 30_000;
@@ -80,8 +80,13 @@ impl Preset {
 
 /// Wraps a scenario without the table `[swarm]`, and draws the steps that `administrators` and `tenants` ask for.
 pub(crate) fn plain(scenario: Scenario) -> Swarm {
-    let mut swarm =
-        Swarm { scenario: scenario.expanded(), settings: Settings::default(), steps: Vec::new(), is_plain: true };
+    let mut swarm = Swarm {
+        scenario: scenario.expanded(),
+        tuning: Tuning::default(),
+        settings: Settings::default(),
+        steps: Vec::new(),
+        is_plain: true,
+    };
 
     // Such a scenario has no setup to wait for.
     let from_ms = 0;
@@ -233,7 +238,7 @@ fn machines(seed: u64, topology: Topology<'_>, quiet_at_ms: u64) -> Swarm {
         faults: Vec::new(),
         operations: Vec::new(),
     };
-    Swarm { scenario, settings: Settings::default(), steps: Vec::new(), is_plain: false }
+    Swarm { scenario, tuning: Tuning::default(), settings: Settings::default(), steps: Vec::new(), is_plain: false }
 }
 
 /// Lets the cluster trim and purge within the run.

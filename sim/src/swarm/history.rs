@@ -26,11 +26,13 @@ pub(crate) use self::secrets::Location;
 use self::secrets::{RightsChange, Secret, Setting, Sighting};
 use super::scenario::{Step, Verb, View};
 use crate::harness::{Archive, Fenced, Findings, Loss, is_refusal};
-use crate::scenario::Target;
+use crate::scenario::{Fault, Target};
 
 /// Everything that the clients have recorded in one run.
 #[derive(Debug, Default)]
 pub(crate) struct History {
+    /// The faults as they have happened, if the level can delay them until a mark.
+    pub(crate) faults: Option<Vec<Fault>>,
     /// The attempts of all edits, in the order of sending.
     pub(crate) writes: Vec<Write>,
     pub(crate) reads: Vec<Read>,

@@ -35,11 +35,12 @@ impl Outcome {
     /// Runs the checkers. `report` has what the level has found by itself, and `lines` what the servers have logged.
     pub(crate) fn new(swarm: &Swarm, history: &History, mut report: Report, lines: Vec<Line>) -> Self {
         let ended = Instant::from_micros(report.simulated_us);
-        let verdicts = checkers::check(swarm, history, ended);
+        let happened = swarm.with_faults(history.faults.as_deref());
+        let verdicts = checkers::check(&happened, history, ended);
         report.violations.extend(verdicts.violations);
         timeline::add_operations(&swarm.scenario, history, ended, &mut report.recording);
         if swarm.is_plain {
-            checkers::operations::check(&swarm.scenario, history, &mut report);
+            checkers::operations::check(&happened.scenario, history, &mut report);
             return Self { report, cases: verdicts.cases, pairs: BTreeSet::new(), listed: 0, notes: 0 };
         }
 

@@ -10,13 +10,15 @@ mod check;
 mod revocable;
 mod step;
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::revocable::Revocable;
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
 use crate::harness::living;
 use crate::scenario::bugs::PlantedBug;
-use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, is_default};
+use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, Tuning, is_default};
 
 /// When the setup ends. The users, the tokens and the ledgers exist by then, and the leaves are in sync.
 pub(crate) const SET_UP_MS: u64 = 7_000;
@@ -66,6 +68,7 @@ const TABLE: &str = "swarm";
 pub(crate) struct Swarm {
     /// The machines, the network and the faults. Only a plain scenario has operations here.
     pub(crate) scenario: Scenario,
+    pub(crate) tuning: Tuning,
     pub(crate) settings: Settings,
     /// The requests and the operator's actions, in time order.
     pub(crate) steps: Vec<Step>,
@@ -146,17 +149,17 @@ impl Swarm {
         let file: File = toml::from_str(text).map_err(Box::new)?;
         let Some(Table { requests: mut steps, settings }) = file.swarm else { return Ok(None) };
         steps.sort_by_key(|step| step.at_ms);
-        let scenario = Scenario::parse(&file.scenario.to_string())?;
+        let (scenario, tuning) = Tuning::parse(&file.scenario.to_string())?;
         let settings: Settings = settings.try_into().map_err(Box::new)?;
 
-        let swarm = Self { scenario, settings, steps, is_plain: false };
+        let swarm = Self { scenario, tuning, settings, steps, is_plain: false };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))
     }
 
     /// Writes the scenario file, with one line for each step.
     pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let scenario = self.scenario.to_toml()?;
+        let scenario = self.tuning.to_toml(&self.scenario)?;
         let settings = toml::to_string(&self.settings)?;
 
         let mut text = format!("{scenario}\n[{TABLE}]\n{settings}requests = [\n");
@@ -179,7 +182,22 @@ impl Swarm {
         for Operation { id, node, replicas, .. } in std::mem::take(&mut shrunk.operations) {
             steps.push(Step { node, w: replicas, ..self.steps[id as usize].clone() });
         }
-        Self { scenario: shrunk, settings: self.settings.clone(), steps, is_plain: false }
+        Self { scenario: shrunk, tuning: self.tuning.clone(), settings: self.settings.clone(), steps, is_plain: false }
+    }
+
+    /// The swarm with other faults, if any are given.
+    pub(crate) fn with_faults(&self, faults: Option<&[Fault]>) -> Cow<'_, Self> {
+        let Some(faults) = faults.filter(|faults| *faults != self.scenario.faults) else { return Cow::Borrowed(self) };
+        let mut swarm = self.clone();
+        for fault in faults {
+            // A fault that has waited for a mark has another start, but the same end.
+            let is_same = |planned: &&Fault| planned.kind == fault.kind && planned.ends_at_ms() == fault.ends_at_ms();
+            if let Some(planned) = self.scenario.faults.iter().find(is_same) {
+                swarm.tuning.set_options(fault, self.tuning.options(planned).clone());
+            }
+        }
+        swarm.scenario.faults = faults.to_vec();
+        Cow::Owned(swarm)
     }
 
     /// The scenario as a level runs it: the leaves start only once their tokens exist.

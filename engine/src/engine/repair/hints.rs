@@ -36,6 +36,7 @@ use crate::documents::{Document, Scope};
 use crate::engine::context::Context;
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::knob;
 use crate::replication::Settled;
 use crate::time::{Instant, Wall};
 use crate::wire::heads_bytes;
@@ -114,7 +115,7 @@ pub(super) fn news(cx: &Context<'_, impl Document>, scope: &Scope, Positions { a
     let mut bytes = 0;
     let mut rest = None;
     for (seen, (key, record)) in updates.enumerate() {
-        if seen >= PAGE_UPDATES || bytes >= LISTED_BYTES {
+        if seen >= knob!("hint_updates", PAGE_UPDATES) || bytes >= LISTED_BYTES {
             rest = Some(Positions { after: record.sequence - 1, until });
             break;
         }

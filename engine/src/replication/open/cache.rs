@@ -15,7 +15,7 @@ use super::document::{OpenDocument, Weight};
 use crate::api::BatchId;
 use crate::documents::{Document, DocumentId};
 use crate::replication::store::records::DocKey;
-use crate::sometimes;
+use crate::{knob, sometimes};
 
 /// The open documents. A document with queued requests or pending writes is never evicted.
 #[derive(Debug)]
@@ -141,7 +141,7 @@ impl<D: Document> Cache<D> {
         entry.open.free_empty_queues();
         let weight = entry.open.weigh();
         entry.log_weight = weight.log_bytes;
-        if weight.content_bytes >= LARGE_BYTES {
+        if weight.content_bytes >= knob!("large_document_bytes", LARGE_BYTES) {
             entry.content_weight = 0;
             self.large.insert(*key, weight.content_bytes);
         } else {

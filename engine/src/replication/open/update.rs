@@ -22,6 +22,7 @@ use crate::api::LoadId;
 use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::replication::store::records::{Image, Snapshot};
 use crate::replication::store::stored::{Chunks, StoredLog, content_at};
 
@@ -203,7 +204,7 @@ impl<D: Document> ContentUpdate<D> {
         }
         let snapshot_bytes = self.start.snapshot().map_or(0, |snapshot| snapshot.kept.len());
         let bytes = snapshot_bytes + self.image.0.len() + self.chunks.bytes();
-        if bytes > INLINE_BYTES_MAX || self.loaded_ops > INLINE_OPS_MAX {
+        if bytes > knob!("inline_bytes", INLINE_BYTES_MAX) || self.loaded_ops > INLINE_OPS_MAX {
             return None;
         }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use crate::api::LoadId;
 use crate::documents::{Document, DocumentId};
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::replication::store::Store;
 use crate::replication::store::outbox::{Effect, LoadPurpose, Ticket};
 use crate::replication::store::records::{DocKey, StoredChange, changes_between};
@@ -66,7 +67,7 @@ impl Searches {
             unseen: heads,
             left: first..stored.end,
             end: stored.end,
-            piece: FIRST_PIECE_CHANGES,
+            piece: knob!("piece_changes", FIRST_PIECE_CHANGES),
             bytes: 0,
             landmarks: Vec::new(),
         });

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::Document;
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::replication::store::records::StoredChange;
 
 const FRONTIER_MAX: usize = 4_096;
@@ -118,7 +119,7 @@ impl LogScan {
             unvisited_end: changes,
             first: 0,
             needed: BTreeSet::new(),
-            piece_changes: PIECE_CHANGES,
+            piece_changes: knob!("piece_changes", PIECE_CHANGES),
             frontier,
             missing: MissingRanges::default(),
         }

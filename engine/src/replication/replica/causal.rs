@@ -15,6 +15,7 @@ use super::Replica;
 use crate::api::Etag;
 use crate::causal::{CausalToken, CoveredState, Dot, IdPrefix, prefix};
 use crate::documents::{Actor, Document, DocumentId, Log, Scope};
+use crate::knob;
 use crate::replication::open::queue::Task;
 use crate::replication::recovery::dropped::dots_of;
 use crate::replication::retention::actors::{end_of, number_of};
@@ -272,7 +273,7 @@ impl<D: Document> Replica<D> {
 
 /// The dot of the recent durable change that, as the only head, gave the document the etag `edited`.
 fn dots_of_edit(log: &Log, record: &DocumentRecord, edited: Etag) -> Option<Vec<Dot>> {
-    let latest = (0..record.changes as usize).rev().take(SEARCHED_CHANGES_MAX);
+    let latest = (0..record.changes as usize).rev().take(knob!("token_searched_changes", SEARCHED_CHANGES_MAX));
     let hash = latest.filter_map(|order| log.hash(order)).find(|hash| etag(&[**hash]) == edited)?;
     dots_of(log, &[*hash])
 }

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Retained;
 use crate::documents::{Document, Scope};
+use crate::knob;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
 use crate::replication::store::meta::{MARKS, meta_write};
@@ -238,7 +239,7 @@ impl<D: Document> Retained<D> {
         };
         let mut changed = store.index().updated_after(*marked_up_to);
         let mut writes = Vec::new();
-        for (key, record) in changed.by_ref().take(ENTRIES_PER_STEP) {
+        for (key, record) in changed.by_ref().take(knob!("sweep_entries", ENTRIES_PER_STEP)) {
             *marked_up_to = record.sequence;
             let kept = KeptHistory::new(&record, retention, kept_whole);
             // A replaced log gets a new position and is marked then.
@@ -265,7 +266,7 @@ impl<D: Document> Retained<D> {
         let state = scopes.get_mut(scope)?;
         let mut marked = marks.range((state.sweep.trim_cursor?, Bound::Unbounded));
 
-        for _ in 0..ENTRIES_PER_STEP {
+        for _ in 0..knob!("sweep_entries", ENTRIES_PER_STEP) {
             let Some((key, marks)) = marked.next() else {
                 state.sweep.trim_cursor = None;
                 break;

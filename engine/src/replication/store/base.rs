@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::records::{DocKey, Snapshot, StoredChange, change_write};
 use crate::documents::{ChangeHeader, Log};
 use crate::identity::ChangeHash;
+use crate::knob;
 use crate::storage::Write;
 
 /// Distinguishes parts from changes.
@@ -74,11 +75,11 @@ impl Base {
     pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Option<Self> {
         let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
         let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).ok()?;
-        let count = u8::try_from(bytes.len().div_ceil(PART_BYTES)).ok()?;
+        let count = u8::try_from(bytes.len().div_ceil(knob!("base_part_bytes", PART_BYTES))).ok()?;
         let rank = Rank { changes: snapshot.cut.changes(), checksum: checksum(log.genesis(), &bytes), parts: count };
 
         let mut parts = Vec::new();
-        for (index, payload) in (0..count).zip(bytes.chunks(PART_BYTES)) {
+        for (index, payload) in (0..count).zip(bytes.chunks(knob!("base_part_bytes", PART_BYTES))) {
             let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).ok()?;
             parts.push(Bytes::from([&header[..], payload].concat()));
         }
@@ -93,7 +94,7 @@ impl Base {
     /// more. That shifts only the indexes in the leaf's own log.
     pub(crate) fn for_leaf(Snapshot { cut, kept }: Snapshot, genesis: &ChangeHash) -> Option<Self> {
         let cut_bytes = postcard::to_stdvec(&cut).ok()?.len();
-        let parts_max = (cut_bytes + kept.len() + FRAMING_BYTES_MAX).div_ceil(PART_BYTES);
+        let parts_max = (cut_bytes + kept.len() + FRAMING_BYTES_MAX).div_ceil(knob!("base_part_bytes", PART_BYTES));
         let cut = cut.with_changes_min(u32::try_from(parts_max).ok()?);
 
         let log = Log::from_cut(genesis, &cut);

@@ -17,8 +17,8 @@ use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
 use crate::documents::Scope;
-use crate::sometimes;
 use crate::storage::Write;
+use crate::{knob, sometimes};
 
 /// How a change has reached this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl Batches {
     /// Closes the open batch, unless it has no writes or too many batches are in flight.
     pub(crate) fn flush(&mut self) -> Option<Flush> {
         sometimes!("batches waiting", self.in_flight.len() >= 3);
-        if self.writes.is_empty() || self.in_flight.len() >= IN_FLIGHT_MAX {
+        if self.writes.is_empty() || self.in_flight.len() >= knob!("batches_in_flight", IN_FLIGHT_MAX) {
             return None;
         }
 

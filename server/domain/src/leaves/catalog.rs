@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use knot_engine::documents::DocumentId;
+use knot_engine::knob;
 use knot_engine::{Etag, Summary, Wall};
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +108,7 @@ impl Catalog {
 
     /// The server's answer for one bucket. `is_new` says that the leaf has no document in it.
     pub(super) fn contents(&self, synced: SyncSet<'_>, bucket: Bucket, is_new: bool) -> Contents {
-        let listed_max = if is_new { LISTED_NEW_MAX } else { LISTED_MAX };
+        let listed_max = if is_new { knob!("leaf_listed", LISTED_NEW_MAX) } else { knob!("leaf_listed", LISTED_MAX) };
         if bucket.depth < DEPTH_MAX && self.within(synced, bucket).nth(listed_max).is_some() {
             return Contents::Sums(self.sums(synced, bucket));
         }

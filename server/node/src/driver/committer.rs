@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
+use knot_engine::knob;
 use knot_engine::{BatchId, StorageEvent, Write};
 use tokio::sync::mpsc;
 
 use crate::hooks::{Defect, planted};
+use crate::marks::sometimes;
 use crate::storage::{Storage, StorageError};
 
 /// The batches that may wait. The engine bounds their bytes.
@@ -66,11 +68,14 @@ impl CommitLoop {
     /// Blocks its thread during each commit. Awaits `latency` between taking a group and writing it.
     pub(super) async fn run<F: Future<Output = ()>>(mut self, latency: impl Fn() -> F) {
         let mut group = Vec::new();
-        while self.waiting.recv_many(&mut group, GROUP_MAX).await > 0 {
+        while self.waiting.recv_many(&mut group, knob!("commit_group", GROUP_MAX)).await > 0 {
             planted!(self.defect, CommitterPanics, panic!("planted: the committer panics"));
             planted!(self.defect, AnsweredUnwritten, self.report(persisted(&group)).await);
+            sometimes!("commit taken");
+            sometimes!("batches grouped", group.len() > 1);
             latency().await;
             let outcome = self.write(group.drain(..));
+            sometimes!("commit written");
             self.report(outcome).await;
         }
     }
@@ -85,12 +90,14 @@ impl CommitLoop {
         match self.storage.commit(&writes) {
             Ok(()) => persisted(&group),
             Err(StorageError::Full) => {
+                sometimes!("commit refused");
                 let (id, epoch) = last_of_engine(&group)?;
                 self.refused_epoch = Some(epoch);
                 tracing::warn!("no room on disk: writes are refused until space is freed");
                 Some(StorageEvent::Full(id))
             }
             Err(error) => {
+                sometimes!("commit failed");
                 self.failed = true;
                 tracing::error!(%error, "storage failed: nothing more is acknowledged");
                 Some(StorageEvent::Failed(last_of_engine(&group).map_or(BatchId(0), |(id, _)| id)))

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use knot_engine::knob;
 use knot_engine::wire::Frame;
 use knot_engine::{Instant, SessionId};
 
@@ -44,7 +45,7 @@ impl Pacing {
         self.busy_since.get_or_insert(now);
         let follows_pause = self.pause_at.take().is_some_and(|at| now > at);
         self.edits = if follows_pause { self.edits / 2 } else { (self.edits + 1).min(COUNTED_EDITS_MAX) };
-        self.is_burst = !follows_pause && self.edits >= BURST_EDITS;
+        self.is_burst = !follows_pause && self.edits >= knob!("burst_edits", BURST_EDITS);
     }
 
     /// The last edit in progress was answered.

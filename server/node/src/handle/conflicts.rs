@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::knob;
 use knot_engine::{ReadOptions, Summary, ValueForm};
 use tokio::time::Instant;
 
@@ -143,7 +144,7 @@ impl Conflicts {
         let indexed_until = changes.cursor();
         let mut has_missed_deletes = false;
         loop {
-            let mut page = changes.next_page(PAGE).await?;
+            let mut page = changes.next_page(knob!("conflicts_page", PAGE)).await?;
             has_missed_deletes |= page.may_miss_deletes;
 
             let begun = Instant::now();

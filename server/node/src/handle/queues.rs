@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::FutureExt as _;
+use knot_engine::knob;
 use knot_engine::{Instant, RecentExpiries, Summary};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
@@ -57,14 +58,14 @@ impl Channels {
     /// Also returns the driver's ends of the commands and the feed.
     pub(super) fn new() -> (Self, mpsc::Receiver<Command>, broadcast::Sender<Summary>) {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let (feed, _) = broadcast::channel(FEED_EVENTS_MAX);
+        let (feed, _) = broadcast::channel(knob!("feed_events", FEED_EVENTS_MAX));
         (Self { commands, queues: None, feed: feed.clone() }, receiver, feed)
     }
 
     pub(super) fn open_queues(&mut self) -> DriverQueues {
         let (edits, waiting_edits) = mpsc::channel(COMMANDS_MAX);
         let (groups, waiting_groups) = mpsc::channel(COMMANDS_MAX);
-        let system_feed = broadcast::Sender::new(SYSTEM_EVENTS_MAX);
+        let system_feed = broadcast::Sender::new(knob!("system_feed_events", SYSTEM_EVENTS_MAX));
         let handled = Arc::<AtomicU64>::default();
         let expiries = Arc::<Mutex<RecentExpiries>>::default();
 

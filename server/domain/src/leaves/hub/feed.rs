@@ -9,6 +9,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::knob;
 use knot_engine::{Summary, Wall};
 use knot_node::handle::{Handle, Stopped};
 use knot_node::ordered;
@@ -93,7 +94,7 @@ impl Feed {
         let mut tombstones = Tombstones { deleted_at: BTreeMap::new(), purges_seen: 0, check_at: Instant::now() };
         loop {
             let purges = handle.history_status().await?.purged_documents;
-            let page = stream.next_page(PAGE).await?;
+            let page = stream.next_page(knob!("hub_feed_page", PAGE)).await?;
             if page.changes.iter().any(affects_records) {
                 // Each session then checks its rights again, and with them the sum of its leaf's records.
                 store.caught_up().await?;
@@ -131,7 +132,7 @@ impl Feed {
             recent.is_loaded |= is_loaded;
             recent.end += changes.len();
             recent.changes.extend(changes);
-            recent.changes.drain(..recent.changes.len().saturating_sub(RECENT_MAX));
+            recent.changes.drain(..recent.changes.len().saturating_sub(knob!("hub_recent_changes", RECENT_MAX)));
             is_news
         });
     }

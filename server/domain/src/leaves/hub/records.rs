@@ -21,6 +21,7 @@ use crate::leaves::wire::{Record, Response, WANTS_SCHEMAS, WINDOW_BYTES};
 use crate::templates::definition::Rules;
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, names_in};
 use crate::zones;
+use knot_engine::knob;
 
 /// A leaf gets its user's shares as the grants of a role with this id, because it has no records of their givers to
 /// check them against.
@@ -102,7 +103,7 @@ pub(super) fn difference(records: &[Arc<Record>], held: Vec<u64>) -> Response {
             continue;
         }
 
-        if bytes > WINDOW_BYTES {
+        if bytes > knob!("leaf_window_bytes", WINDOW_BYTES) {
             // Which digests are stale is known only after the last record.
             return Response::Records { missing, stale: Vec::new(), has_more: true };
         }

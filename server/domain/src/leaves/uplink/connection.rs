@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::documents::{Actor, DocumentId};
+use knot_engine::knob;
 use knot_engine::transfer::Holding;
 use knot_engine::{Boot, ClusterId};
 use knot_node::net::{BoxedFuture, BoxedStream};
@@ -249,7 +250,7 @@ impl Connection {
                 self.readable = readable;
                 self.is_grant_new = true;
             }
-            FromHub::Changed(changed) if self.changed.len() < CHANGED_MAX => {
+            FromHub::Changed(changed) if self.changed.len() < knob!("leaf_changed", CHANGED_MAX) => {
                 // A full announcement may have left changes out.
                 if changed.len() >= BATCH_MAX {
                     self.asked_at = None;

@@ -30,6 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl};
+use knot_engine::knob;
 use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
 use knot_engine::{Boot, ChangeHash, EditOptions, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
@@ -43,6 +44,7 @@ use super::store::{Preserve, Store};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::RefusedEdit;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
+use crate::marks::sometimes;
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -189,7 +191,7 @@ impl<'a> Backlog<'a> {
             return Ok(false);
         }
 
-        let batch: Vec<DocumentId> = self.queue.drain(..self.queue.len().min(BATCH_MAX)).collect();
+        let batch: Vec<DocumentId> = self.queue.drain(..self.queue.len().min(knob!("leaf_batch", BATCH_MAX))).collect();
         for id in &batch {
             self.queued.remove(id);
             self.deferred.remove(id);
@@ -245,6 +247,7 @@ impl<'a> Backlog<'a> {
         let mut creators = creations::note(store, self.node, at_risk).await?;
         let has_creations = !creators.is_empty();
 
+        sometimes!("pull received");
         let (current, purged) = self.import(asked, documents, is_complete).await?;
         store.removal.end_replacement(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
         self.update_purged_entries(connection, &current).await?;
@@ -314,6 +317,7 @@ impl<'a> Backlog<'a> {
             if !is_stored {
                 self.on_failed_import(id, is_complete).await?;
             } else if let Some(next) = next {
+                sometimes!("pull resumed");
                 // A base can span several pulls, and the engine reassembles only a few at once. So finish this first.
                 self.resume.insert(id.clone(), next);
                 self.add_first(id);
@@ -335,6 +339,7 @@ impl<'a> Backlog<'a> {
         run: Option<Boot>,
         PurgedDocument { stored, with_latest_actor }: PurgedDocument,
     ) -> Result<(), Ended> {
+        sometimes!("purge met");
         let is_in_doubt = self.store.state.inspect(|saved| saved.is_in_doubt);
         if stored.is_live() && is_in_doubt {
             return self.discard_and_defer(stored.id, &Reason::DeletedOrLost, Preserve::WholeValue).await;
@@ -385,6 +390,7 @@ impl<'a> Backlog<'a> {
     /// Retries a pull that could not be stored. Unless the leaf's disk is full, the cause may last: a cluster that was
     /// restored from a backup may never accept the leaf's base.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
+        sometimes!("pull not stored");
         let is_full = self.store.handle().query(|engine, _| engine.is_disk_full()).await?;
         self.on_server_lacks_changes(id, is_complete && !is_full).await
     }
@@ -399,6 +405,7 @@ impl<'a> Backlog<'a> {
         id: DocumentId,
         creator: Actor,
     ) -> Result<(), Ended> {
+        sometimes!("purged name created");
         match connection.is_purged(&id, [creator.clone()]).await?.is_purged {
             Some(true) => return self.discard_and_defer(id, &Reason::ReceivedBefore, Preserve::UnsentEdits).await,
             Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
@@ -492,9 +499,11 @@ impl<'a> Backlog<'a> {
         }
 
         if !pushes.is_empty() {
+            sometimes!("push sent");
             let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
                 return Err(unexpected());
             };
+            sometimes!("push answered");
             self.on_pushed(sent, verdicts, &mut confirmed).await?;
         }
 
@@ -527,6 +536,7 @@ impl<'a> Backlog<'a> {
                 }
                 Some(Pushed::Stored(_)) => {
                     self.progress_at = Instant::now();
+                    sometimes!("push stored in part");
                     self.unfinished.insert(stored.id.clone(), self.progress_at);
                     self.requeue(stored.id);
                 }
@@ -565,6 +575,7 @@ impl<'a> Backlog<'a> {
             } else if has_more && self.refused_once.insert(id.clone()) {
                 self.add(id);
             } else {
+                sometimes!("refused edits discarded");
                 self.store.removal.discard_for_cluster(&id, &reason, preserve).await?;
                 self.add_first(id);
             }
@@ -595,13 +606,14 @@ impl<'a> Backlog<'a> {
     /// The server lacks changes of other authors, which a leaf may not send. Usually its peers deliver them.
     /// Otherwise the leaf may hold the last copy, so it lists the whole value.
     async fn on_server_lacks_changes(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
+        sometimes!("server lacks changes");
         let since = match self.lacking_since.remove(&id) {
             Some(since) if is_complete => since,
             // An incomplete server proves no loss, so the wait starts over.
             Some(_) | None => Instant::now(),
         };
 
-        if since.elapsed() >= LOST_AFTER {
+        if since.elapsed() >= knob!("leaf_lost_after_ms", LOST_AFTER) {
             self.store.removal.discard_for_cluster(&id, &Reason::ChangesLost, Preserve::WholeValue).await?;
             self.add_first(id);
         } else {
@@ -629,10 +641,12 @@ fn export_window(
     let mut exports = Vec::new();
     let mut bytes = 0;
     for (stored, theirs) in documents {
-        if bytes >= WINDOW_BYTES {
+        if bytes >= knob!("leaf_window_bytes", WINDOW_BYTES) {
             break;
         }
-        let export = theirs.and_then(|theirs| stored.export::<AutomergeDocument>(scan, &theirs, WINDOW_BYTES - bytes));
+        let export = theirs.and_then(|theirs| {
+            stored.export::<AutomergeDocument>(scan, &theirs, knob!("leaf_window_bytes", WINDOW_BYTES) - bytes)
+        });
         bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
         exports.push((stored, export));
     }

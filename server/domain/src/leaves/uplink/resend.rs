@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 use knot_engine::documents::Actor;
+use knot_engine::knob;
 
 use super::connection::{Connection, Ended, unexpected};
 use super::documents::{Backlog, actor_of, last_push};
@@ -16,6 +17,7 @@ use super::reason::Reason;
 use super::store::Store;
 use super::store::kept::{self, Kept};
 use crate::leaves::wire::{Pushed, Request, Response, WINDOW_BYTES};
+use crate::marks::sometimes;
 
 /// What has become of kept changes that the leaf has tried to send.
 enum Delivery {
@@ -68,6 +70,7 @@ impl Resend {
             return Ok(true);
         };
 
+        sometimes!("kept edits resent");
         match send(connection, &kept).await? {
             Delivery::Stored => {
                 let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
@@ -119,7 +122,7 @@ fn first_window(changes: &[Bytes]) -> &[Bytes] {
     let mut bytes = 0;
     for (index, change) in changes.iter().enumerate() {
         bytes += change.len();
-        if bytes > WINDOW_BYTES {
+        if bytes > knob!("leaf_window_bytes", WINDOW_BYTES) {
             return &changes[..=index];
         }
     }

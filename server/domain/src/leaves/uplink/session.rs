@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use knot_engine::Summary;
 use knot_engine::documents::DocumentId;
+use knot_engine::knob;
 use knot_node::handle::{ServerEngine, Stopped};
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -43,6 +44,7 @@ use crate::leaves::roster::Report;
 use crate::leaves::selection::{Selection, SyncSet};
 use crate::leaves::status::{Login, LoginError, Problem, Warning};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
+use crate::marks::sometimes;
 
 /// After a crash, the stored last contact is at most this old.
 const CONTACT_SAVE_INTERVAL_MS: u64 = 60_000;
@@ -168,6 +170,7 @@ impl<'a> UplinkSession<'a> {
 
     /// Reports to the server, completes what an earlier session has left, and shows the leaf as online.
     async fn begin(&mut self, server: &str, reports: &mut watch::Receiver<Report>) -> Result<(), Ended> {
+        sometimes!("leaf connected");
         // The last confirmation may hold only for another server.
         self.store.monitor.observed().confirmed_at = None;
         self.report(reports).await?;
@@ -190,6 +193,7 @@ impl<'a> UplinkSession<'a> {
 
     /// Does a bounded step of every task. Returns whether more work may be due.
     async fn step(&mut self) -> Result<bool, Ended> {
+        sometimes!("grant changed", self.connection.is_grant_new);
         if self.connection.is_grant_new {
             self.apply_grant().await?;
         }
@@ -228,6 +232,7 @@ impl<'a> UplinkSession<'a> {
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
         if !is_busy && !self.has_synced {
             self.has_synced = true;
+            sometimes!("leaf caught up");
             self.store.handle().look(|engine, _| engine.note_caught_up()).await?;
         }
         if self.has_synced && self.connection.link.has_progress {
@@ -319,6 +324,7 @@ impl<'a> UplinkSession<'a> {
                 || engine.has_awaited_replay_since(knot_engine::Instant::from_micros(then))
         };
         if !self.store.handle().query(has_late_edits).await? {
+            sometimes!("leaf confirmed");
             self.store.monitor.observed().confirmed_at = Some(at);
         }
         Ok(())
@@ -418,7 +424,7 @@ impl<'a> UplinkSession<'a> {
     /// Notes a local update. After missed updates (`None`) or too many, the session checks all documents.
     fn note_edit(&mut self, edit: Option<Summary>) {
         match (edit, &mut self.edited) {
-            (Some(summary), Some(edited)) if edited.len() < EDITED_MAX => edited.push(summary.id),
+            (Some(summary), Some(edited)) if edited.len() < knob!("leaf_edited", EDITED_MAX) => edited.push(summary.id),
             _ => self.edited = None,
         }
     }
@@ -458,7 +464,7 @@ impl<'a> UplinkSession<'a> {
             return Ok(false);
         }
 
-        let mut asked = buckets.split_off(buckets.len().saturating_sub(BATCH_MAX));
+        let mut asked = buckets.split_off(buckets.len().saturating_sub(knob!("leaf_batch", BATCH_MAX)));
         let request =
             Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(synced, *bucket))).collect());
         let Response::Compared(answers) = self.connection.ask(&request).await? else { return Err(unexpected()) };

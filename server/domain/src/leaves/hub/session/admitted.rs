@@ -16,6 +16,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use knot_engine::documents::{CHANGE_BYTES_MAX, DocumentId};
+use knot_engine::knob;
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -330,7 +331,7 @@ impl HubSession<'_> {
             }
             compared.push(contents);
 
-            if bytes > WINDOW_BYTES || began.elapsed() > COMPARE_TIME_MAX {
+            if bytes > knob!("leaf_window_bytes", WINDOW_BYTES) || began.elapsed() > COMPARE_TIME_MAX {
                 break;
             }
         }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
+use knot_engine::knob;
 use knot_engine::transfer::{Discard, Scan, StoredDocument, Transfer};
 use knot_engine::{EditError, NodeId, Summary};
 use knot_node::handle::Stopped;
@@ -39,6 +40,7 @@ use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedEdit};
 use crate::leaves::uplink::reason::Reason;
 use crate::leaves::wire::BATCH_MAX;
+use crate::marks::sometimes;
 
 /// The key of a row that exists while the files may still hold removed rows.
 pub(super) const ERASE: &[u8] = b"leaf/erase";
@@ -124,6 +126,7 @@ impl Removal {
         let lost = self.find_documents(&is_lost).await?;
         planted!(grants, LostDocumentsKept, let lost = Vec::new());
         self.remove(lost, Some(&Reason::NotGranted)).await?;
+        sometimes!("rights narrowed");
         self.refused.refuse_unplaced(|id| is_lost(id).then_some(&Reason::NotGranted)).await?;
 
         self.state
@@ -140,7 +143,7 @@ impl Removal {
     /// stay if there is none. While the leaf is in doubt, its confirmed edits count as unsent.
     pub(crate) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&Reason>) -> Result<(), AccountError> {
         let mut has_removed = false;
-        for batch in ids.chunks(BATCH_MAX) {
+        for batch in ids.chunks(knob!("leaf_batch", BATCH_MAX)) {
             let mut batch = self.rows.stored(batch.to_vec()).await?;
             let last_copies = self.possible_last_copies(&batch).await?;
             let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !last_copies.contains(&stored.id);
@@ -152,6 +155,7 @@ impl Removal {
 
             // A clean document has no edits to list, unless one arrives meanwhile. Forgetting it then fails.
             let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(is_clean);
+            sometimes!("documents forgotten", !clean.is_empty());
             let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
             let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
             for stored in rest.chain(edited).collect::<Vec<_>>() {
@@ -180,6 +184,7 @@ impl Removal {
             return Ok(None);
         }
 
+        sometimes!("edits listed");
         let blank = self.refused.blank_entry(id).await?;
         let number = blank.number;
         let node = self.rows.handle().node_id().await?;

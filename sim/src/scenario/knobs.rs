@@ -1,0 +1,64 @@
+//! The [knobs](knot_engine::knobs): constants of the product that a run can lower, and the values that seeds draw.
+//!
+//! The limits that operators can set are in [`Bounds`](super::Bounds) instead.
+
+/// One use of `knob!` in the product, or several that must agree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Knob {
+    pub(crate) name: &'static str,
+    /// The values that seeds draw, lowest first. The product need not work below the first.
+    pub(crate) values: &'static [u32],
+    /// What it limits.
+    pub(crate) about: &'static str,
+}
+
+/// The knobs that every level has.
+pub(crate) const OF_ENGINES: &[Knob] = &[
+    knob("push_bytes", &[1, 300, 2000], "one frame of a push"),
+    knob("listed_child", &[1, 4], "the documents in a range that a repair lists instead of splitting it"),
+    knob("whole_child", &[0, 1], "the documents in a missing range that a repair lists instead of sending it whole"),
+    knob("fetch_request_bytes", &[1, 200], "one request of a repair"),
+    knob("hint_updates", &[1, 4], "the updates in one page of hints"),
+    knob("piece_changes", &[1, 3], "the changes in the first read of a log"),
+    knob("base_part_bytes", &[200, 1000], "one part of a base"),
+    knob("batches_in_flight", &[1, 2], "the batches that wait for the disk"),
+    knob("bulk_creations", &[2, 4], "the creations that count as a bulk load"),
+    knob("inline_bytes", &[0, 300], "the changes that the engine applies without a job"),
+    knob("large_document_bytes", &[1, 2000], "the size from which the cache counts a document as large"),
+    knob("token_searched_changes", &[1, 4], "the changes that a causal token is sought in, before the log is read"),
+    knob("expiry_checked", &[1, 3], "the expired documents in one check with the peers"),
+    knob("expiry_deleting", &[1], "the expired documents that are being deleted"),
+    knob("sweep_entries", &[1, 4], "the documents in one step of a trim or purge"),
+    knob("archive_page_bytes", &[1, 500], "one page of a backup"),
+];
+
+/// The knobs of the driver and the store.
+pub(crate) const OF_SERVERS: &[Knob] = &[
+    knob("commit_group", &[1, 2], "the batches in one commit"),
+    knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
+    knob("bulk_frame_bytes", &[1, 200], "the size from which a frame waits for the end of a turn"),
+    knob("burst_edits", &[1, 2], "the edits after which pushes are grouped"),
+    knob("feed_events", &[1, 4], "the updates that a slow reader of the feed may lag"),
+    knob("system_feed_events", &[1, 4], "the updates that the index of accounts may lag"),
+    knob("conflicts_page", &[1, 3], "the documents in one step of the search for conflicts"),
+];
+
+/// The knobs of leaves, and of the hubs that serve them.
+pub(crate) const OF_LEAVES: &[Knob] = &[
+    knob("leaf_batch", &[1, 2], "the documents in one request"),
+    knob("leaf_window_bytes", &[1, 300, 1500], "the changes in one message"),
+    knob("leaf_listed", &[1, 2], "the documents in a bucket that the hub lists instead of splitting it"),
+    knob("leaf_changed", &[0, 2], "the announced changes that a leaf queues, before it compares everything"),
+    knob("leaf_edited", &[0, 2], "the own edits that a leaf queues, before it checks all documents"),
+    knob("leaf_lost_after_ms", &[2000, 8000], "how long a leaf waits for a change that its server lacks"),
+    knob("hub_recent_changes", &[1, 4], "the updates that a hub keeps for its leaves"),
+    knob("hub_feed_page", &[1, 3], "the updates that a hub reads at once"),
+];
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Knob> {
+    OF_ENGINES.iter().chain(OF_SERVERS).chain(OF_LEAVES)
+}
+
+const fn knob(name: &'static str, values: &'static [u32], about: &'static str) -> Knob {
+    Knob { name, values, about }
+}

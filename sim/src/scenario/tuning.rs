@@ -1,0 +1,208 @@
+//! What a scenario file can say beyond a [`Scenario`]: the table `[knobs]`, and the options of single faults.
+//!
+//! ```toml
+//! knobs = { push_bytes = 300 }
+//! faults = [{ at_ms = 900, for_ms = 500, kind = "crash", node = 1, power = true, at_mark = "repair started", hit = 2 }]
+//! ```
+//!
+//! The fields of `Scenario` and `Fault` are released, and programs build both with literals. So these keys are kept in
+//! a [`Tuning`] beside the scenario.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fault, FaultKind, Scenario, ScenarioError, is_default, knobs, marks};
+
+const KNOBS: &str = "knobs";
+const FAULTS: &str = "faults";
+
+/// The knobs and the fault options of one run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tuning {
+    pub(crate) knobs: BTreeMap<String, u32>,
+    /// By the start and the kind of their fault, which shrinking never changes.
+    options: BTreeMap<(u64, &'static str), FaultOptions>,
+}
+
+/// The optional keys of an entry of `[[faults]]` that [`Fault`] has no field for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FaultOptions {
+    /// From `at_ms` on, the fault waits until one of its machines reaches this coverage mark. It ends at the same time
+    /// as without a mark.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) at_mark: Option<String>,
+    /// Which hit of the mark, counted from 1. The default is the first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) hit: Option<u32>,
+}
+
+impl FaultOptions {
+    /// The keys in a file.
+    pub(super) const KEYS: &[&str] = &["at_mark", "hit"];
+
+    fn check(&self, fault: &Fault) -> Result<(), String> {
+        let Some(mark) = &self.at_mark else {
+            return if self.hit.is_some() { Err("hit requires at_mark".to_owned()) } else { Ok(()) };
+        };
+
+        if marks::all().all(|known| known.name != mark) {
+            return Err(format!("there is no mark {mark:?}; `knot-sim list --marks` shows them"));
+        }
+        if self.hit == Some(0) {
+            return Err("hit counts from 1".to_owned());
+        }
+        if fault.for_ms.is_none() || fault.every_ms != 0 || matches!(fault.kind, FaultKind::Evict { .. }) {
+            return Err("at_mark needs for_ms, and suits neither every_ms nor evict".to_owned());
+        }
+        Ok(())
+    }
+}
+
+impl Tuning {
+    /// Parses a scenario file, and validates the tuning. It does not validate the values of the scenario.
+    pub(crate) fn parse(text: &str) -> Result<(Scenario, Self), ScenarioError> {
+        let mut file: toml::Table = text.parse().map_err(Box::new)?;
+        let whole = file.clone();
+        let knobs = file.remove(KNOBS).map(toml::Value::try_into).transpose().map_err(Box::new)?.unwrap_or_default();
+        let options = take_options(&mut file)?;
+
+        // In the original text, errors keep their line numbers.
+        let scenario = if file == whole { Scenario::parse(text)? } else { Scenario::parse(&file.to_string())? };
+
+        let mut tuning = Self { knobs, options: BTreeMap::new() };
+        for (fault, options) in scenario.faults.iter().zip(&options) {
+            tuning.set_options(fault, options.clone());
+        }
+        for (index, (fault, options)) in scenario.faults.iter().zip(&options).enumerate() {
+            if tuning.options(fault) != options {
+                let why = "two faults of one kind with different options must differ in at_ms";
+                return Err(ScenarioError::Invalid(format!("[[faults]] number {index}: {why}")));
+            }
+        }
+
+        tuning.check(&scenario).map_err(ScenarioError::Invalid)?;
+        Ok((scenario, tuning))
+    }
+
+    /// The inverse of [`Self::parse`].
+    pub(crate) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
+        if self.is_unused_in(scenario) {
+            return scenario.to_toml();
+        }
+
+        let mut file = toml::Table::try_from(scenario)?;
+        if let Some(toml::Value::Array(entries)) = file.get_mut(FAULTS) {
+            for (entry, fault) in entries.iter_mut().filter_map(toml::Value::as_table_mut).zip(&scenario.faults) {
+                entry.extend(toml::Table::try_from(self.options(fault))?);
+            }
+        }
+        if !self.knobs.is_empty() {
+            file.insert(KNOBS.to_owned(), toml::Value::try_from(&self.knobs)?);
+        }
+        toml::to_string(&file)
+    }
+
+    /// Whether the scenario runs the same without this tuning.
+    pub(crate) fn is_unused_in(&self, scenario: &Scenario) -> bool {
+        self.knobs.is_empty() && scenario.faults.iter().all(|fault| is_default(self.options(fault)))
+    }
+
+    pub(crate) fn options(&self, fault: &Fault) -> &FaultOptions {
+        static NONE: std::sync::LazyLock<FaultOptions> = std::sync::LazyLock::new(FaultOptions::default);
+        self.options.get(&(fault.at_ms, fault.kind.name())).unwrap_or(&NONE)
+    }
+
+    pub(crate) fn set_options(&mut self, fault: &Fault, options: FaultOptions) {
+        let key = (fault.at_ms, fault.kind.name());
+        if is_default(&options) {
+            self.options.remove(&key);
+        } else {
+            self.options.insert(key, options);
+        }
+    }
+
+    /// Checks the knobs, and the options against their faults.
+    pub(crate) fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        for (name, value) in &self.knobs {
+            let Some(knob) = knobs::all().find(|knob| knob.name == name) else {
+                return Err(format!("there is no knob `{name}`; `knot-sim list --knobs` shows them"));
+            };
+            if *value < knob.values[0] {
+                return Err(format!("the knob {name} must be at least {}", knob.values[0]));
+            }
+        }
+
+        for (index, fault) in scenario.faults.iter().enumerate() {
+            self.options(fault).check(fault).map_err(|why| format!("[[faults]] number {index}: {why}"))?;
+        }
+        Ok(())
+    }
+
+    /// Calls `run` with the knobs set for this thread.
+    pub(crate) fn with_knobs<T>(&self, run: impl FnOnce() -> T) -> T {
+        /// Resets the knobs after a panic too.
+        struct Reset;
+        impl Drop for Reset {
+            fn drop(&mut self) {
+                knot_engine::knobs::set(BTreeMap::new());
+            }
+        }
+
+        knot_engine::knobs::set(self.knobs.clone());
+        let _reset = Reset;
+        run()
+    }
+}
+
+/// Removes the options from each entry of `[[faults]]`, and returns them in the same order.
+fn take_options(file: &mut toml::Table) -> Result<Vec<FaultOptions>, ScenarioError> {
+    let Some(toml::Value::Array(entries)) = file.get_mut(FAULTS) else { return Ok(Vec::new()) };
+
+    let mut all = Vec::new();
+    for entry in entries.iter_mut().filter_map(toml::Value::as_table_mut) {
+        let options: toml::Table = FaultOptions::KEYS.iter().filter_map(|key| entry.remove_entry(*key)).collect();
+        all.push(options.try_into().map_err(Box::new)?);
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TUNED: &str = "
+        quiet_at_ms = 5000
+        knobs = { push_bytes = 300 }
+        nodes = [{ name = 'a', zone = 'gb' }, { name = 'b', zone = 'us' }]
+        faults = [
+          { at_ms = 900, for_ms = 500, kind = 'crash', node = 1, power = true, at_mark = 'repair started', hit = 2 },
+          { at_ms = 901, for_ms = 500, kind = 'crash', node = 0, power = true },
+        ]";
+
+    #[test]
+    fn a_tuned_file_round_trips() {
+        let (scenario, tuning) = Tuning::parse(TUNED).unwrap();
+        assert_eq!(tuning.knobs["push_bytes"], 300);
+        assert_eq!(tuning.options(&scenario.faults[0]).hit, Some(2));
+        assert_eq!(tuning.options(&scenario.faults[1]), &FaultOptions::default());
+        assert_eq!(Tuning::parse(&tuning.to_toml(&scenario).unwrap()).unwrap(), (scenario, tuning));
+    }
+
+    #[test]
+    fn errors_name_the_invalid_entry() {
+        for (from, to, expected) in [
+            ("push_bytes", "push_bites", "there is no knob `push_bites`"),
+            ("= 300", "= 0", "push_bytes must be at least 1"),
+            ("repair started", "repair begun", "number 0: there is no mark \"repair begun\""),
+            ("hit = 2", "hit = 0", "hit counts from 1"),
+            ("at_mark = 'repair started', ", "", "hit requires at_mark"),
+            ("900, for_ms = 500", "900", "at_mark needs for_ms"),
+            ("901", "900", "must differ in at_ms"),
+        ] {
+            let error = Tuning::parse(&TUNED.replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{expected:?} is not in {error}");
+        }
+    }
+}

@@ -32,7 +32,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];
 
-/// The knobs of the driver and the store.
+/// The knobs of the driver.
 pub(crate) const OF_SERVERS: &[Knob] = &[
     knob("commit_group", &[1, 2], "the batches in one commit"),
     knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
@@ -41,6 +41,27 @@ pub(crate) const OF_SERVERS: &[Knob] = &[
     knob("feed_events", &[1, 4], "the updates that a slow reader of the feed may lag"),
     knob("system_feed_events", &[1, 4], "the updates that the index of accounts may lag"),
     knob("conflicts_page", &[1, 3], "the documents in one step of the search for conflicts"),
+];
+
+/// The knobs of the store.
+pub(crate) const OF_STORES: &[Knob] = &[
+    knob("store_segment_bytes", &[1000, 4000], "the size at which a segment ends"),
+    knob("store_segment_min_bytes", &[500, 2000], "the same size, while the store is small"),
+    knob("store_zeros_bytes", &[1, 10_000], "the zeros ahead of small commits"),
+    knob("store_step_bytes", &[1, 1000], "one step of a compaction or a scrub"),
+    knob("store_garbage_bytes", &[500, 2000, 100_000], "the garbage that a store tolerates under load"),
+    knob("store_commit_ms", &[50, 1000, 5000], "how far a commit advances the clock of checkpoints and scrubs"),
+    knob("store_idle_garbage_bytes", &[500, 4000], "the garbage that an idle or full store tolerates"),
+    knob("store_small_segments", &[1, 4], "the small segments that a store leaves unmerged"),
+    knob("store_moves_at_once", &[1, 3], "the copies that enter the index under one lock"),
+    knob("store_entry_bytes", &[1, 300], "the rows of a document that are read together"),
+    knob("store_pack_rows", &[2, 5], "the changes from which a compaction compresses a history"),
+    knob("store_window_bytes", &[64, 1000], "one read of a start or a scrub"),
+    knob("store_listing_bytes", &[1, 200], "one frame of a keys file"),
+    knob("store_lookup_bytes", &[1, 1000], "one lookup of stored values"),
+    knob("store_stretch_bytes", &[200, 2000], "one read of stored values"),
+    knob("store_chunk_items", &[2, 5, 20], "one chunk of the index"),
+    knob("store_rewrite_bytes", &[100, 3000], "one write of the commits that a start has recovered"),
 ];
 
 /// The knobs of leaves, and of the hubs that serve them.
@@ -56,7 +77,7 @@ pub(crate) const OF_LEAVES: &[Knob] = &[
 ];
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Knob> {
-    OF_ENGINES.iter().chain(OF_SERVERS).chain(OF_LEAVES)
+    OF_ENGINES.iter().chain(OF_SERVERS).chain(OF_STORES).chain(OF_LEAVES)
 }
 
 const fn knob(name: &'static str, values: &'static [u32], about: &'static str) -> Knob {

@@ -59,6 +59,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use knot_engine::knob;
 use knot_engine::storage::{Query, Table, Write};
 
 use self::commit::Packing;
@@ -82,6 +83,8 @@ use crate::hooks::Defect;
 const SNAPSHOTS_MAX: usize = 4;
 /// How long a commit waits before it tries again to get a file descriptor.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
+/// With a fixed salt, every replay of a simulated run writes the same bytes.
+const SIMULATED_SALT: u64 = 0x5a17_c3e9_41d8_b267;
 
 /// The sizes that the simulator and tests scale down.
 #[derive(Clone, Copy, Debug)]
@@ -116,15 +119,16 @@ impl Tuning {
 
     /// Sizes for a store without a thread or a clock. A few dozen commits are enough for several segments and a
     /// compaction.
-    const fn simulated(defect: Option<Defect>) -> Self {
+    fn simulated(defect: Option<Defect>) -> Self {
+        let segment_bytes = knob!("store_segment_bytes", 16 << 10);
         Self {
-            segment_bytes: 16 << 10,
-            segment_bytes_min: 16 << 10,
-            zeros_bytes: 4 << 10,
-            step_bytes: 8 << 10,
-            garbage_bytes: 8 << 10,
+            segment_bytes,
+            segment_bytes_min: knob!("store_segment_min_bytes", segment_bytes).min(segment_bytes),
+            zeros_bytes: knob!("store_zeros_bytes", 4 << 10),
+            step_bytes: knob!("store_step_bytes", 8 << 10),
+            garbage_bytes: knob!("store_garbage_bytes", 8 << 10),
             descriptor_pauses: 0,
-            time_per_commit: Some(Duration::from_millis(250)),
+            time_per_commit: Some(knob!("store_commit_ms", Duration::from_millis(250))),
             defect,
         }
     }
@@ -148,7 +152,8 @@ pub(super) struct SegmentStore {
 impl SegmentStore {
     /// Turns an empty folder into an empty store.
     pub(super) fn create(folder: Arc<dyn SegmentFolder>) -> Result<(), StorageError> {
-        Manifest::create(folder)
+        let salt = getrandom::u64().map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
+        Manifest::create(folder, salt)
     }
 
     /// See [`JournaledStorage::on_segments_simulated`](super::JournaledStorage::on_segments_simulated).
@@ -160,7 +165,7 @@ impl SegmentStore {
         let mut replayed = match Replayed::read(folder.clone()) {
             // A real folder gets its name only once it has a manifest.
             Err(StorageError::Corrupt(_)) if !has_segments(&*folder)? => {
-                Self::create(folder.clone())?;
+                Manifest::create(folder.clone(), SIMULATED_SALT)?;
                 Replayed::read(folder)?
             }
             replayed => replayed?,

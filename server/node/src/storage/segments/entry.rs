@@ -20,10 +20,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use knot_engine::knob;
 use knot_engine::storage::Table;
 
 use super::frame::{NewFrame, hash, put_bytes, put_number, take_bytes, take_number, to_u32};
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, block_of, overlap};
+use crate::marks::sometimes;
 use crate::storage::pack::{self, Block};
 use crate::storage::store::Place;
 
@@ -273,7 +275,7 @@ fn cells_in_next_entry(cells: &[Cell]) -> usize {
         if !matches!(cell, Cell::Removed(_)) {
             rows += cell.rows().len();
         }
-        if bytes > ENTRY_BYTES || rows > usize::from(u16::MAX) {
+        if bytes > knob!("store_entry_bytes", ENTRY_BYTES) || rows > usize::from(u16::MAX) {
             return count.max(1);
         }
     }
@@ -355,7 +357,9 @@ fn compress_value(cells: &[Cell]) -> Option<Vec<u8>> {
 
 /// Replaces long stretches of changes by packs.
 pub(super) fn pack_changes(group: &Group, cells: Vec<Cell>) -> Vec<Cell> {
-    if cells.len() < PACK_ROWS_MIN && !cells.iter().any(|cell| matches!(cell, Cell::Packed(..))) {
+    if cells.len() < knob!("store_pack_rows", PACK_ROWS_MIN)
+        && !cells.iter().any(|cell| matches!(cell, Cell::Packed(..)))
+    {
         return cells;
     }
 
@@ -366,6 +370,7 @@ pub(super) fn pack_changes(group: &Group, cells: Vec<Cell>) -> Vec<Cell> {
             && let Some(bytes) = pack(group, stretch, rows.len())
         {
             packed.push(Cell::Packed(rows, bytes.into()));
+            sometimes!("store changes packed");
         } else {
             packed.extend_from_slice(stretch);
         }
@@ -383,7 +388,7 @@ fn can_share_pack(one: &Cell, next: &Cell) -> bool {
 /// A pack is rebuilt only once the changes behind it have doubled it or have completed its block, so each change is
 /// compressed a few times at most.
 fn is_worth_packing(stretch: &[Cell], rows: &Range<u32>) -> bool {
-    if stretch.len() < 2 || rows.len() < PACK_ROWS_MIN {
+    if stretch.len() < 2 || rows.len() < knob!("store_pack_rows", PACK_ROWS_MIN) {
         return false;
     }
 

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use knot_engine::knob;
 use twox_hash::XxHash3_128;
 
 use super::files::SegmentFile;
@@ -121,7 +122,7 @@ impl<'a> Window<'a> {
         let is_buffered = offset >= self.start && (offset - self.start) as usize + length <= self.bytes.len();
         if !is_buffered {
             self.start = offset;
-            self.bytes.resize(length.max(WINDOW_BYTES).min(left), 0);
+            self.bytes.resize(length.max(knob!("store_window_bytes", WINDOW_BYTES)).min(left), 0);
             if let Err(error) = self.file.read(offset.into(), &mut self.bytes) {
                 self.bytes.clear();
                 return if error.kind() == io::ErrorKind::UnexpectedEof {

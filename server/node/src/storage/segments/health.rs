@@ -13,6 +13,7 @@ use knot_engine::storage::Table;
 use super::index::Run;
 use super::lock;
 use super::rows::{FIRST_CHANGE, RECORD};
+use crate::marks::sometimes;
 use crate::storage::error::{StorageError, clone_error};
 
 /// More unreported damaged rows are fatal. The next start finds them all, and has the engine search for what is incomplete.
@@ -75,6 +76,7 @@ impl Health {
             return;
         }
 
+        sometimes!("store damage reported");
         let mut damaged = lock(&self.damaged_rows);
         for run in runs {
             let first_change = run.rows.start.max(FIRST_CHANGE);

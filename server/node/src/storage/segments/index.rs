@@ -25,6 +25,7 @@ use super::frame::to_u32;
 use super::rows::{FIRST_CHANGE, Group, RECORD, block_of, overlap, position_of};
 use super::segment::Segment;
 use super::sorted::SortedMap;
+use crate::marks::sometimes;
 use crate::storage::store::Place;
 
 /// Where an entry is.
@@ -173,6 +174,7 @@ impl Index {
                 }
             }
 
+            sometimes!("store copy outdated", moved.is_empty() && span.is_set);
             for rows in moved {
                 self.remove(&head.group, &rows);
                 self.insert_run(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });

@@ -26,6 +26,7 @@ use super::index::{Index, Run};
 use super::manifest::Contents;
 use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
+use crate::marks::sometimes;
 use crate::storage::error::StorageError;
 use crate::storage::names::{DAMAGED_PREFIX, SALVAGED_KEY};
 use crate::storage::store::{lost_commits_row, salvage_flag};
@@ -55,6 +56,7 @@ pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes,
     for Run { group, rows: lost_rows, .. } in lost {
         if let Some(spare) = meta_key(group).and_then(|key| spares.get(key)) {
             rows.insert((group, RECORD), Some(spare.clone()));
+            sometimes!("store spare used");
             continue;
         }
         needs_salvage_flag |= *lost_rows != (VALUE..RECORD);
@@ -83,6 +85,7 @@ pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes,
 
     for (group, row) in last_changes {
         rows.insert((group, row), Some(Bytes::new()));
+        sometimes!("store last change kept");
     }
 
     // If the flag itself is lost, it is set again instead of being removed.

@@ -7,11 +7,14 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use knot_engine::knob;
+
 use super::compaction::{Pass, mergeable_segments};
 use super::lock;
 use super::log::Log;
 use super::scrub::Scrub;
 use super::space::Space;
+use crate::marks::sometimes;
 use crate::storage::error::StorageError;
 
 /// Until its checkpoint, nothing else says that a commit exists, and what rows it holds.
@@ -125,6 +128,7 @@ impl Schedule {
         }
 
         while self.is_compacting() && lock(&self.compactions).debt_bytes > log.tuning.garbage_bytes {
+            sometimes!("store debt repaid");
             self.step(log, now);
         }
         if !self.is_compacting() {
@@ -139,6 +143,7 @@ impl Schedule {
         if compactions.progress.take().is_some() {
             tracing::warn!(%error, "compaction failed, and is retried in a minute");
             self.retry_at = now + RETRY_INTERVAL;
+            sometimes!("store compaction failed");
             compactions.failed += 1;
             compactions.has_last_failed = true;
         } else if error.is_fatal() {
@@ -162,6 +167,7 @@ impl Schedule {
 
         let mut pass = Pass::begin(log)?;
         let compacted = run_to_end(&mut pass, log);
+        sometimes!("store erased");
         let cleaned_up = log.remove_leftovers();
         compacted.and(cleaned_up)
     }
@@ -169,6 +175,7 @@ impl Schedule {
     /// Ends the running task.
     pub(super) fn cancel(&mut self, log: &Log) {
         if let Some(Task::Compaction(_)) = self.task.take() {
+            sometimes!("store compaction cancelled");
             // If this fails, the next start removes the unfinished copy.
             let _ = log.remove_leftovers();
         }
@@ -244,6 +251,7 @@ impl Schedule {
         {
             tracing::warn!("{name} was deleted: copying what is left of it into a new file");
             self.has_damaged_files = true;
+            sometimes!("store file missed");
             self.rested_at = now;
         }
 
@@ -275,7 +283,8 @@ impl Schedule {
 
     /// Whether a compaction must begin even under load, and without a rest after the last one.
     fn is_compaction_urgent(&self, log: &Log, space: &Space, mergeable: usize) -> bool {
-        if space.has_much_garbage(&log.tuning) || mergeable > 2 * MERGEABLE_SEGMENTS_MAX {
+        if space.has_much_garbage(&log.tuning) || mergeable > 2 * knob!("store_small_segments", MERGEABLE_SEGMENTS_MAX)
+        {
             return true;
         }
 
@@ -293,7 +302,7 @@ impl Schedule {
     /// Whether a compaction would replace damaged files, merge many small segments, or free a tenth of the store.
     fn is_compaction_worthwhile(&self, space: &Space, mergeable: usize, now: Duration) -> bool {
         let is_quiet = now >= self.quiet_since + REST_MIN;
-        if self.has_damaged_files || (is_quiet && mergeable > MERGEABLE_SEGMENTS_MAX) {
+        if self.has_damaged_files || (is_quiet && mergeable > knob!("store_small_segments", MERGEABLE_SEGMENTS_MAX)) {
             return true;
         }
 
@@ -317,8 +326,8 @@ impl Compactions {
 }
 
 /// A fraction of the live data, plus [`GARBAGE_BYTES_MIN`].
-const fn threshold_bytes(space: &Space, divisor: u64) -> u64 {
-    space.live_bytes / divisor + GARBAGE_BYTES_MIN
+fn threshold_bytes(space: &Space, divisor: u64) -> u64 {
+    space.live_bytes / divisor + knob!("store_idle_garbage_bytes", GARBAGE_BYTES_MIN)
 }
 
 /// Runs one step of a compaction and publishes its progress. Returns whether more steps follow.
@@ -335,6 +344,7 @@ fn step_compaction(pass: &mut Pass, log: &Log, compactions: &Mutex<Compactions>)
     } else {
         compactions.progress = None;
         compactions.finished += 1;
+        sometimes!("store compaction finished");
         compactions.has_last_failed = false;
     }
     Ok(is_running)

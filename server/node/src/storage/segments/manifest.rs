@@ -4,7 +4,6 @@
 //! change is relied on only once both have it, so damage to either costs nothing.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use super::files::SegmentFolder;
 use super::frame::{Window, encode_frame, put_bytes, put_number, take_bytes, take_number};
 use super::segment::SegmentId;
+use crate::marks::sometimes;
 use crate::storage::error::{StorageError, full_or_failed, open_error};
 use crate::storage::names::FORMAT_VERSION;
 
@@ -66,8 +66,7 @@ struct ManifestCopy {
 }
 
 impl Manifest {
-    pub(super) fn create(folder: Arc<dyn SegmentFolder>) -> Result<(), StorageError> {
-        let salt = getrandom::u64().map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
+    pub(super) fn create(folder: Arc<dyn SegmentFolder>, salt: u64) -> Result<(), StorageError> {
         Self::unsaved(folder, Contents { salt, ..Contents::default() }).save()
     }
 
@@ -83,6 +82,7 @@ impl Manifest {
         let Some((number, newest)) = intact.max_by_key(|(_, copy)| copy.saves) else { return Ok(None) };
         if let Some(name) = damaged {
             tracing::warn!("{name} is missing or does not verify: using the other copy");
+            sometimes!("store manifest copy lost");
         }
 
         // After a failed sync, what was just read may exist only in the page cache. So it counts as unsaved.
@@ -97,10 +97,12 @@ impl Manifest {
 
         self.saved = None;
         self.saves += 1;
+        sometimes!("store manifest due");
         let frame = encode_frame(SEED, 0, &encode(self.saves, &self.contents));
         for _ in COPY_NAMES {
             write_copy(&*self.folder, COPY_NAMES[self.next_copy], &frame)?;
             self.next_copy = 1 - self.next_copy;
+            sometimes!("store manifest synced");
         }
 
         self.saved = Some(self.contents.clone());
@@ -114,6 +116,7 @@ impl Manifest {
                 tracing::warn!("the scrub found damage in {name}, and restores it");
                 self.saved = None;
                 self.next_copy = number;
+                sometimes!("store manifest restored");
             }
         }
         self.save()
@@ -136,12 +139,14 @@ fn write_copy(folder: &dyn SegmentFolder, name: &str, frame: &[u8]) -> Result<()
         Some(file) => file,
         None => {
             let file = folder.create(name).map_err(open_error)?;
+            sometimes!("store manifest created");
             folder.sync().map_err(StorageError::Failed)?;
             file
         }
     };
 
     file.write(0, frame).map_err(full_or_failed)?;
+    sometimes!("store manifest written");
     // Cut off the rest of a longer, older manifest. Its spares can name documents that a leaf must erase.
     if file.size_bytes().map_err(StorageError::Failed)? > frame.len() as u64 {
         file.truncate(frame.len() as u64).map_err(full_or_failed)?;

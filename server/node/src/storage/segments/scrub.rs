@@ -11,6 +11,7 @@ use super::index::Extent;
 use super::log::Log;
 use super::read::RowReader;
 use super::segment::Segment;
+use crate::marks::sometimes;
 use crate::storage::error::StorageError;
 
 /// One pass over the segments that existed when it began.
@@ -29,6 +30,7 @@ impl Scrub {
     pub(super) fn begin(log: &Log) -> Result<Self, StorageError> {
         log.persist_recovery()?;
         log.health.guard(|| log.manifest().scrub())?;
+        sometimes!("store scrub begun");
         Ok(Self { waiting: log.segments(), current: None, has_found_damage: false })
     }
 
@@ -42,6 +44,7 @@ impl Scrub {
             } else if let Some(segment) = self.waiting.pop() {
                 self.begin_segment(log, segment)?;
             } else {
+                sometimes!("store scrub finished");
                 return Ok(false);
             }
             Ok(true)
@@ -54,6 +57,7 @@ impl Scrub {
         let verified = segment.read_keys(&*log.folder, progress.data_end, |_| Ok(()))?;
         if verified.data_end < progress.data_end {
             tracing::warn!("the scrub found damage in {}", segment.id.keys_name());
+            sometimes!("store keys damaged");
             self.has_found_damage = true;
         }
 

@@ -22,11 +22,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use knot_engine::knob;
+
 use super::entry::{Head, for_each_head};
 use super::files::{SegmentFile, SegmentFolder};
 use super::frame::{HEADER_BYTES, NewFrame, Window, encode_frame, hash, put_number, seed_at, take_number, to_u32};
 use super::index::Extent;
 use super::{lock, salt};
+use crate::marks::sometimes;
 use crate::storage::error::{StorageError, full_or_failed, open_error};
 
 /// A frame of the keys file ends once its heads reach this size.
@@ -287,7 +290,9 @@ impl Segment {
             progress = KeysProgress { data_end: listing.data_end, keys_end: progress.keys_end + to_u32(frame.len()) };
         }
 
+        sometimes!("store keys written");
         keys.sync().map_err(StorageError::Failed)?;
+        sometimes!("store keys synced");
         self.set_keys_progress(progress);
         Ok(())
     }
@@ -306,6 +311,7 @@ impl Segment {
 
         let keys = folder.create(&self.id.keys_name()).map_err(open_error)?;
         self.set_keys_progress(KeysProgress::default());
+        sometimes!("store keys created");
         folder.sync().map_err(StorageError::Failed)?;
         Ok((keys, KeysProgress::default()))
     }
@@ -328,7 +334,7 @@ impl Segment {
         let mut offset = range.start;
         let mut previous_entry_end = range.start;
 
-        while offset < range.end && heads.len() < HEADS_BYTES {
+        while offset < range.end && heads.len() < knob!("store_listing_bytes", HEADS_BYTES) {
             let Some((payload, next)) = window.frame(offset)? else { return Err(self.damaged_commit()) };
             let is_parsed = for_each_head(payload, |at, head, head_bytes| {
                 // The copy of the salt holds no row.

@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use knot_engine::knob;
+
 const CHUNK_ITEMS_MAX: usize = 128;
 /// A full chunk allocates room for this many more items.
 const GROWTH_ITEMS: usize = 8;
@@ -53,8 +55,8 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         chunk.insert(at, (key, value));
 
         // In a split, the upper half keeps the bound, and the lower half gets its own last key.
-        if chunk.len() >= CHUNK_ITEMS_MAX {
-            let upper = chunk.split_off(CHUNK_ITEMS_MAX / 2);
+        if chunk.len() >= knob!("store_chunk_items", CHUNK_ITEMS_MAX) {
+            let upper = chunk.split_off(chunk.len() / 2);
             let mut lower = std::mem::replace(chunk, upper);
             lower.shrink_to_fit();
             self.chunks.insert(lower[lower.len() - 1].0.clone(), Arc::new(lower));

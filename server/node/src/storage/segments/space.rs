@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Tuning;
 use super::index::{Index, Usage};
+use crate::marks::sometimes;
 
 /// Beyond their smallest size, segments have this share of the store. That keeps the reserve of a small store small.
 const SEGMENT_SHARE: u64 = 8;
@@ -96,6 +97,7 @@ impl Reserve {
         if self.spare_bytes(space, free_bytes) < space.deletes_bytes() {
             return false;
         }
+        sometimes!("store shortage ended", self.is_short());
         self.is_short.swap(false, Ordering::Relaxed)
     }
 

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use knot_engine::knob;
+
 use super::entry::Entry;
 use super::health::Health;
 use super::index::{Extent, Index};
@@ -83,7 +85,7 @@ fn locate_first(index: &Index, places: &[Place]) -> Vec<Option<ValueExtents>> {
         documents.push(extents);
 
         bytes += extents.into_iter().flat_map(ValueExtents::distinct).map(|entry| entry.bytes as usize).sum::<usize>();
-        if bytes >= ENTRIES_BYTES_MAX {
+        if bytes >= knob!("store_lookup_bytes", ENTRIES_BYTES_MAX) {
             break;
         }
     }
@@ -126,7 +128,7 @@ fn join(stretch: Extent, entry: Extent) -> Option<Extent> {
     let distance = entry.offset - stretch.offset;
     let bytes = distance + entry.bytes;
     let is_near = distance.saturating_sub(stretch.bytes) <= GAP_BYTES_MAX;
-    (is_near && bytes <= STRETCH_BYTES_MAX).then_some(Extent { bytes, ..stretch })
+    (is_near && bytes <= knob!("store_stretch_bytes", STRETCH_BYTES_MAX)).then_some(Extent { bytes, ..stretch })
 }
 
 /// Orders extents by segment and offset.
@@ -171,7 +173,7 @@ impl StretchReader<'_> {
     fn read(&self, Stretch { segment, extent, .. }: &Stretch) -> Option<Vec<u8>> {
         if self.may_block {
             Some(self.health.guard(|| segment.read(*extent)).unwrap_or_default())
-        } else if extent.bytes <= STRETCH_BYTES_MAX {
+        } else if extent.bytes <= knob!("store_stretch_bytes", STRETCH_BYTES_MAX) {
             segment.read_cached(*extent)
         } else {
             None

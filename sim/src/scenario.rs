@@ -20,6 +20,7 @@ mod plots;
 mod promises;
 mod tuning;
 pub(crate) mod words;
+mod writer;
 
 use knot_engine::Instant;
 use knot_engine::documents::{DocumentId, Scope};
@@ -37,6 +38,7 @@ pub use self::generate::{Length, Profile, Shape};
 pub use self::network::{LinkSpec, NetworkSpec, Spread};
 pub use self::promises::Promises;
 pub(crate) use self::tuning::{FaultOptions, Tuning};
+pub(crate) use self::writer::{Defaults, Fields, without_key};
 
 /// Which [`Document`](knot_engine::documents::Document) is replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -301,6 +303,13 @@ impl Target {
             Some(zone) => Scope::Zone(zone.as_str().into()),
             None => Scope::Global,
         }
+    }
+
+    /// Whether the text has the document's id, and not merely a longer one that starts with it.
+    pub(crate) fn is_named_in(&self, text: &str) -> bool {
+        let id = self.id().to_string();
+        let is_in_key = |letter: char| letter.is_alphanumeric() || "-_".contains(letter);
+        text.match_indices(&id).any(|(start, _)| !text[start + id.len()..].starts_with(is_in_key))
     }
 
     /// Whether servers of `zone` hold the document.

@@ -1,12 +1,14 @@
 //! Runs many scenarios to find a failure, and reduces the failure to a small example.
 //!
 //! [`level`] runs one scenario at the chosen level, and a [`campaign`] runs many seeds in parallel. If a seed fails,
-//! [`shrink`] removes all that the failure does not need, and [`recorder`] repeats the run for its page.
+//! [`shrink`] removes all that the failure does not need, and [`recorder`] repeats the run for its page. An [`input`] is
+//! a scenario or a swarm with its level, for the code that treats both alike.
 //!
 //! Two searches test our tools. [`matrix`] counts the seeds that the checkers need to find each planted bug, and
 //! `netcheck` compares netcheck's diagnosis of a link with the fault that the link really has.
 
 pub mod campaign;
+pub(crate) mod input;
 pub mod level;
 pub mod matrix;
 #[cfg(feature = "l2")]

@@ -57,7 +57,12 @@ impl Page<'_> {
     /// Renders the page, sampling events to fit [`BYTES_MAX`].
     #[must_use]
     pub fn html(&self) -> String {
-        let data = self.json_that_fits();
+        self.html_with_file(self.scenario.to_toml().ok().as_deref())
+    }
+
+    /// Like [`Self::html`], for a run whose scenario `file` has more than its [`Scenario`], such as knobs.
+    pub(crate) fn html_with_file(&self, file: Option<&str>) -> String {
+        let data = self.json_that_fits(file);
 
         // Fill the template in one pass, in template order, so that inserted text is never expanded.
         let mut rest = TEMPLATE;
@@ -76,15 +81,15 @@ impl Page<'_> {
     }
 
     /// Serializes the run with ever fewer events, until it fits into the page or too few would remain.
-    fn json_that_fits(&self) -> String {
+    fn json_that_fits(&self, file: Option<&str>) -> String {
         let room = BYTES_MAX.saturating_sub(TEMPLATE.len() + STYLE.len() + SCRIPT.len() + 4 * self.name.len());
         let mut budget = Budget::default();
-        let mut data = json(&Data::new(self, budget));
+        let mut data = json(&Data::new(self, file, budget));
         while data.len() > room
             && let Some(smaller) = budget.smaller()
         {
             budget = smaller;
-            data = json(&Data::new(self, budget));
+            data = json(&Data::new(self, file, budget));
         }
         data
     }

@@ -1,7 +1,6 @@
 //! Runs an application over many seeds.
 
 use std::any::type_name;
-use std::convert::Infallible;
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -150,8 +149,8 @@ impl<W: Workload + 'static> Rehearsal<W> {
         };
         let violation = self.run_scenario(scenario.clone(), &bound, watch).violations.into_iter().next()?;
 
-        let run = |scenario: Scenario| Ok::<_, Infallible>(self.run_scenario(scenario, &bound, Watch::default()));
-        let Ok(shrunk) = shrink_with(scenario.clone(), &run, REPLAYS_MAX, &|_, _| {});
+        let run = |scenario: Scenario| self.run_scenario(scenario, &bound, Watch::default());
+        let shrunk = shrink_with(scenario.clone(), &run, REPLAYS_MAX, &|_, _| {});
         let reproduction = shrunk.as_ref().map(|shrunk| reproduction(shrunk, &bound)).unwrap_or_default();
         let smallest = shrunk.map_or(scenario, |shrunk| shrunk.scenario);
 

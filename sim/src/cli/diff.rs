@@ -114,7 +114,7 @@ fn first_difference(one: Selection, other: Selection, context: usize) -> Diverge
 fn stream_log(selection: Selection) -> Receiver<String> {
     let (sender, receiver) = sync_channel(LINES_AHEAD);
     std::thread::spawn(move || {
-        let report = selection.run_watched(selection.scenario.clone(), watch(sender.clone()));
+        let report = selection.run_watched(watch(sender.clone()));
         for violation in report.violations {
             // The receiver is gone if the runs have already diverged.
             let _ = sender.send(format!("BROKEN {violation}"));

@@ -10,14 +10,13 @@ use crate::analysis::page::{Page, file_name};
 use crate::analysis::plan::Plan;
 use crate::observation::watch::Watch;
 use crate::results::report::Report;
-use crate::scenario::Scenario;
 use crate::search::level::Level;
 
 /// The path of a run's page. It includes the level, because a seed stands for another run at each level.
 pub(super) fn page_path(selection: &Selection, folder: &Path) -> PathBuf {
-    let level = match selection.level {
+    let level = match selection.level() {
         Level::Engines => String::new(),
-        Level::Servers | Level::Processes => format!(" level {}", selection.level.number()),
+        Level::Servers | Level::Processes => format!(" level {}", selection.level().number()),
     };
     folder.join(file_name(&format!("{}{level}", selection.name)))
 }
@@ -25,15 +24,15 @@ pub(super) fn page_path(selection: &Selection, folder: &Path) -> PathBuf {
 /// Writes the page of a failed run into `folder`, and returns its path.
 pub(super) fn write_page(selection: &Selection, report: &Report, folder: &Path) -> Result<PathBuf, CliError> {
     let path = page_path(selection, folder);
-    let report = recorded(selection, &selection.scenario, report);
+    let report = recorded(selection, report);
     render_page(selection, &report, None, &path)?;
     Ok(path)
 }
 
 /// Returns the report with a recording. Level 1 is replayed with a recorder; the other levels always record.
-pub(super) fn recorded<'a>(selection: &Selection, scenario: &Scenario, report: &'a Report) -> Cow<'a, Report> {
-    match selection.level {
-        Level::Engines => Cow::Owned(selection.record(scenario.clone(), Watch::default())),
+pub(super) fn recorded<'a>(selection: &Selection, report: &'a Report) -> Cow<'a, Report> {
+    match selection.level() {
+        Level::Engines => Cow::Owned(selection.record(Watch::default())),
         Level::Servers | Level::Processes => Cow::Borrowed(report),
     }
 }
@@ -49,15 +48,15 @@ pub(super) fn render_page(
     let shrink = selection.command_line("shrink");
     let page = Page {
         name: &selection.name,
-        level: selection.level,
-        scenario: &selection.scenario,
+        level: selection.level(),
+        scenario: selection.input.scenario(),
         planted: selection.planted,
         report,
         plan,
         replay: &replay,
         shrink: (!report.violations.is_empty()).then_some(&shrink),
     };
-    write_file(path, &page.html())
+    write_file(path, &page.html_with_file(selection.input.to_toml().ok().as_deref()))
 }
 
 /// The text that reports a failure: its violations, followed by the [`hints`].

@@ -10,7 +10,6 @@ use super::selection::Selection;
 use super::{CliError, STDOUT, account};
 use crate::observation::watch::Sink;
 use crate::results::report::{Counts, Report};
-use crate::scenario::Scenario;
 
 /// Prints a line. It ignores a closed pipe, so that the exit code still reports the result.
 pub(super) fn print(line: impl Display) -> Result<(), CliError> {
@@ -25,10 +24,6 @@ pub(super) fn print_or_fail(line: impl Display) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     let written = writeln!(out, "{line}").and_then(|()| out.flush());
     written.map_err(|source| CliError::Write { what: STDOUT.to_owned(), source })
-}
-
-pub(super) fn print_scenario(selection: &Selection, scenario: &Scenario) -> Result<(), CliError> {
-    print(selection.to_toml(scenario)?.trim_end())
 }
 
 pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> {
@@ -103,7 +98,7 @@ pub(super) fn print_report(selection: &Selection, report: &Report, stopped: bool
     if !counts.is_empty() {
         lines.push(format!("  {}", counts.join(", ")));
     }
-    if !stopped && !selection.is_swarm() {
+    if !stopped && !selection.input.is_swarm() {
         lines.extend(account::lines(&report.account, 8).into_iter().map(|line| format!("  {line}")));
     }
     if let Some(folder) = &report.left_behind {

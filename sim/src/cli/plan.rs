@@ -44,10 +44,10 @@ pub(super) struct PlanArgs {
 
 pub(super) fn perform(args: &PlanArgs) -> Result<Exit, CliError> {
     let selection = pick(Some(&args.scenario), None, &args.shape.shape(), RunOptions::default())?;
-    let plan = plan(&selection.scenario, args.seeds, jobs(args.jobs));
+    let plan = plan(selection.input.scenario(), args.seeds, jobs(args.jobs));
 
     if let Some(path) = &args.page {
-        let report = record(selection.scenario.clone(), selection.planted, None, None, false);
+        let report = record(selection.input.scenario().clone(), selection.planted, None, None, false);
         failure::render_page(&selection, &report, Some(&plan), path)?;
         eprintln!("wrote {}", path.display());
     }
@@ -63,7 +63,7 @@ fn text(selection: &Selection, plan: &Plan) -> String {
     let title = format!(
         "{}: {} servers, {} runs, {:.0} s simulated",
         selection.name,
-        selection.scenario.nodes.len(),
+        selection.input.scenario().nodes.len(),
         plan.runs,
         plan.simulated_s
     );

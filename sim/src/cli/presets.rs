@@ -12,13 +12,14 @@ use serde_json::{Value, json};
 use super::arguments::{Seeds, jobs, parse_jobs};
 use super::junit::{Case, JunitFile};
 use super::output::{print, print_or_fail};
-use super::selection::{RunOptions, Selection};
+use super::selection::Selection;
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
 use crate::scenario::bugs::Bugs;
 use crate::search::campaign::FAILURES_MAX;
+use crate::search::input::Input;
 use crate::search::level::Level;
 use crate::servers::swarm::run_preset;
 use crate::servers::{away, expiry, grants, leaves};
@@ -178,7 +179,7 @@ fn perform<S: ValueEnum + Copy + Send + Sync>(
 /// Writes the scenario file and the page of a failed seed into `out`. Returns the hints for the user, or else the text
 /// of the error.
 fn save_failure(name: &str, swarm: Swarm, planted: Faults, report: &Report, out: &Path) -> String {
-    match Selection::save_swarm(swarm, name, out, RunOptions { planted, level: Level::Servers }) {
+    match Selection::save(Input::from_swarm(swarm, Level::Servers), name, out, planted) {
         Ok(selection) => {
             let page = failure::write_page(&selection, report, out);
             failure::hints(&selection, report, page)

@@ -67,7 +67,7 @@ struct ClusterState<'a> {
 
 pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
-    let report = match selection.level {
+    let report = match selection.level() {
         Level::Engines => replay_engines(args, &selection)?,
         Level::Servers | Level::Processes => replay_servers(args, &selection)?,
     };
@@ -83,8 +83,7 @@ pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
 fn replay_engines(args: &ReplayArgs, selection: &Selection) -> Result<Report, CliError> {
     let until = args.until.map(|moment| moment.0);
     let log = (args.log || args.trace).then(printing_log);
-    let report =
-        selection.record(selection.scenario.clone(), Watch { log, every_event: args.trace, observer: None, until });
+    let report = selection.record(Watch { log, every_event: args.trace, observer: None, until });
     // The run may have ended earlier.
     let stopped = until.is_some_and(|until| report.simulated_us >= until.as_micros());
 
@@ -103,13 +102,13 @@ fn replay_engines(args: &ReplayArgs, selection: &Selection) -> Result<Report, Cl
 
 /// Replays at level 2 or 3, and prints the result.
 fn replay_servers(args: &ReplayArgs, selection: &Selection) -> Result<Report, CliError> {
-    let needs_level_1 = args.until.is_some() || args.trace || (args.log && !selection.is_swarm());
+    let needs_level_1 = args.until.is_some() || args.trace || (args.log && !selection.input.is_swarm());
     if needs_level_1 {
         let why = "--until, --log and --trace need level 1; remove them or remove --level";
         return Err(CliError::Usage(why.to_owned()));
     }
 
-    let report = selection.run(selection.scenario.clone())?;
+    let report = selection.run()?;
     if args.log {
         for line in &report.recording.lines {
             print(line)?;

@@ -2,9 +2,10 @@
 
 use clap::Args;
 
-use super::output::{print_json, print_scenario};
+use super::output::{print, print_json};
 use super::selection::SelectionArgs;
 use super::{CliError, Exit};
+use crate::scenario::Defaults;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -21,16 +22,15 @@ pub(super) struct ScenarioArgs {
 }
 
 pub(super) fn perform(args: &ScenarioArgs) -> Result<Exit, CliError> {
-    let selection = args.run.pick()?;
-    if args.json && selection.is_swarm() {
-        // A run of `knot-sim swarm` has settings and requests that `selection.scenario` cannot hold. Its TOML file has
-        // them all, so convert that.
-        let file: toml::Table = selection.to_toml(&selection.scenario)?.parse().unwrap_or_default();
+    let input = args.run.pick()?.input;
+    if args.json && input.is_swarm() {
+        // A swarm has settings and requests that a `Scenario` cannot hold. Its TOML file has them all, so convert that.
+        let file: toml::Table = input.to_toml_with(Defaults::Written)?.parse().unwrap_or_default();
         print_json(&file)?;
     } else if args.json {
-        print_json(&selection.scenario)?;
+        print_json(input.scenario())?;
     } else {
-        print_scenario(&selection, &selection.scenario)?;
+        print(input.to_toml_with(Defaults::Written)?.trim_end())?;
     }
     Ok(Exit::Passed)
 }

@@ -16,10 +16,9 @@ use crate::results::report::Report;
 use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::scenario::{Scenario, ScenarioError, Shape, Tuning};
 use crate::search::campaign::{options, plant_option, planted_names, run_tuned};
+use crate::search::input::Input;
 use crate::search::level::{Level, NotRun};
 use crate::search::recorder::record_with;
-#[cfg(feature = "l2")]
-use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
 /// Fails if the level does not support the scenario.
 pub(super) fn check_supported(level: Level, name: &str, scenario: &Scenario, tuning: &Tuning) -> Result<(), CliError> {
@@ -63,31 +62,26 @@ impl SelectionArgs {
     fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {
         let run_options = RunOptions { planted, level: self.level.playable(planted)? };
         #[cfg(feature = "l2")]
-        if self.swarm || generator_seed(self.what.as_deref(), self.seed)?.is_none() {
-            ShapeArgs::check_unused(&self.shape.shape())?;
-            return self.pick_swarm_or_file(run_options);
+        if self.swarm {
+            return self.pick_swarm(run_options);
         }
-        pick(self.what.as_deref(), self.seed, &self.shape.shape(), run_options)
+        pick_any(self.what.as_deref(), self.seed, &self.shape.shape(), run_options)
     }
 
-    /// Selects a swarm seed, or a file that holds either a swarm or a scenario. It reads the file only once, because it
-    /// may be a pipe.
+    /// Selects a swarm seed, or a file that holds a swarm.
     #[cfg(feature = "l2")]
-    fn pick_swarm_or_file(&self, run_options: RunOptions) -> Result<Selection, CliError> {
+    fn pick_swarm(&self, run_options: RunOptions) -> Result<Selection, CliError> {
+        ShapeArgs::check_unused(&self.shape.shape())?;
         if let Some(seed) = generator_seed(self.what.as_deref(), self.seed)? {
             return Selection::from_swarm_seed(seed, run_options);
         }
 
         let what = self.what.as_deref().unwrap_or_default();
-        let text = read_text(what)?;
-        match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
-            Some(mut swarm) => {
-                swarm.scenario.seed = self.seed.unwrap_or(swarm.scenario.seed);
-                Selection::from_swarm(swarm, RunLabel::from_scenario(what, self.seed), run_options)
-            }
-            None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
-            None => pick_text(what, &text, self.seed, run_options),
+        let selection = Selection::from_file(what, self.seed, run_options)?;
+        if !selection.input.is_swarm() {
+            return Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm")));
         }
+        Ok(selection)
     }
 }
 
@@ -112,133 +106,89 @@ pub(super) struct Selection {
     pub(super) name: String,
     /// The leading comment of the scenario file.
     pub(super) about: Option<String>,
-    pub(super) scenario: Scenario,
-    pub(super) tuning: Tuning,
+    pub(super) input: Input,
     pub(super) planted: Faults,
-    pub(super) level: Level,
     /// The arguments that select it again, without its [options](Self::options).
     arguments: String,
     /// The bug outside the engine that `--plant` has named. Command lines repeat it, unlike a file's own bug.
     swarm_bug: Option<PlantedBug>,
-    /// The swarm, if the run is one. `scenario` is then its shrinkable form, with one operation for each step.
-    #[cfg(feature = "l2")]
-    swarm: Option<Swarm>,
 }
 
 impl Selection {
-    fn new(scenario: Scenario, label: RunLabel, run_options: RunOptions) -> Self {
+    /// Fails if the level does not support the input.
+    fn new(input: Input, label: RunLabel, planted: Faults) -> Result<Self, CliError> {
         let RunLabel { name, arguments } = label;
-        Self {
-            name,
-            about: None,
-            swarm_bug: None,
-            scenario,
-            tuning: Tuning::default(),
-            planted: run_options.planted,
-            level: run_options.level,
-            arguments,
-            #[cfg(feature = "l2")]
-            swarm: None,
+        if let Err(why) = input.check_level() {
+            return Err(CliError::NotPlayed { what: name, why });
         }
+        Ok(Self { name, about: None, input, planted, arguments, swarm_bug: None })
     }
 
     #[cfg(feature = "l2")]
     pub(super) fn from_swarm_seed(seed: u64, run_options: RunOptions) -> Result<Self, CliError> {
-        let swarm = super::swarm::draw(seed, run_options.level)?;
+        let input = Input::from_swarm(super::swarm::draw(seed, run_options.level)?, run_options.level);
         let label = RunLabel { name: format!("swarm seed {seed}"), arguments: format!("{seed} --swarm") };
-        Self::from_swarm(swarm, label, run_options)
+        Self::new(input, label, run_options.planted)
     }
 
-    /// Writes the swarm's scenario file into the folder, and selects that.
-    #[cfg(feature = "l2")]
-    pub(super) fn save_swarm(
-        swarm: Swarm,
-        name: &str,
-        folder: &Path,
-        run_options: RunOptions,
-    ) -> Result<Self, CliError> {
-        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
-        super::output::write_file(&path, &swarm.to_toml()?)?;
-        let label = RunLabel { name: name.to_owned(), arguments: quoted(&path.to_string_lossy()) };
-        Self::from_swarm(swarm, label, run_options)
-    }
-
-    #[cfg(feature = "l2")]
-    fn from_swarm(swarm: Swarm, label: RunLabel, run_options: RunOptions) -> Result<Self, CliError> {
-        // A swarm needs whole servers, so level 1 means level 2.
-        let level = if run_options.level == Level::Processes { run_options.level } else { Level::Servers };
-        let missing = super::swarm::cannot_play(&swarm, level);
-        if !missing.is_empty() {
-            return Err(CliError::NotPlayed {
-                what: label.name,
-                why: NotRun::NotPlayed { level: level.number(), missing },
-            });
+    /// Selects a built-in scenario or a file. It reads the file only once, because it may be a pipe.
+    fn from_file(what: &str, seed: Option<u64>, run_options: RunOptions) -> Result<Self, CliError> {
+        let text = read_text(what)?;
+        let mut input = Input::from_toml(&text, run_options.level)
+            .map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
+        if let Some(seed) = seed {
+            input.scenario_mut().seed = seed;
         }
 
-        let selection = Self::new(swarm.to_shrinkable(), label, RunOptions { level, ..run_options });
-        Ok(Self { tuning: swarm.tuning.clone(), swarm: Some(swarm), ..selection })
+        let about = Some(about(&text)).filter(|about| !about.is_empty());
+        Ok(Self { about, ..Self::new(input, RunLabel::from_scenario(what, seed), run_options.planted)? })
+    }
+
+    /// Writes the input's scenario file into the folder, and selects that.
+    #[cfg(feature = "l2")]
+    pub(super) fn save(input: Input, name: &str, folder: &Path, planted: Faults) -> Result<Self, CliError> {
+        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
+        super::output::write_file(&path, &input.to_toml()?)?;
+        let label = RunLabel { name: name.to_owned(), arguments: quoted(&path.to_string_lossy()) };
+        Self::new(input, label, planted)
     }
 
     /// Plants a bug outside the engine, if one is given.
     pub(super) fn with_swarm_bug(mut self, bug: Option<PlantedBug>) -> Result<Self, CliError> {
         let Some(bug) = bug else { return Ok(self) };
-        if !self.is_swarm() || self.level != Level::Servers {
+        if !self.input.is_swarm() || self.level() != Level::Servers {
             return Err(CliError::Usage(format!("--plant {} needs a swarm at level 2", bug.name())));
         }
 
         #[cfg(feature = "l2")]
-        if let Some(swarm) = &mut self.swarm {
+        if let Input::Swarm { swarm, .. } = &mut self.input {
             swarm.settings.planted_bug = Some(bug);
         }
         self.swarm_bug = Some(bug);
         Ok(self)
     }
 
-    /// Runs the part of the swarm that remains in `scenario`. Returns `None` if the selected run is not a swarm.
-    #[cfg(feature = "l2")]
-    pub(super) fn run_swarm(&self, scenario: Scenario) -> Option<Result<Outcome, NotRun>> {
-        let swarm = self.swarm.as_ref()?.with_shrunk(scenario);
-        Some(super::swarm::run(&swarm, self.level, self.planted))
+    pub(super) fn level(&self) -> Level {
+        self.input.level()
     }
 
-    pub(super) fn is_swarm(&self) -> bool {
-        #[cfg(feature = "l2")]
-        return self.swarm.is_some();
-        #[cfg(not(feature = "l2"))]
-        false
+    pub(super) fn run(&self) -> Result<Report, NotRun> {
+        self.input.run(self.planted)
     }
 
-    /// Runs the selected scenario, or a part of it.
-    pub(super) fn run(&self, scenario: Scenario) -> Result<Report, NotRun> {
-        #[cfg(feature = "l2")]
-        if let Some(outcome) = self.run_swarm(scenario.clone()) {
-            return Ok(outcome?.report);
-        }
-        self.level.run_tuned(scenario, &self.tuning, self.planted)
-    }
-
-    /// Runs the selected scenario, or a part of it, at level 1 with a log or an observer.
-    pub(super) fn run_watched(&self, scenario: Scenario, watch: Watch) -> Report {
-        run_tuned(scenario, &self.tuning, self.planted, watch)
+    /// Runs the selected scenario at level 1, with a log or an observer.
+    pub(super) fn run_watched(&self, watch: Watch) -> Report {
+        run_tuned(self.input.scenario().clone(), self.input.tuning(), self.planted, watch)
     }
 
     /// Like [`Self::run_watched`], but fills [`Report::recording`].
-    pub(super) fn record(&self, scenario: Scenario, watch: Watch) -> Report {
-        record_with(watch, |watch| self.run_watched(scenario, watch))
-    }
-
-    /// The file of the selected scenario, or of a part of it.
-    pub(super) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
-        #[cfg(feature = "l2")]
-        if let Some(swarm) = &self.swarm {
-            return swarm.with_shrunk(scenario.clone()).to_toml();
-        }
-        self.tuning.to_toml(scenario)
+    pub(super) fn record(&self, watch: Watch) -> Report {
+        record_with(watch, |watch| self.run_watched(watch))
     }
 
     /// Maps log indices to server names, if they differ.
     pub(super) fn server_legend(&self) -> Option<String> {
-        let nodes = &self.scenario.nodes;
+        let nodes = &self.input.scenario().nodes;
         if nodes.iter().enumerate().all(|(index, node)| node.name == format!("n{index}")) {
             return None;
         }
@@ -260,7 +210,8 @@ impl Selection {
             return format!(" --plant {}", names.join(","));
         }
 
-        let level = if self.is_swarm() && self.level == Level::Servers { Level::default() } else { self.level };
+        let level =
+            if self.input.is_swarm() && self.level() == Level::Servers { Level::default() } else { self.level() };
         RunOptions { planted: self.planted, level }.options()
     }
 }
@@ -272,25 +223,28 @@ pub(super) fn pick(
     shape: &Shape,
     run_options: RunOptions,
 ) -> Result<Selection, CliError> {
-    if let Some(drawn) = generator_seed(what, seed)? {
-        let label = RunLabel { name: format!("seed {drawn}"), arguments: format!("{drawn}{}", options(shape)) };
-        return Ok(Selection::new(run_options.level.generate(drawn, shape), label, run_options));
+    let selection = pick_any(what, seed, shape, run_options)?;
+    if selection.input.is_swarm() {
+        return Err(CliError::Usage(format!("{} is a swarm, which this command does not take", selection.name)));
     }
-
-    let what = what.unwrap_or_default();
-    ShapeArgs::check_unused(shape)?;
-    pick_text(what, &read_text(what)?, seed, run_options)
+    Ok(selection)
 }
 
-/// Selects the scenario in `text`, which was read from `what`.
-fn pick_text(what: &str, text: &str, seed: Option<u64>, run_options: RunOptions) -> Result<Selection, CliError> {
-    let (mut scenario, tuning) = parse_scenario(what, text)?;
-    scenario.seed = seed.unwrap_or(scenario.seed);
-    let about = Some(about(text)).filter(|about| !about.is_empty());
-    let selection = Selection::new(scenario, RunLabel::from_scenario(what, seed), run_options);
-    let selection = Selection { about, tuning, ..selection };
-    check_supported(run_options.level, &selection.name, &selection.scenario, &selection.tuning)?;
-    Ok(selection)
+/// Like [`pick`], but a file may hold a swarm.
+fn pick_any(
+    what: Option<&str>,
+    seed: Option<u64>,
+    shape: &Shape,
+    run_options: RunOptions,
+) -> Result<Selection, CliError> {
+    let RunOptions { planted, level } = run_options;
+    if let Some(drawn) = generator_seed(what, seed)? {
+        let label = RunLabel { name: format!("seed {drawn}"), arguments: format!("{drawn}{}", options(shape)) };
+        return Selection::new(Input::from_scenario(level.generate(drawn, shape), level), label, planted);
+    }
+
+    ShapeArgs::check_unused(shape)?;
+    Selection::from_file(what.unwrap_or_default(), seed, run_options)
 }
 
 /// The seed from which to generate a scenario, or `None` if `what` names a built-in scenario or a file.
@@ -332,12 +286,8 @@ fn quoted(word: &str) -> String {
 
 /// Loads a built-in scenario or a file.
 pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Tuning), CliError> {
-    parse_scenario(what, &read_text(what)?)
-}
-
-fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Tuning), CliError> {
     let invalid = |source| CliError::BadScenario { what: what.to_owned(), source };
-    let (scenario, tuning) = Tuning::parse(text).map_err(invalid)?;
+    let (scenario, tuning) = Tuning::parse(&read_text(what)?).map_err(invalid)?;
     scenario.check().map_err(|why| invalid(ScenarioError::Invalid(why)))?;
     Ok((scenario, tuning))
 }

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::output::{print, print_scenario, write_file};
+use super::output::{print, write_file};
 use super::selection::{Selection, SelectionArgs};
 use super::{CliError, Exit, failure};
 use crate::analysis::page::Page;
-use crate::search::shrink::{REPLAYS_MAX, Shrunk, shrink_with};
+use crate::search::shrink::{Budget, FailedRun, REPLAYS_MAX, shrink_input};
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
@@ -32,13 +32,14 @@ pub(super) struct ShrinkArgs {
 
 pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
-    let run = |scenario| selection.run(scenario);
-    let Some(shrunk) = shrink_with(selection.scenario.clone(), &run, args.replays, &print_progress)? else {
+    let budget = Budget { runs: args.replays, deadline: None };
+    let Some(shrunk) = shrink_input(selection.input.clone(), selection.planted, budget, &print_progress)? else {
         eprintln!("nothing fails in {}", selection.name);
         return Ok(Exit::Failed);
     };
 
-    eprintln!("{} events on {} servers after {} runs", shrunk.events(), shrunk.scenario.nodes.len(), shrunk.replays);
+    let servers = shrunk.input.scenario().nodes.len();
+    eprintln!("{} events on {servers} servers after {} runs", shrunk.input.events(), shrunk.runs);
     if let Some(folder) = &shrunk.report.left_behind {
         eprintln!("server data and logs are in {}", folder.display());
     }
@@ -48,7 +49,7 @@ pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
         eprintln!("wrote {}", path.display());
     }
     print(comment(&shrunk, &selection.options()))?;
-    print_scenario(&selection, &shrunk.scenario)?;
+    print(shrunk.input.to_toml()?.trim_end())?;
     Ok(Exit::Passed)
 }
 
@@ -59,24 +60,26 @@ fn print_progress(replays: usize, events: usize) {
 }
 
 /// Writes the page of the minimized run.
-fn write_page(selection: &Selection, shrunk: &Shrunk, path: &Path) -> Result<(), CliError> {
+fn write_page(selection: &Selection, shrunk: &FailedRun, path: &Path) -> Result<(), CliError> {
     let options = selection.options();
-    let report = failure::recorded(selection, &shrunk.scenario, &shrunk.report);
+    let mut small = selection.clone();
+    small.input = shrunk.input.clone();
+    let report = failure::recorded(&small, &shrunk.report);
     let page = Page {
         name: &format!("{}, shrunk", selection.name),
-        level: selection.level,
-        scenario: &shrunk.scenario,
+        level: selection.level(),
+        scenario: shrunk.input.scenario(),
         planted: selection.planted,
         report: &report,
         plan: None,
         replay: &format!("{} > small.toml; knot-sim replay small.toml{options}", selection.command_line("shrink")),
         shrink: None,
     };
-    write_file(path, &page.html())
+    write_file(path, &page.html_with_file(shrunk.input.to_toml().ok().as_deref()))
 }
 
 /// The comment at the top of the minimized file: the violation, and the `options` that reproduce it.
-fn comment(shrunk: &Shrunk, options: &str) -> String {
+fn comment(shrunk: &FailedRun, options: &str) -> String {
     let violation = shrunk.violation.to_string().replace('\n', "\n# ");
     let condition = if options.is_empty() { String::new() } else { format!("\n# It fails with{options}.") };
     format!("# {violation}{condition}")

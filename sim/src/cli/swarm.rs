@@ -7,7 +7,6 @@ use std::sync::Mutex;
 
 use clap::Args;
 use comfy_table::Cell;
-use knot_engine::Faults;
 use serde_json::{Value, json};
 
 use super::arguments::{LevelArgs, Seeds, bugs_by_name, jobs, parse_jobs};
@@ -20,6 +19,7 @@ use crate::primitives::jobs::{each, into_inner, lock};
 use crate::results::report::Report;
 use crate::scenario::bugs::Bugs;
 use crate::search::campaign::FAILURES_MAX;
+use crate::search::input::{Input, run_swarm};
 use crate::search::level::{Level, NotRun};
 use crate::swarm::checkers::{Cases, Promise};
 use crate::swarm::draw::Preset;
@@ -146,8 +146,8 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
     let swarm_bug = args.plant.and_then(|bugs| bugs.in_swarm);
     let selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
-    let Outcome { report, cases, pairs, .. } =
-        selection.run_swarm(selection.scenario.clone()).expect("a swarm was picked")?;
+    let Input::Swarm { swarm, level } = &selection.input else { unreachable!("a swarm was picked") };
+    let Outcome { report, cases, pairs, .. } = run_swarm(swarm, *level, selection.planted)?;
     let failure = if report.violations.is_empty() { None } else { Some(report_failure(args, &selection, report)) };
     Ok(SeedResult { failure, cases, pairs })
 }
@@ -176,42 +176,6 @@ pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
         return Ok(swarm.fitted_to_processes(crate::processes::swarm::earlier_release()?));
     }
     if level.is_built() { Ok(swarm) } else { Err(NotRun::NotBuilt(level.number())) }
-}
-
-/// The swarm's settings and fault kinds that the level does not support.
-pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
-    // Level 3 rejects all other bounds, but supports these two in a swarm.
-    let mut scenario = swarm.scenario.clone();
-    scenario.bounds.history_ms = None;
-    scenario.bounds.force_leave_after_ms = None;
-
-    let at_level_3 = level == Level::Processes;
-    let settings = [
-        ("earlier", !at_level_3 && !swarm.settings.earlier.is_empty()),
-        ("nodes_max", at_level_3 && swarm.settings.nodes_max.is_some()),
-        ("slice_increments", at_level_3 && swarm.settings.slice_increments.is_some()),
-        ("mixed_forms", at_level_3 && swarm.settings.mixed_forms),
-        ("mixed_versions", at_level_3 && swarm.settings.mixed_versions),
-        ("capped", at_level_3 && swarm.settings.capped),
-        ("retires", at_level_3 && swarm.settings.retires),
-        ("all_prepared", at_level_3 && swarm.settings.all_prepared),
-        ("sign_on", at_level_3 && swarm.has_provider()),
-        ("spaces", at_level_3 && swarm.has_spaces()),
-        ("mistake", at_level_3 && swarm.settings.planted_bug.is_some()),
-    ];
-    let settings = settings.into_iter().filter(|(_, is_unsupported)| *is_unsupported).map(|(name, _)| name);
-    level.cannot_play_tuned(&scenario, &swarm.tuning).into_iter().chain(settings).collect()
-}
-
-/// Runs a swarm at level 3 if asked to, and otherwise at level 2.
-pub(super) fn run(swarm: &Swarm, level: Level, planted: Faults) -> Result<Outcome, NotRun> {
-    match level {
-        Level::Engines | Level::Servers => Ok(crate::servers::swarm::run(swarm, planted)),
-        #[cfg(all(feature = "l3", target_os = "linux"))]
-        Level::Processes => Ok(crate::processes::swarm::run(swarm, &crate::processes::ready()?)?),
-        #[cfg(not(all(feature = "l3", target_os = "linux")))]
-        Level::Processes => Err(NotRun::NotBuilt(level.number())),
-    }
 }
 
 impl SwarmTotals {

@@ -22,7 +22,7 @@ pub(super) struct TraceArgs {
 
 pub(super) fn perform(args: &TraceArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
-    let report = selection.run(selection.scenario.clone())?;
+    let report = selection.run()?;
     if args.json {
         print_json(&serde_json::json!({ "trace": report.trace, "events": report.counts.events }))?;
     } else {

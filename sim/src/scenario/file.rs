@@ -1,7 +1,7 @@
 //! Scenarios as TOML.
 
 use super::check::NODES_MAX;
-use super::{Fault, Scenario};
+use super::{Defaults, Fault, Scenario, Tuning};
 
 /// Why a scenario file was refused.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ impl Scenario {
     /// # Errors
     /// If a number exceeds TOML's limit of 2^63 - 1.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        toml::to_string(self)
+        Tuning::default().to_toml(self, Defaults::Written)
     }
 }
 
@@ -117,6 +117,9 @@ mod tests {
             let scenario = Scenario::generate(seed, &Shape::default());
             let text = scenario.to_toml().unwrap();
             assert_eq!(Scenario::from_toml(&text).unwrap(), scenario, "{text}");
+
+            let short = Tuning::default().to_toml(&scenario, Defaults::Omitted).unwrap();
+            assert_eq!(Scenario::from_toml(&short).unwrap(), scenario, "{short}");
         }
     }
 

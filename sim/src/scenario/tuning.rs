@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, FaultKind, Scenario, ScenarioError, is_default, knobs, marks};
+use super::{Defaults, Fault, FaultKind, Scenario, ScenarioError, is_default, knobs, marks, writer};
 
 const KNOBS: &str = "knobs";
 const FAULTS: &str = "faults";
@@ -21,7 +21,7 @@ const FAULTS: &str = "faults";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tuning {
     pub(crate) knobs: BTreeMap<String, u32>,
-    /// By the start and the kind of their fault, which shrinking never changes.
+    /// By the start and the kind of their fault, so a fault that moves needs its options set again.
     options: BTreeMap<(u64, &'static str), FaultOptions>,
 }
 
@@ -87,26 +87,8 @@ impl Tuning {
     }
 
     /// The inverse of [`Self::parse`].
-    pub(crate) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
-        if self.is_unused_in(scenario) {
-            return scenario.to_toml();
-        }
-
-        let mut file = toml::Table::try_from(scenario)?;
-        if let Some(toml::Value::Array(entries)) = file.get_mut(FAULTS) {
-            for (entry, fault) in entries.iter_mut().filter_map(toml::Value::as_table_mut).zip(&scenario.faults) {
-                entry.extend(toml::Table::try_from(self.options(fault))?);
-            }
-        }
-        if !self.knobs.is_empty() {
-            file.insert(KNOBS.to_owned(), toml::Value::try_from(&self.knobs)?);
-        }
-        toml::to_string(&file)
-    }
-
-    /// Whether the scenario runs the same without this tuning.
-    pub(crate) fn is_unused_in(&self, scenario: &Scenario) -> bool {
-        self.knobs.is_empty() && scenario.faults.iter().all(|fault| is_default(self.options(fault)))
+    pub(crate) fn to_toml(&self, scenario: &Scenario, defaults: Defaults) -> Result<String, toml::ser::Error> {
+        writer::write(scenario, self, defaults)
     }
 
     pub(crate) fn options(&self, fault: &Fault) -> &FaultOptions {
@@ -187,7 +169,7 @@ mod tests {
         assert_eq!(tuning.knobs["push_bytes"], 300);
         assert_eq!(tuning.options(&scenario.faults[0]).hit, Some(2));
         assert_eq!(tuning.options(&scenario.faults[1]), &FaultOptions::default());
-        assert_eq!(Tuning::parse(&tuning.to_toml(&scenario).unwrap()).unwrap(), (scenario, tuning));
+        assert_eq!(Tuning::parse(&tuning.to_toml(&scenario, Defaults::Omitted).unwrap()).unwrap(), (scenario, tuning));
     }
 
     #[test]

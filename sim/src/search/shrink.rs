@@ -1,29 +1,36 @@
-//! Minimizes a scenario while it still violates the same invariant.
+//! Minimizes a run while it still fails in the same way.
 //!
-//! Applies delta debugging (Zeller and Hildebrandt, 2002) to servers, faults, operations and parameters until nothing
-//! changes.
+//! This is delta debugging (Zeller and Hildebrandt, 2002). A run of whole servers takes about a second, so the cuts
+//! that can remove most come first: all requests for other documents, then faults, single requests and servers, and at
+//! last settings and idle time. The search repeats them until none helps.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+mod edits;
+mod settings;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::Instant;
 
 use knot_engine::Faults;
 
 use crate::checker::{Invariant, Violation};
 use crate::results::report::Report;
-use crate::scenario::{Action, Bounds, DiskSpec, NetworkSpec, NodeSpec, OPERATOR, Operation, Scenario, Target};
+use crate::scenario::{Action, Bounds, OPERATOR, Operation, Scenario, Target};
 use crate::search::campaign::run_scenario;
+use crate::search::input::Input;
+use crate::search::level::{Level, NotRun};
 
 /// The default run budget.
 pub const REPLAYS_MAX: usize = 200;
 
-/// Coarse cuts are skipped at or below this many operations.
-const OPERATIONS_FEW: usize = 16;
-/// How many documents are tried in isolation.
-const TARGETS_TRIED: usize = 4;
-/// Windows before the violation that may contain its cause.
-const RECENT: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(3), Duration::from_secs(20)];
+/// Cuts of whole documents are skipped at or below this many operations.
+const OPERATIONS_FEW: usize = 8;
+/// How many of the documents that the violations name are tried alone.
+const DOCUMENTS_TRIED: usize = 3;
+/// How many other seeds are tried for a document that passes alone.
+const SEEDS_TRIED: u64 = 3;
+/// A shorter fault is not shortened.
+const FAULT_SHORT_MS: u64 = 200;
 
 /// Limits that can safely be lowered.
 const LOWERED_LIMITS: [fn(&mut Bounds) -> &mut usize; 8] = [
@@ -66,24 +73,65 @@ pub fn shrink(
     replays_max: usize,
     progress: &dyn Fn(usize, usize),
 ) -> Option<Shrunk> {
-    let run = |scenario| Ok::<_, Infallible>(run_scenario(scenario, planted, None));
-    let Ok(shrunk) = shrink_with(scenario, &run, replays_max, progress);
-    shrunk
+    shrink_with(scenario, &|scenario| run_scenario(scenario, planted, None), replays_max, progress)
 }
 
-/// Like [`shrink`] with a custom runner. Keeps server data only from the last matching failure.
-pub(crate) fn shrink_with<E>(
+/// Like [`shrink`], with a custom runner at level 1.
+pub(crate) fn shrink_with(
     scenario: Scenario,
-    run: &dyn Fn(Scenario) -> Result<Report, E>,
+    run: &dyn Fn(Scenario) -> Report,
     replays_max: usize,
     progress: &dyn Fn(usize, usize),
-) -> Result<Option<Shrunk>, E> {
-    let scenario = scenario.expanded();
-    let report = run(scenario.clone())?;
+) -> Option<Shrunk> {
+    let run = |input: &Input| Ok::<_, Infallible>(run(input.scenario().clone()));
+    let budget = Budget { runs: replays_max, deadline: None };
+    let Ok(shrunk) = minimize(Input::from_scenario(scenario, Level::Engines), &run, budget, progress);
+
+    let FailedRun { input, violation, report, runs } = shrunk?;
+    Some(Shrunk { scenario: input.scenario().clone(), violation, report, replays: runs })
+}
+
+/// When a search stops. It always makes its first run, which is that of the original input.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    pub(crate) runs: usize,
+    /// No run starts after this time.
+    pub(crate) deadline: Option<Instant>,
+}
+
+/// The smallest input found that fails as the original does.
+#[derive(Clone, Debug)]
+pub(crate) struct FailedRun {
+    pub(crate) input: Input,
+    /// The first violation of `report`. The time and details can differ from the original's.
+    pub(crate) violation: Violation,
+    pub(crate) report: Report,
+    /// The runs that the search took, including the first.
+    pub(crate) runs: usize,
+}
+
+/// Like [`shrink`], for a scenario or a swarm at any level. At level 3, only the result keeps its server data.
+pub(crate) fn shrink_input(
+    input: Input,
+    planted: Faults,
+    budget: Budget,
+    progress: &dyn Fn(usize, usize),
+) -> Result<Option<FailedRun>, NotRun> {
+    minimize(input, &|input| input.run(planted), budget, progress)
+}
+
+fn minimize<E>(
+    mut input: Input,
+    run: &dyn Fn(&Input) -> Result<Report, E>,
+    budget: Budget,
+    progress: &dyn Fn(usize, usize),
+) -> Result<Option<FailedRun>, E> {
+    *input.scenario_mut() = input.scenario().clone().expanded();
+    let report = run(&input)?;
     let Some(violation) = report.violations.first().cloned() else { return Ok(None) };
 
-    let best = Shrunk { scenario, violation, report, replays: 1 };
-    let mut shrinker = Shrinker { best, run, error: None, replays_max, progress };
+    let best = FailedRun { input, violation, report, runs: 1 };
+    let mut shrinker = Shrinker { best, rejected: BTreeSet::new(), run, error: None, budget, progress };
     shrinker.minimize();
     match shrinker.error {
         Some(error) => Err(error),
@@ -91,21 +139,26 @@ pub(crate) fn shrink_with<E>(
     }
 }
 
-/// What two violations must share to count as the same failure: the invariant, and in a run of the `swarm` module the
-/// name of the guarantee, which stands in brackets at the start of the detail.
+/// What two violations must share to count as the same failure: the invariant, and the place of a panic or the name of
+/// a swarm's promise, which stands in brackets at the start of the detail.
 fn signature(violation: &Violation) -> (Invariant, Option<&str>) {
-    let promise = violation.detail.strip_prefix('[').and_then(|rest| rest.split(']').next());
-    (violation.invariant, promise)
+    let Violation { invariant, detail, .. } = violation;
+    if *invariant == Invariant::NoPanic {
+        return (*invariant, detail.rsplit_once(", at ").map(|(_, place)| place));
+    }
+    (*invariant, detail.strip_prefix('[').and_then(|rest| rest.split(']').next()))
 }
 
 /// The state of one search.
 struct Shrinker<'a, E> {
     /// The smallest failure so far.
-    best: Shrunk,
-    run: &'a dyn Fn(Scenario) -> Result<Report, E>,
+    best: FailedRun,
+    /// The hashes of the inputs that have passed or failed in another way, so that none runs twice.
+    rejected: BTreeSet<[u8; 32]>,
+    run: &'a dyn Fn(&Input) -> Result<Report, E>,
     /// An error that ends the search.
     error: Option<E>,
-    replays_max: usize,
+    budget: Budget,
     progress: &'a dyn Fn(usize, usize),
 }
 
@@ -113,37 +166,41 @@ impl<E> Shrinker<'_, E> {
     /// Repeats all reductions until none of them helps, or the search must stop.
     fn minimize(&mut self) {
         loop {
-            let before = self.best.scenario.clone();
-            self.truncate_at_violation();
-            self.cut_coarsely();
-            self.drop_servers();
+            let before = self.best.input.clone();
+            self.truncate();
+            self.drop_other_documents();
             self.lower_limits();
-            self.drop_entries(|scenario| &mut scenario.faults);
-            self.drop_entries(|scenario| &mut scenario.operations);
+            self.drop_faults();
+            self.drop_operations();
+            self.truncate();
+            self.drop_servers();
             self.reset_settings();
+            self.close_gaps();
             self.shorten_faults();
 
-            if self.best.scenario == before || self.must_stop() {
+            if self.best.input == before || self.must_stop() {
                 return;
             }
         }
     }
 
     fn must_stop(&self) -> bool {
-        self.best.replays >= self.replays_max || self.error.is_some()
+        let is_late = self.budget.deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        self.best.runs >= self.budget.runs || is_late || self.error.is_some()
     }
 
-    /// Applies `change` to the best scenario and runs the result. Keeps it and returns true if it fails in the same
-    /// way.
-    fn attempt(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
-        let mut scenario = self.best.scenario.clone();
-        change(&mut scenario);
-        if self.must_stop() || scenario == self.best.scenario || scenario.check().is_err() {
+    /// Runs `input`. Keeps it and returns true if it fails in the same way as the best one.
+    fn attempt(&mut self, input: Input) -> bool {
+        if input == self.best.input {
+            return true;
+        }
+        let hash = *blake3::hash(format!("{input:?}").as_bytes()).as_bytes();
+        if self.must_stop() || self.rejected.contains(&hash) || input.check().is_err() {
             return false;
         }
 
-        self.best.replays += 1;
-        let mut report = match (self.run)(scenario.clone()) {
+        self.best.runs += 1;
+        let mut report = match (self.run)(&input) {
             Ok(report) => report,
             Err(why) => {
                 self.error = Some(why);
@@ -151,16 +208,14 @@ impl<E> Shrinker<'_, E> {
             }
         };
 
-        let found = report
-            .violations
-            .first()
-            .cloned()
-            .filter(|violation| signature(violation) == signature(&self.best.violation));
+        let found = report.violations.first().filter(|found| signature(found) == signature(&self.best.violation));
         let still_fails = found.is_some();
         if let Some(violation) = found {
-            self.best.violation = violation;
-            self.best.scenario = scenario;
+            self.best.violation = violation.clone();
+            self.best.input = input;
             std::mem::swap(&mut self.best.report, &mut report);
+        } else {
+            self.rejected.insert(hash);
         }
 
         // `report` is now the run that was rejected or superseded, so its server data is no longer needed. Cleanup is
@@ -168,174 +223,251 @@ impl<E> Shrinker<'_, E> {
         if let Some(folder) = report.left_behind {
             let _ = std::fs::remove_dir_all(folder);
         }
-        (self.progress)(self.best.replays, self.best.events());
+        (self.progress)(self.best.runs, self.best.input.events());
         still_fails
     }
 
-    /// Removes the events that follow the violation.
-    fn truncate_at_violation(&mut self) {
-        let at_us = self.best.violation.at_us;
-        self.attempt(|scenario| {
-            scenario.operations.retain(|operation| operation.at_us <= at_us);
-            scenario.faults.retain(|fault| fault.at_ms * 1_000 <= at_us);
-        });
-
-        // End the fault phase at the last event.
-        self.attempt(|scenario| {
-            let operations = scenario.operations.iter().map(|operation| operation.at_us / 1_000 + 1);
-            let faults = scenario.faults.iter().map(|fault| fault.ends_at_ms().unwrap_or(fault.at_ms) + 1);
-            let starts = scenario.nodes.iter().map(|node| node.start_at_ms);
-            scenario.quiet_at_ms = operations.chain(faults).chain(starts).max().unwrap_or_default();
-        });
+    /// Attempts the best input with an edit of its [flattened](Input::flattened) scenario.
+    fn attempt_edit(&mut self, edit: impl FnOnce(&mut Scenario)) -> bool {
+        let mut input = self.best.input.clone();
+        input.edit_flattened(edit);
+        self.attempt(input)
     }
 
-    /// Tries coarse cuts: no reads, one document, only recent operations.
-    fn cut_coarsely(&mut self) {
-        if self.best.scenario.operations.len() <= OPERATIONS_FEW {
+    /// Makes as many of the `cuts` as the failure allows. It attempts all at once, then each half, then each half of
+    /// the halves that it could not cut, and so on.
+    ///
+    /// `apply` always gets the input as it was before the first cut, so a cut can be an index.
+    fn bisect<T>(&mut self, cuts: &[T], apply: impl Fn(&mut Input, &[&T])) {
+        let original = self.best.input.clone();
+        let mut made: Vec<&T> = Vec::new();
+        let mut groups = VecDeque::from([cuts]);
+
+        while let Some(group) = groups.pop_front()
+            && !self.must_stop()
+        {
+            let with_group: Vec<&T> = made.iter().copied().chain(group).collect();
+            let mut input = original.clone();
+            apply(&mut input, &with_group);
+
+            if self.attempt(input) {
+                made = with_group;
+            } else if group.len() > 1 {
+                let (first, second) = group.split_at(group.len() / 2);
+                groups.extend([first, second]);
+            }
+        }
+    }
+
+    /// Removes the events that follow the violation, and ends the faults with the last event.
+    fn truncate(&mut self) {
+        let at_us = self.best.violation.at_us;
+        self.attempt_edit(|scenario| edits::drop_events_after(scenario, at_us));
+
+        let begin_ms = edits::begin_ms(&self.best.input);
+        self.attempt_edit(|scenario| edits::end_at_last_event(scenario, begin_ms));
+    }
+
+    /// Most failures concern one document. If the one that the violation names is not enough, this drops whole
+    /// collections and documents.
+    fn drop_other_documents(&mut self) {
+        if self.best.input.flattened().operations.len() <= OPERATIONS_FEW {
             return;
         }
-        self.attempt(|scenario| scenario.operations.retain(|operation| operation.action != Action::Read));
-        self.keep_one_document();
-        self.keep_recent_operations();
+
+        if !self.keep_named_document() {
+            self.drop_operations_by(|operation| operation.target.collection.clone());
+            self.drop_operations_by(|operation| operation.target.clone());
+        }
+        self.attempt_edit(|scenario| scenario.operations.retain(|operation| operation.action != Action::Read));
     }
 
-    fn keep_one_document(&mut self) {
-        for target in self.suspect_documents() {
-            // An operator's actions name no document, so they stay.
-            let is_kept = |operation: &Operation| operation.target == target || operation.target.collection == OPERATOR;
-            if self.attempt(|scenario| scenario.operations.retain(is_kept)) {
+    /// Returns whether the failure remains with only one document.
+    fn keep_named_document(&mut self) -> bool {
+        let named = self.named_documents();
+        let seed = self.best.input.scenario().seed;
+
+        // Other requests shift the latencies and the ids that a run draws. A failure may need only such a chance, which
+        // another seed can give too.
+        for other in 0..=SEEDS_TRIED {
+            for target in &named {
+                let still_fails = self.attempt_edit(|scenario| {
+                    scenario.seed = seed ^ other;
+                    // An operator's actions name no document, so they stay.
+                    scenario.operations.retain(|kept| kept.target == *target || kept.target.collection == OPERATOR);
+                });
+                if still_fails {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// The first documents that the violations of this kind name.
+    fn named_documents(&self) -> Vec<Target> {
+        let operations = self.best.input.flattened().operations;
+        let targets: BTreeSet<&Target> = operations.iter().map(|operation| &operation.target).collect();
+        let violations = self.best.report.violations.iter();
+
+        let mut named = Vec::new();
+        for violation in violations.filter(|violation| signature(violation) == signature(&self.best.violation)) {
+            for target in &targets {
+                if target.is_named_in(&violation.detail) && !named.contains(*target) {
+                    named.push((*target).clone());
+                }
+            }
+            if named.len() >= DOCUMENTS_TRIED {
                 break;
             }
         }
+        named.truncate(DOCUMENTS_TRIED);
+        named
     }
 
-    /// The documents that most likely cause the violation: those that it names, and then the busiest.
-    fn suspect_documents(&self) -> Vec<Target> {
-        let mut counts: BTreeMap<Target, usize> = BTreeMap::new();
-        for operation in &self.best.scenario.operations {
-            if operation.target.collection != OPERATOR {
-                *counts.entry(operation.target.clone()).or_default() += 1;
-            }
-        }
+    fn drop_operations(&mut self) {
+        self.drop_operations_by(|operation| (operation.at_us, operation.id));
+    }
 
-        let mut targets: Vec<(Target, usize)> = counts.into_iter().collect();
-        targets.sort_by_key(|(target, count)| {
-            let is_named = self.best.violation.detail.contains(&target.id().to_string());
-            Reverse((is_named, *count))
+    /// Drops groups of operations that have the same `key`.
+    fn drop_operations_by<K: Ord>(&mut self, key: impl Fn(&Operation) -> K) {
+        let keys: BTreeSet<K> = self.best.input.flattened().operations.iter().map(&key).collect();
+        self.bisect(&Vec::from_iter(keys), |input, dropped| {
+            let dropped: BTreeSet<&K> = dropped.iter().copied().collect();
+            input.edit_flattened(|scenario| scenario.operations.retain(|operation| !dropped.contains(&key(operation))));
         });
-        targets.into_iter().take(TARGETS_TRIED).map(|(target, _)| target).collect()
     }
 
-    fn keep_recent_operations(&mut self) {
-        let end_us = self.best.violation.at_us;
-        for window in RECENT {
-            let begin_us = end_us.saturating_sub(u64::try_from(window.as_micros()).unwrap_or(u64::MAX));
-            if self.attempt(|scenario| scenario.operations.retain(|operation| operation.at_us >= begin_us)) {
-                break;
-            }
-        }
+    fn drop_faults(&mut self) {
+        let faults = self.best.input.scenario().faults.clone();
+        self.bisect(&faults, |input, dropped| input.scenario_mut().faults.retain(|fault| !dropped.contains(&fault)));
     }
 
-    /// Lowers small limits further, so that fewer events reach them.
+    /// Drops servers, first those that get no request.
+    fn drop_servers(&mut self) {
+        let Scenario { nodes, operations, .. } = self.best.input.flattened();
+        let mut servers: Vec<usize> = (0..nodes.len()).rev().collect();
+        servers.sort_by_key(|node| operations.iter().any(|operation| operation.node == *node));
+
+        self.bisect(&servers, |input, dropped| {
+            let dropped: BTreeSet<usize> = dropped.iter().map(|node| **node).collect();
+            input.edit_flattened(|scenario| {
+                for node in dropped.into_iter().rev() {
+                    edits::remove_server(scenario, node);
+                }
+            });
+        });
+    }
+
+    /// Lowers small limits further, so that fewer operations reach them.
     fn lower_limits(&mut self) {
         for bound in LOWERED_LIMITS {
-            let current = *bound(&mut self.best.scenario.bounds);
-            let is_small = current < *bound(&mut Bounds::default());
-            let lowered = (current / 4).max(1);
-            if is_small && self.attempt(|scenario| *bound(&mut scenario.bounds) = lowered) {
-                self.truncate_at_violation();
+            let Scenario { mut bounds, operations, .. } = self.best.input.flattened();
+            let current = *bound(&mut bounds);
+            let is_small = (2..*bound(&mut Bounds::default())).contains(&current);
+            if !is_small || operations.len() <= OPERATIONS_FEW || self.best.input.is_swarm() {
+                continue;
+            }
+
+            if self.attempt_edit(|scenario| *bound(&mut scenario.bounds) = current.div_ceil(4)) {
+                self.truncate();
             }
         }
     }
 
-    /// Removes chunks of decreasing size from the scenario's `list`. With eight entries, it tries without all of them,
-    /// then without each four, each two and each one. It keeps every removal after which the run still fails.
-    fn drop_entries<T>(&mut self, list: impl Fn(&mut Scenario) -> &mut Vec<T>) {
-        let mut chunk_len = list(&mut self.best.scenario).len();
-        while chunk_len > 0 && !self.must_stop() {
-            let mut start = 0;
-            while start < list(&mut self.best.scenario).len() {
-                let end = (start + chunk_len).min(list(&mut self.best.scenario).len());
-                let still_fails = self.attempt(|scenario| drop(list(scenario).drain(start..end)));
-                // After a removal, the next chunk has moved to `start`.
-                if !still_fails {
-                    start = end;
-                }
-            }
-            chunk_len = if chunk_len == 1 { 0 } else { chunk_len.div_ceil(2) };
-        }
-    }
-
-    fn drop_servers(&mut self) {
-        for node in (0..self.best.scenario.nodes.len()).rev() {
-            if self.best.scenario.nodes.len() > 2 {
-                self.attempt(|scenario| remove_server(scenario, node));
-            }
-        }
-    }
-
-    /// Resets settings to their defaults, one group at a time.
     fn reset_settings(&mut self) {
-        self.attempt(|scenario| {
-            scenario.network.loss_per_mille = 0;
-            scenario.network.duplicate_per_mille = 0;
-            scenario.network.reorder_per_mille = 0;
-        });
-        self.attempt(|scenario| scenario.network = NetworkSpec::default());
-        self.attempt(|scenario| scenario.sealed = false);
-        self.attempt(|scenario| scenario.core.clear());
-        self.attempt(|scenario| scenario.bounds = Bounds::default());
-        self.attempt(|scenario| scenario.disk = DiskSpec::default());
-        self.attempt(|scenario| {
-            for node in &mut scenario.nodes {
-                *node = NodeSpec::new(&node.name, &node.zone);
-            }
-        });
-        self.attempt(|scenario| {
-            for operation in &mut scenario.operations {
-                operation.replicas = 0;
+        self.bisect(&settings::changed_in(&self.best.input), |input, settings| {
+            for setting in settings {
+                setting.reset(input);
             }
         });
     }
 
-    /// Halves the duration of each fault for as long as the failure remains.
+    fn close_gaps(&mut self) {
+        self.bisect(&edits::gaps(&self.best.input), edits::close_gaps);
+    }
+
+    /// Cuts the duration of each fault to a quarter, for as long as the failure remains.
     fn shorten_faults(&mut self) {
-        for index in 0..self.best.scenario.faults.len() {
-            while let Some(lasting_ms) = self.best.scenario.faults[index].for_ms
-                && lasting_ms > 1
-            {
-                if !self.attempt(|scenario| scenario.faults[index].for_ms = Some(lasting_ms / 2)) {
-                    break;
+        let mut indices: Vec<usize> = (0..self.best.input.scenario().faults.len()).collect();
+        while !indices.is_empty() {
+            let before = self.best.input.scenario().faults.clone();
+            indices.retain(|index| before[*index].for_ms.is_some_and(|for_ms| for_ms >= FAULT_SHORT_MS));
+            self.bisect(&indices, |input, shortened| {
+                for index in shortened {
+                    input.scenario_mut().faults[**index].for_ms = before[**index].for_ms.map(|for_ms| for_ms / 4);
                 }
-            }
+            });
+            indices.retain(|index| self.best.input.scenario().faults[*index] != before[*index]);
         }
     }
 }
 
-/// Removes server `gone` with its operations and faults, and renumbers the servers after it.
-fn remove_server(scenario: &mut Scenario, gone: usize) {
-    // Logs and violations call a server by its index. Generated names do too, and must follow it.
-    let has_generated_names = scenario.nodes.iter().enumerate().all(|(index, node)| node.name == format!("n{index}"));
-    let zone = scenario.nodes.remove(gone).zone;
-    if has_generated_names {
-        for (index, node) in scenario.nodes.iter_mut().enumerate() {
-            node.name = format!("n{index}");
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::Tuning;
+
+    /// Twelve writes to each of twelve documents, three faults and several settings.
+    fn large_input() -> Input {
+        let (mut scenario, tuning) = Tuning::parse(
+            "quiet_at_ms = 90000
+            sealed = true
+            knobs = { push_bytes = 300, listed_child = 1 }
+            bounds = { versions = 2, full_mesh = 4 }
+            nodes = [{ name = 'n', zone = 'gb', count = 5 }]
+            faults = [
+              { at_ms = 9000, for_ms = 5000, kind = 'crash', node = 3, power = true },
+              { at_ms = 30000, for_ms = 8000, kind = 'crash', node = 1, power = true, at_mark = 'repair started', hit = 2 },
+              { at_ms = 70000, for_ms = 5000, kind = 'partition', left = [0], right = [4] },
+            ]",
+        )
+        .unwrap();
+
+        for id in 0..144 {
+            let target = Target { zone: None, collection: "c".to_owned(), key: format!("k{}", id % 12) };
+            let at_us = 500_000 * u64::from(id);
+            scenario.operations.push(Operation { id, at_us, node: 0, action: Action::Put, replicas: 1, target });
+        }
+        Input::Plain { scenario, tuning, level: Level::Engines }
+    }
+
+    /// Stands in for a run that fails with one write to `k1`, one knob, and a fault that waits for a mark.
+    fn run(input: &Input) -> Result<Report, Infallible> {
+        let Scenario { operations, faults, quiet_at_ms, .. } = input.scenario();
+        let fails = operations.iter().any(|operation| operation.id == 97)
+            && input.tuning().knobs.contains_key("push_bytes")
+            && faults.iter().any(|fault| input.tuning().options(fault).at_mark.is_some());
+
+        let detail = "global/c/k1 differs".to_owned();
+        let violation = Violation { invariant: Invariant::Convergence, at_us: quiet_at_ms * 1_000, node: 0, detail };
+        let violations = if fails { vec![violation] } else { Vec::new() };
+        Ok(Report { violations, ..Report::panicked(0, 0, &"") })
+    }
+
+    fn shrunk(budget: Budget) -> FailedRun {
+        minimize(large_input(), &run, budget, &|_, _| {}).unwrap().unwrap()
+    }
+
+    #[test]
+    fn other_documents_go_first() {
+        assert_eq!(shrunk(Budget { runs: 3, deadline: None }).input.events(), 12 + 3);
+    }
+
+    #[test]
+    fn only_what_the_failure_needs_remains() {
+        let FailedRun { input, runs, .. } = shrunk(Budget { runs: REPLAYS_MAX, deadline: None });
+        let file = input.to_toml().unwrap();
+        assert!(runs < 60, "{runs} runs");
+        assert_eq!((input.events(), input.scenario().nodes.len()), (2, 2), "{file}");
+        assert!(input.scenario().quiet_at_ms < 4_000, "{file}");
+        for unneeded in ["sealed", "listed_child", "bounds", "hit", "replicas"] {
+            assert!(!file.contains(unneeded), "{unneeded} is in {file}");
         }
     }
 
-    scenario.faults.retain_mut(|fault| fault.kind.remove_server(gone));
-    scenario.operations.retain(|operation| operation.node != gone);
-    scenario.core.retain(|node| *node != gone);
-    let asked_nodes = scenario.operations.iter_mut().map(|operation| &mut operation.node);
-    for node in asked_nodes.chain(&mut scenario.core) {
-        if *node > gone {
-            *node -= 1;
-        }
-    }
-
-    // A zone disappears with its last server.
-    if !scenario.nodes.iter().any(|node| node.zone == zone) {
-        scenario.network.links.retain(|link| !link.between.contains(&zone));
-        scenario.operations.retain(|operation| operation.target.zone.as_ref() != Some(&zone));
+    #[test]
+    fn no_run_starts_after_the_deadline() {
+        assert_eq!(shrunk(Budget { runs: REPLAYS_MAX, deadline: Some(Instant::now()) }).runs, 1);
     }
 }

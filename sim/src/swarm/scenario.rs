@@ -18,7 +18,9 @@ pub(crate) use self::revocable::Revocable;
 pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
 use crate::harness::living;
 use crate::scenario::bugs::PlantedBug;
-use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, Tuning, is_default};
+use crate::scenario::{
+    Defaults, Fault, FaultKind, Fields, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, Tuning, is_default,
+};
 
 /// When the setup ends. The users, the tokens and the ledgers exist by then, and the leaves are in sync.
 pub(crate) const SET_UP_MS: u64 = 7_000;
@@ -157,17 +159,16 @@ impl Swarm {
         Ok(Some(swarm))
     }
 
-    /// Writes the scenario file, with one line for each step.
+    /// Writes the scenario file, without the keys that have their default.
     pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let scenario = self.tuning.to_toml(&self.scenario)?;
-        let settings = toml::to_string(&self.settings)?;
+        self.to_toml_with(Defaults::Omitted)
+    }
 
-        let mut text = format!("{scenario}\n[{TABLE}]\n{settings}requests = [\n");
-        for step in &self.steps {
-            let fields = toml::to_string(step)?;
-            text.push_str(&format!("  {{ {} }},\n", fields.lines().collect::<Vec<_>>().join(", ")));
-        }
-        Ok(text + "]\n")
+    pub(crate) fn to_toml_with(&self, defaults: Defaults) -> Result<String, toml::ser::Error> {
+        let scenario = self.tuning.to_toml(&self.scenario, defaults)?;
+        let settings = Fields::new(&self.settings)?.to_lines();
+        let steps: Vec<Fields> = self.steps.iter().map(Fields::new).collect::<Result<_, _>>()?;
+        Ok(format!("{scenario}\n[{TABLE}]\n{settings}{}", Fields::list("requests", &steps)))
     }
 
     /// The scenario with one operation for each step. The shrinker works on this form.
@@ -179,8 +180,8 @@ impl Swarm {
     /// Turns a shrunk result of [`Self::to_shrinkable`] back into a swarm, with only the steps whose operations remain.
     pub(crate) fn with_shrunk(&self, mut shrunk: Scenario) -> Self {
         let mut steps = Vec::new();
-        for Operation { id, node, replicas, .. } in std::mem::take(&mut shrunk.operations) {
-            steps.push(Step { node, w: replicas, ..self.steps[id as usize].clone() });
+        for Operation { id, at_us, node, replicas, .. } in std::mem::take(&mut shrunk.operations) {
+            steps.push(Step { at_ms: at_us / 1_000, node, w: replicas, ..self.steps[id as usize].clone() });
         }
         Self { scenario: shrunk, tuning: self.tuning.clone(), settings: self.settings.clone(), steps, is_plain: false }
     }

@@ -73,7 +73,7 @@ pub(super) struct Data<'a> {
     left: Option<String>,
     plan: Option<PlanTables>,
     /// The scenario file, or `None` if it is too long.
-    toml: Option<String>,
+    toml: Option<&'a str>,
     zones: Vec<&'a str>,
     /// The name and the zone of each server.
     nodes: Vec<(&'a str, &'a str)>,
@@ -214,7 +214,7 @@ struct ServerState<'a> {
 }
 
 impl<'a> Data<'a> {
-    pub(super) fn new(page: &Page<'a>, budget: Budget) -> Self {
+    pub(super) fn new(page: &Page<'a>, file: Option<&'a str>, budget: Budget) -> Self {
         let Page { scenario, report, .. } = *page;
         let recording = &report.recording;
         let end = Instant::from_micros(report.simulated_us);
@@ -240,7 +240,7 @@ impl<'a> Data<'a> {
             shrink: page.shrink,
             left: report.left_behind.as_ref().map(|folder| folder.display().to_string()),
             plan: page.plan.map(plan_tables),
-            toml: scenario.to_toml().ok().filter(|text| text.len() <= TOML_BYTES_MAX),
+            toml: file.filter(|text| text.len() <= TOML_BYTES_MAX),
             zones,
             nodes: scenario.nodes.iter().map(|node| (node.name.as_str(), node.zone.as_str())).collect(),
             end: end.as_micros(),

@@ -86,6 +86,7 @@ use crate::models::tap::Tap;
 use crate::models::triggers::{Listening, Triggers};
 use crate::models::workload::custom::Application;
 use crate::observation::watch::Watch;
+use crate::results::panics::Blame;
 use crate::results::recording::Recording;
 use crate::results::report::Report;
 use crate::scenario::{DiskFaults, DocumentKind, Scenario, Tuning};
@@ -320,6 +321,7 @@ impl<D: Document> World<D> {
     }
 
     fn handle(&mut self, event: SimEvent<D>) {
+        let _blame = Blame::new(backlogs::node_of(&self.cluster, &event), self.cluster.now);
         // Checkers run the engine's code too.
         self.marks.borrow_mut().clear();
         if !event.is_routine() {

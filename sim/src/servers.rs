@@ -9,7 +9,7 @@
 //! | `strikes` | lets a fault take effect in the middle of a tick, at a coverage mark |
 //! | `host`, `leaf`, `current` | one machine, which starts the production server again and again |
 //! | `disk`, `network`, `wires`, `containers`, `runtimes`, `provider` | replace the real world for that server |
-//! | `watched`, `panics`, `server_log` | collect its commits, its panics and its log |
+//! | `watched`, `server_log` | collect its commits and its log |
 //! | `draw` | turns a seed into a scenario |
 //! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
 
@@ -24,7 +24,6 @@ mod host;
 mod leaf;
 pub mod leaves;
 mod network;
-mod panics;
 mod play;
 mod provider;
 mod runtimes;
@@ -52,7 +51,8 @@ pub struct Planted {
     pub defect: Option<Defect>,
 }
 
-/// Runs a scenario. Servers always use Automerge and encryption, whatever the scenario specifies.
+/// Runs a scenario. Servers always use Automerge and encryption, whatever the scenario specifies. A panic
+/// is reported as a violation.
 ///
 /// # Panics
 /// If the scenario is [unsupported](Level::cannot_play).

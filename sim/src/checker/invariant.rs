@@ -244,9 +244,22 @@ pub struct Violation {
     pub detail: String,
 }
 
+impl Violation {
+    /// Starts the detail of a panic in a client, a checker or a model. `node` then means nothing.
+    pub(crate) const ON_NO_SERVER: &str = "outside the servers: ";
+
+    /// The server on which it was detected, if any.
+    pub(crate) fn server(&self) -> Option<usize> {
+        if self.detail.starts_with(Self::ON_NO_SERVER) { None } else { Some(self.node) }
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = Instant::from_micros(self.at_us);
-        write!(f, "{} at {at} on n{}: {}", self.invariant, self.node, self.detail)
+        match self.server() {
+            Some(node) => write!(f, "{} at {at} on n{node}: {}", self.invariant, self.detail),
+            None => write!(f, "{} at {at} {}", self.invariant, self.detail),
+        }
     }
 }

@@ -28,6 +28,7 @@ use crate::models::hostile::Hostile;
 use crate::models::network::Process;
 use crate::models::node::ReadFor;
 use crate::models::workload;
+use crate::results::panics::Blame;
 use crate::scenario::{FaultKind, Target};
 
 /// Earlier versions are audited for one document in this many.
@@ -384,6 +385,7 @@ fn read_replicas<D: Document>(world: &mut World<D>, target: &Target) -> Vec<(usi
     world.answers = Answers::default();
     let mut etags = BTreeMap::new();
     for &node in &holders {
+        let _blame = Blame::new(Some(node), world.cluster.now);
         let local = world.cluster.nodes[node].clock.read(world.cluster.now);
         let Some(running) = &mut world.cluster.nodes[node].running else { continue };
         if let Some(summary) = running.engine.summary(&id) {

@@ -14,6 +14,7 @@ use crate::models::disk::Commit;
 use crate::models::network::{Delivery, Plan, Process, Streams};
 use crate::models::wire;
 use crate::observation::watch::Observed;
+use crate::results::panics::Blame;
 
 /// Consecutive wakes at one instant before an engine counts as stuck.
 const IDLE_WAKES_MAX: u32 = 1_000;
@@ -30,6 +31,7 @@ impl<D: Document> World<D> {
 
     /// Calls the engine, if the process still runs, and drains its outputs.
     pub(super) fn call_engine(&mut self, process: Process, call: impl FnOnce(&mut Engine<D>, Instant)) {
+        let _blame = Blame::new(Some(process.node), self.cluster.now);
         let local = self.cluster.nodes[process.node].clock.read(self.cluster.now);
         if let Some(running) = &mut self.cluster.nodes[process.node].running
             && running.start == process.start

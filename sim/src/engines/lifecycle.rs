@@ -13,6 +13,7 @@ use crate::checker;
 use crate::models::ledger::Outcome;
 use crate::models::network::{Plan, Process};
 use crate::observation::watch::{Answer, End, Observed};
+use crate::results::panics::Blame;
 use crate::scenario::RESTART_AFTER;
 
 /// A process that is leaving exits after this time at the latest.
@@ -21,6 +22,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 impl<D: Document> World<D> {
     /// Starts a server's process, unless one is running or a fault holds the server down.
     pub(super) fn start(&mut self, node: usize) {
+        let _blame = Blame::new(Some(node), self.cluster.now);
         if self.cluster.nodes[node].running.is_some() || self.cluster.nodes[node].held_down > 0 {
             return;
         }

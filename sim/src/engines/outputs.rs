@@ -17,6 +17,7 @@ use crate::checker::Invariant;
 use crate::draw::Draw;
 use crate::models::disk::Batch;
 use crate::models::network::{Plan, Process};
+use crate::results::panics::Blame;
 
 /// Outputs in a row before an engine counts as stuck.
 const OUTPUTS_MAX: u32 = 200_000;
@@ -35,6 +36,7 @@ pub(super) fn verification_max_us(draw: &mut Draw) -> u64 {
 impl<D: Document> World<D> {
     /// Executes all outputs, then schedules the next timer.
     pub(super) fn drain(&mut self, process: Process) {
+        let _blame = Blame::new(Some(process.node), self.cluster.now);
         let mut outputs = 0;
         self.on_marks(process.node);
         while let Some(running) = &mut self.cluster.nodes[process.node].running

@@ -44,7 +44,7 @@ impl Level {
             #[cfg(feature = "l2")]
             Self::Servers => {
                 let planted = crate::servers::Planted { faults: planted, defect: None };
-                Ok(caught(scenario, |scenario| crate::servers::swarm::run_plain(scenario, tuning, planted)))
+                Ok(crate::servers::swarm::run_plain(scenario, tuning, planted))
             }
             // The real binary has no planted bugs.
             #[cfg(all(feature = "l3", target_os = "linux"))]

@@ -42,12 +42,9 @@ pub(crate) fn record_with(mut watch: Watch, run: impl FnOnce(Watch) -> Report) -
     let mut report = run(Watch { log: Some(tee), observer: Some(observer), ..watch });
     let mut recording = Rc::unwrap_or_clone(recording).into_inner();
 
-    // The report of a panic has no time, so take it from the recording.
+    // An uncaught panic leaves the recording open.
     if report.violations.iter().any(|violation| violation.invariant == Invariant::NoPanic) {
-        report.simulated_us = recording.abort().as_micros();
-        for violation in &mut report.violations {
-            violation.at_us = report.simulated_us;
-        }
+        report.simulated_us = report.simulated_us.max(recording.abort().as_micros());
     }
     Report { recording, ..report }
 }

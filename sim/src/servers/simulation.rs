@@ -6,17 +6,17 @@ use std::time::{Duration, SystemTime};
 
 use knot_engine::Instant;
 
-use super::Planted;
 use super::host::Host;
-use super::panics::PanicWatch;
 use super::play::SimulatedMachines;
 use super::runtimes::Runtimes;
 use super::strikes::Strikes;
 use super::wires::{Network, Wires};
+use super::{Planted, current};
 use crate::checker::{Invariant, settle_bound};
 use crate::harness::{self, Command, Findings, Schedule};
 use crate::models::triggers::Triggers;
 use crate::primitives::shared::Shared;
+use crate::results::panics;
 use crate::results::report::Report;
 use crate::scenario::{Scenario, Tuning};
 
@@ -63,8 +63,9 @@ impl Simulation {
             Ok(())
         });
 
+        // Every panic counts, even if a task catches it, except in libraries that read a corrupt disk.
         let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
-        let panics = PanicWatch::begin(has_damage);
+        panics::find_server_with(current::machine);
         let schedule = Schedule::new(&scenario, &findings).with_triggers(&triggers);
         let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, schedule);
         let tick_began = machines.tick_began.clone();
@@ -72,7 +73,7 @@ impl Simulation {
             Strikes { scenario: scenario.clone(), triggers, hosts: hosts.clone(), wires: wires.clone(), tick_began };
 
         let listening = strikes.listen();
-        let is_over = || panics.recorded().is_some() || findings.lock().is_over;
+        let is_over = || panics::first(has_damage).is_some() || findings.lock().is_over;
         let ended = tuning.with_knobs(|| machines.play(&mut sim, &orders, is_over));
         drop(listening);
         let crashes = machines.crashes;
@@ -80,8 +81,8 @@ impl Simulation {
 
         // This drops the servers, whose destructors can still panic.
         drop(sim);
-        if let Some(panic) = panics.recorded() {
-            findings.lock().violation(Invariant::NoPanic, Instant::ZERO + elapsed, 0, panic);
+        if let Some(panic) = panics::first(has_damage) {
+            findings.lock().violation(Invariant::NoPanic, Instant::ZERO + elapsed, panic.node, panic.detail);
         }
         if let Err(why) = ended {
             findings.lock().violation(Invariant::Progress, Instant::ZERO + elapsed, 0, why);

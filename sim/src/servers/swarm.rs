@@ -73,10 +73,12 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
 
 /// Runs a scenario that has no table `[swarm]`.
 pub(crate) fn run_plain(scenario: Scenario, tuning: &Tuning, planted: Planted) -> Report {
-    let swarm = Arc::new(Swarm { tuning: tuning.clone(), ..draw::plain(scenario) });
-    let history = Shared::new(History::default());
-    let report = simulate(Simulation::new(swarm.scenario_to_run(), tuning, planted), &swarm, &history, Vec::new());
-    Outcome::new(&swarm, &history.lock(), report, Vec::new()).report
+    caught(scenario, |scenario| {
+        let swarm = Arc::new(Swarm { tuning: tuning.clone(), ..draw::plain(scenario) });
+        let history = Shared::new(History::default());
+        let report = simulate(Simulation::new(swarm.scenario_to_run(), tuning, planted), &swarm, &history, Vec::new());
+        Outcome::new(&swarm, &history.lock(), report, Vec::new()).report
+    })
 }
 
 /// Runs the clients on the simulated machines, and fills the history. The report lacks the checkers' verdicts.

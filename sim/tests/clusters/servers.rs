@@ -55,4 +55,5 @@ fn a_panic_in_any_task_ends_the_run() {
     let [violation] = &report.violations[..] else { panic!("{:#?}", report.violations) };
     assert_eq!(violation.invariant, Invariant::NoPanic);
     assert!(violation.detail.starts_with("planted: ") && violation.detail.contains("committer.rs"), "{violation}");
+    assert!(violation.to_string().contains(" on n"), "{violation}");
 }

@@ -124,7 +124,7 @@ struct Violation<'a> {
     name: String,
     promise: &'static str,
     at: u64,
-    node: usize,
+    node: Option<usize>,
     detail: &'a str,
 }
 
@@ -281,7 +281,7 @@ fn violations<'a>(page: &Page<'a>) -> Vec<Violation<'a>> {
         name: violation.invariant.to_string(),
         promise: violation.invariant.promise(),
         at: violation.at_us,
-        node: violation.node,
+        node: violation.server(),
         detail: &violation.detail,
     };
     page.report.violations.iter().map(violation).collect()

@@ -39,7 +39,7 @@ function broken() {
   if (!violation) return;
   const box = $("broken");
   box.hidden = false;
-  const where = (one) => `${seconds(one.at, 6)} on ${name(one.node)}`;
+  const where = (one) => seconds(one.at, 6) + (one.node === null ? "" : ` on ${name(one.node)}`);
   box.append(
     element("h2", {}, `${violation.name[0].toUpperCase()}${violation.name.slice(1)} at ${where(violation)}`),
     element("p", {}, violation.promise),

@@ -84,6 +84,8 @@ pub struct Recording {
     pub(crate) operations: Vec<Asked>,
     /// Application commands by operation id.
     pub(crate) commands: BTreeMap<u32, String>,
+    /// The id of the operation that the first violation is about.
+    pub(crate) suspect: Option<u32>,
     /// Each change of a scope's status, by server and scope.
     pub(crate) scopes: BTreeMap<(usize, Scope), Vec<(Instant, ScopeStatus)>>,
     /// Each change in a membership view: time, observer, subject and new status.

@@ -256,8 +256,8 @@ fn blocks_until_loss(fault: &Fault, write: &Write, loss: &Loss) -> bool {
         && fault.ends_at_ms().is_none_or(|ends_ms| loss.until <= at_ms(ends_ms))
 }
 
-/// Names a write in a violation.
-fn name(write: &Write) -> String {
+/// Names a write in a violation. The page finds the write by this text.
+pub(super) fn name(write: &Write) -> String {
     let step = &write.step;
     format!("{} {} of {}, sent to n{} at {}", step.action.name(), step.mark, step.target().id(), step.node, write.sent)
 }

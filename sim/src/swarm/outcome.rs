@@ -50,6 +50,7 @@ impl Outcome {
             final_state.map(|end| end.at.as_micros().saturating_sub(swarm.scenario.quiet_at().as_micros()));
         count_steps(&mut report, history);
         timeline::add(&mut report.recording, swarm, history, lines);
+        report.recording.suspect = report.violations.first().and_then(|first| timeline::suspect(history, first));
 
         // The cases of `Promise::Kept` are the acknowledged edits.
         let kept = verdicts.cases.get(&Promise::Kept).cloned().unwrap_or_default();

@@ -4,11 +4,13 @@
 
 use knot_engine::Instant;
 
+use super::checkers;
 use super::history::logins::Attempt;
 use super::history::operations::outcome;
 use super::history::revocations::RightChange;
 use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write};
 use super::scenario::{Credential, Step, Swarm};
+use crate::checker::Violation;
 use crate::observation::watch::{Answer, Observed, Observer};
 use crate::results::recording::Recording;
 use crate::scenario::{Action, Operation, Scenario, words};
@@ -36,6 +38,17 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     // The sort is stable, so simultaneous lines keep the order above.
     lines.sort_by_key(|(at, _)| *at);
     recording.lines = lines.into_iter().map(|(at, line)| format!("{at} {line}")).collect();
+}
+
+/// The operation id of the write that a violation names. If it names only a document, this is the last write to that.
+pub(crate) fn suspect(history: &History, violation: &Violation) -> Option<u32> {
+    let Violation { detail, at_us, .. } = violation;
+    let named = history.writes.iter().find(|write| detail.contains(&checkers::name(write)));
+
+    let earlier = history.writes.iter().filter(|write| write.sent.as_micros() <= *at_us);
+    let to_document = earlier.filter(|write| write.step.target().is_named_in(detail));
+    let write = named.or_else(|| to_document.max_by_key(|write| write.sent))?;
+    Some(write.step.operation(write.id).id)
 }
 
 /// Adds the operations of a plain scenario and their responses to the recording, and then the end of the run.

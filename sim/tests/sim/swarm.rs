@@ -27,7 +27,10 @@ fn a_failure_has_a_page_a_log_and_a_smaller_scenario() {
     for words in ["n1 append 24 global/ledgers/k2", "fault begins", "n0 logs: member", "neither visible nor listed"] {
         assert!(log.contains(words), "{words:?} is not in {log}");
     }
-    assert!(std::fs::read_to_string(page).expect("it was written").contains("neither visible nor listed"));
+
+    let page = std::fs::read_to_string(page).expect("it was written");
+    assert!(page.contains("neither visible nor listed") && page.contains("[swarm]"));
+    assert!(page.contains(r#""suspect":"#) && !page.contains(r#""suspect":null"#), "the page opens at the write");
 }
 
 #[test]

@@ -83,6 +83,8 @@ pub(super) struct Data<'a> {
     trace: &'a str,
     counts: &'a Counts,
     violations: Vec<Violation<'a>>,
+    /// The id of the operation that the first violation is about. The page opens there.
+    suspect: Option<u32>,
     /// The names of the message kinds.
     kinds: Vec<&'static str>,
     /// Kinds below this index are replication messages.
@@ -224,7 +226,8 @@ impl<'a> Data<'a> {
 
         let mut sent: Vec<Message> = recording.messages.iter().copied().collect();
         sent.sort_by_key(|message| message.sent);
-        let (drawn, mut rule) = thin::messages(&sent, budget.messages, end);
+        let suspect = recording.operations.iter().find(|asked| Some(asked.operation.id) == recording.suspect);
+        let (drawn, mut rule) = thin::messages(&sent, budget.messages, suspect.map(|asked| asked.at), end);
         rule.sent = recording.messages.sent();
 
         let scopes = sorted_scopes(page);
@@ -249,6 +252,7 @@ impl<'a> Data<'a> {
             trace: &report.trace,
             counts: &report.counts,
             violations: violations(page),
+            suspect: recording.suspect,
             kinds: Kind::ALL.iter().map(|kind| kind.name()).collect(),
             replication: Kind::ALL.iter().filter(|kind| kind.is_replication()).count(),
             lives: (0..scenario.nodes.len()).map(|node| lives(page, node)).collect(),

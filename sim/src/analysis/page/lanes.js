@@ -521,6 +521,14 @@ function drawMoments(ink) {
     }
   }
   line(state.cursor, colours.accent, [], null);
+  if (suspect && suspect.at >= view.from && suspect.at <= view.to) {
+    flag(ink, xOf(suspect.at), `w${suspect.id} ${suspect.action} ${suspect.target}`, colours.broken);
+    ink.strokeStyle = colours.broken;
+    ink.lineWidth = 2.5;
+    ink.beginPath();
+    ink.arc(xOf(suspect.at), operationY(suspect.node), 0.6 * geo.rem, 0, 2 * Math.PI);
+    ink.stroke();
+  }
 }
 
 function flag(ink, x, label, colour) {

@@ -32,6 +32,9 @@ const operations = (() => {
   }));
 })();
 
+// The write that the first violation is about, if it names one.
+const suspect = operations.find((operation) => operation.id === run.suspect) || null;
+
 // Per scope: each server's roots, and when all running servers agree.
 const scopes = run.scopes.map((name) => ({ name, of: new Map(), agree: [] }));
 for (const [node, scope, times, roots, documents] of run.roots.series) {

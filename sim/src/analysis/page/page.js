@@ -45,6 +45,10 @@ function broken() {
     element("p", {}, violation.promise),
     element("p", { class: "detail" }, violation.detail),
   );
+  if (suspect) {
+    const text = `Selected: w${suspect.id} ${suspect.action} ${suspect.target}, sent to ${name(suspect.node)} at ${seconds(suspect.at)}`;
+    box.append(element("p", {}, element("button", { type: "button", id: "suspect", onclick: showSuspect }, text)));
+  }
   const more = run.violations.slice(1);
   if (more.length) {
     const list = more.map((one) => element("p", { class: "detail" }, `${one.name} at ${where(one)}: ${one.detail}`));
@@ -80,12 +84,13 @@ function widths() {
 }
 
 function rule() {
-  const { sent, drawn: kept, all_from: from, documents, rest } = run.rule;
+  const { sent, drawn: kept, all_from: from, around, documents, rest } = run.rule;
   const parts = [];
   if (kept === sent) parts.push(`All ${count(sent, "message")} are shown.`);
   else {
     parts.push(`${kept.toLocaleString("en")} of ${count(sent, "message")} are shown, to keep the page small: all from ${seconds(from, 1)} on`
-      + `; before, one in ${documents} of those ${IS_SEALED ? "in streams" : "about documents"} and one in ${rest} of the others. ${(sent - kept).toLocaleString("en")} are left out.`);
+      + (around ? ` and from ${seconds(around.start, 1)} to ${seconds(around.end, 1)}` : "")
+      + `; otherwise one in ${documents} of those ${IS_SEALED ? "in streams" : "about documents"} and one in ${rest} of the others. ${(sent - kept).toLocaleString("en")} are left out.`);
   }
   if (IS_SEALED) parts.push("Traffic is encrypted, so only message times and sizes are known. Replicas are compared only at the end.");
   if (run.operations.asked > operations.length) parts.push(`The last ${operations.length.toLocaleString("en")} of ${run.operations.asked.toLocaleString("en")} operations are shown.`);
@@ -118,6 +123,10 @@ function showViolation() {
   const span = Math.min(END, Math.max(4e5, END * 0.01));
   setCursor(violation.at, false);
   setView(violation.at - span * 0.85, violation.at + span * 0.15);
+}
+function showSuspect() {
+  setCursor(suspect.at, false);
+  setView(suspect.at - 1e6, suspect.at + 1e6);
 }
 
 let waiting = false;
@@ -185,14 +194,15 @@ function listed() {
 function eventList() {
   const inView = listed();
   // If there are too many, list the events near the cursor.
-  const place = Math.max(0, lastAt(inView, state.cursor));
+  const selected = suspect && suspect.at === state.cursor ? inView.findIndex((event) => event.of === suspect) : -1;
+  const place = selected >= 0 ? selected : Math.max(0, lastAt(inView, state.cursor));
   const first = Math.max(0, Math.min(place - EVENTS_MAX / 2, inView.length - EVENTS_MAX));
   const shown = inView.slice(first, first + EVENTS_MAX);
   const items = shown.map((event, i) => element("li", { class: first + i === place && event.at <= state.cursor ? "now" : "" },
     element("button", { type: "button", onclick: () => setCursor(event.at) },
       element("time", {}, seconds(event.at)),
       element("span", { class: "who" }, event.node === null ? "" : name(event.node)),
-      element("span", { class: `what ${event.kind}` }, event.text))));
+      element("span", { class: `what ${suspect && event.of === suspect ? "broke" : event.kind}` }, event.text))));
   $("events").replaceChildren(...items);
   $("events-title").textContent = shown.length < inView.length
     ? `Events in view: ${shown.length} of ${inView.length.toLocaleString("en")}, near the cursor` : `Events in view: ${inView.length}`;
@@ -535,8 +545,9 @@ again();
 measure();
 showAll();
 setCursor(violation ? violation.at : run.quiet < END ? run.quiet : 0, false);
-// Zoom out if the violation comes long after the last fault.
-if (violation && violation.at < run.quiet + 2e6) showViolation();
+// Without a write to show, stay zoomed out if the violation comes long after the last fault.
+if (suspect) showSuspect();
+else if (violation && violation.at < run.quiet + 2e6) showViolation();
 try { setTheme(Number(localStorage.getItem("knot-sim-colours")) || 0); } catch { setTheme(0); }
 new ResizeObserver(() => { measure(); paint(); }).observe(lanes.parentElement);
 paint();

@@ -1,8 +1,9 @@
 //! Samples events to keep a page small.
 //!
-//! The end of the run, which contains any violation, is kept whole. Earlier messages are sampled, with replication
-//! favoured over membership.
+//! The end of the run, which contains any violation, is kept whole, and so is the time around the write that it names.
+//! Other messages are sampled, with replication favoured over membership.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use knot_engine::Instant;
@@ -22,6 +23,9 @@ const TAILS: [Duration; 8] = [
     Duration::from_millis(250),
 ];
 
+/// How long before and after the write of a violation all messages are kept. The script shows as much at first.
+const AROUND_US: u64 = 1_000_000;
+
 /// The sampling step stops doubling once it has reached this length.
 const STEP_LIMIT_US: u64 = 60_000_000;
 
@@ -34,6 +38,8 @@ pub(super) struct SamplingRule {
     pub(super) drawn: usize,
     /// Sampling stops at this time, in microseconds.
     pub(super) all_from: u64,
+    /// No message in this earlier time is left out either.
+    pub(super) around: Option<Range<u64>>,
     /// One in this many replication messages is kept.
     pub(super) documents: usize,
     /// One in this many other messages is kept.
@@ -41,13 +47,24 @@ pub(super) struct SamplingRule {
 }
 
 /// Keeps about `most` of the messages, which must be sorted by the time of sending.
-pub(super) fn messages(messages: &[Message], most: usize, end: Instant) -> (Vec<Message>, SamplingRule) {
-    let rule = rule(messages, most, end);
+pub(super) fn messages(
+    messages: &[Message],
+    most: usize,
+    write_at: Option<Instant>,
+    end: Instant,
+) -> (Vec<Message>, SamplingRule) {
+    // The time around the write gets up to a third of the budget.
+    let count_in = |time: &Range<u64>| count_since(messages, time.start) - count_since(messages, time.end);
+    let around = write_at.map(|at| at.as_micros().saturating_sub(AROUND_US)..at.as_micros() + AROUND_US);
+    let around = around.filter(|time| messages.len() > most && count_in(time) <= most / 3);
+    let rule = rule(messages, most - around.as_ref().map_or(0, count_in), end);
+
     let mut documents_seen: usize = 0;
     let mut rest_seen: usize = 0;
     let mut drawn = Vec::new();
     for message in messages {
-        let is_kept = if message.sent.as_micros() >= rule.all_from {
+        let sent_us = message.sent.as_micros();
+        let is_kept = if sent_us >= rule.all_from || around.as_ref().is_some_and(|time| time.contains(&sent_us)) {
             true
         } else if is_about_documents(message) {
             documents_seen += 1;
@@ -61,7 +78,7 @@ pub(super) fn messages(messages: &[Message], most: usize, end: Instant) -> (Vec<
         }
     }
 
-    let rule = SamplingRule { drawn: drawn.len(), ..rule };
+    let rule = SamplingRule { drawn: drawn.len(), around, ..rule };
     (drawn, rule)
 }
 
@@ -69,7 +86,7 @@ pub(super) fn messages(messages: &[Message], most: usize, end: Instant) -> (Vec<
 fn rule(messages: &[Message], most: usize, end: Instant) -> SamplingRule {
     let sent = messages.len();
     if sent <= most {
-        return SamplingRule { sent, drawn: sent, all_from: 0, documents: 1, rest: 1 };
+        return SamplingRule { sent, drawn: sent, all_from: 0, around: None, documents: 1, rest: 1 };
     }
 
     // The unsampled end gets up to half of the budget.
@@ -83,7 +100,7 @@ fn rule(messages: &[Message], most: usize, end: Instant) -> SamplingRule {
     let documents = sampling_interval(about_documents, room * 2 / 3);
     let room_left = room.saturating_sub(about_documents / documents);
     let rest = sampling_interval(earlier.len() - about_documents, room_left);
-    SamplingRule { sent, drawn: 0, all_from, documents, rest }
+    SamplingRule { sent, drawn: 0, all_from, around: None, documents, rest }
 }
 
 /// The start of the longest of the [`TAILS`] that has at most `most` messages, or `end` if none is short enough.

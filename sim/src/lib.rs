@@ -70,7 +70,7 @@ pub use self::primitives::histogram;
 pub use self::results::{recording, report};
 pub use self::search::{campaign, level, matrix, shrink};
 
-/// Level 2: whole servers on turmoil's clock, level 1's network and crashing disks.
+/// Level 2: whole servers on a virtual clock, level 1's network and crashing disks.
 ///
 /// Only sockets, disks, clocks and randomness are simulated. Invariants are checked from outside, through HTTP clients
 /// and a network tap.

@@ -1,4 +1,4 @@
-//! Level 2: whole servers on turmoil's clock, level 1's network and crashing disks.
+//! Level 2: whole servers on a virtual clock, level 1's network and crashing disks.
 //!
 //! Only sockets, disks, clocks and randomness are simulated. Invariants are checked from outside, through HTTP clients
 //! and a network tap.
@@ -6,14 +6,16 @@
 //! | Modules | Job |
 //! |---|---|
 //! | `simulation`, `play` | build the machines, and advance time while they apply the faults |
+//! | `scheduler` | lets the machines and the clients take turns, and pauses machines |
 //! | `strikes` | lets a fault take effect in the middle of a tick, at a coverage mark |
 //! | `host`, `leaf`, `current` | one machine, which starts the production server again and again |
-//! | `disk`, `network`, `wires`, `containers`, `runtimes`, `provider` | replace the real world for that server |
+//! | `disk`, `network`, `wires`, `client_links`, `containers`, `runtimes`, `provider` | replace the real world for that server |
 //! | `watched`, `server_log` | collect its commits and its log |
 //! | `draw` | turns a seed into a scenario |
 //! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
 
 pub mod away;
+mod client_links;
 mod containers;
 mod current;
 mod disk;
@@ -27,6 +29,7 @@ mod network;
 mod play;
 mod provider;
 mod runtimes;
+mod scheduler;
 mod server_log;
 mod simulation;
 mod strikes;

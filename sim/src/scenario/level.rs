@@ -81,8 +81,8 @@ impl Level {
             Self::Engines => !matches!(kind, FaultKind::BitRot { .. } | FaultKind::MisdirectedWrite { .. }),
             // A duplicate process would run its spaces twice.
             Self::Servers if matches!(kind, FaultKind::Clone { .. }) => !scenario.tenants,
-            // turmoil advances all hosts together.
-            Self::Servers => !matches!(kind, FaultKind::Pause { .. } | FaultKind::SlowCpu { .. }),
+            // Only commits take time on a simulated server.
+            Self::Servers => !matches!(kind, FaultKind::SlowCpu { .. }),
             Self::Processes => kind.suits_processes(),
         }
     }

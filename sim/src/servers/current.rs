@@ -1,26 +1,49 @@
-//! Tells which machine's code is running.
+//! Tells which machine's code is running, and what time it is there.
 //!
-//! All machines of a run share one thread, but turmoil gives each its own runtime.
+//! All machines of a run share one thread, and take turns.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 
-use tokio::runtime::{Handle, Id};
+use knot_engine::Instant;
 
 thread_local! {
-    /// The latest runtime of each machine. No id is used twice, so those of earlier runs match nothing.
-    static RUNTIMES: RefCell<Vec<Option<Id>>> = const { RefCell::new(Vec::new()) };
+    static TURN: Cell<Option<Turn>> = const { Cell::new(None) };
 }
 
-/// Declares that the caller's runtime belongs to this machine.
-pub(super) fn enter(node: usize) {
-    RUNTIMES.with_borrow_mut(|runtimes| {
-        runtimes.resize(runtimes.len().max(node + 1), None);
-        runtimes[node] = Some(Handle::current().id());
-    });
+/// The part of a tick in which one runtime runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    /// It is `None` for the clients.
+    pub(super) machine: Option<usize>,
+    pub(super) began: Instant,
+    /// What the runtime's own clock shows at that time.
+    pub(super) began_locally: tokio::time::Instant,
+}
+
+impl Turn {
+    /// Calls `run` as this turn.
+    pub(super) fn during<T>(self, run: impl FnOnce() -> T) -> T {
+        /// Ends the turn after a panic too.
+        struct End;
+        impl Drop for End {
+            fn drop(&mut self) {
+                TURN.set(None);
+            }
+        }
+
+        TURN.set(Some(self));
+        let _end = End;
+        run()
+    }
 }
 
 /// The machine of the calling task. It is `None` for the clients, and between two ticks.
 pub(super) fn machine() -> Option<usize> {
-    let id = Handle::try_current().ok()?.id();
-    RUNTIMES.with_borrow(|runtimes| runtimes.iter().position(|runtime| *runtime == Some(id)))
+    TURN.get()?.machine
+}
+
+/// The simulated time of the calling task. It is `None` between two ticks.
+pub(super) fn time() -> Option<Instant> {
+    let turn = TURN.get()?;
+    Some(turn.began + turn.began_locally.elapsed())
 }

@@ -12,8 +12,9 @@ use knot_server::spaces::Containers;
 use knot_server::storage::{JournaledStorage, Storage, StorageError};
 use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, run_server};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
+use super::client_links::ClientLinks;
 use super::containers::SimContainers;
 use super::disk::CrashDisk;
 use super::leaf::LeafState;
@@ -24,7 +25,7 @@ use super::wires::Wires;
 use super::{Planted, current, provider};
 use crate::checker::Invariant;
 use crate::draw::Draw;
-use crate::harness::{Findings, Loss, TOKEN, config};
+use crate::harness::{Findings, Loss, TOKEN, at_ms, config};
 use crate::models::later::LaterRelease;
 use crate::models::network::Process;
 use crate::models::node::fast_membership;
@@ -48,10 +49,13 @@ pub(super) struct Host {
     pub(super) has_provider: bool,
     /// The server has a container runtime, so it can host spaces.
     pub(super) has_containers: bool,
+    /// Ends the machine's turn before the end of the tick.
+    pub(super) interrupt: Arc<Notify>,
     scenario: Arc<Scenario>,
     /// The host names of all machines.
     names: Arc<[String]>,
     wires: Wires,
+    client_links: ClientLinks,
     findings: Shared<Findings>,
     planted: Planted,
     machine: Shared<HostState>,
@@ -90,6 +94,7 @@ impl Host {
         node: usize,
         scenario: &Arc<Scenario>,
         wires: &Wires,
+        client_links: &ClientLinks,
         findings: &Shared<Findings>,
         runtimes: &Shared<Runtimes>,
         planted: Planted,
@@ -109,9 +114,11 @@ impl Host {
             cluster_settings: String::new(),
             has_provider: false,
             has_containers: false,
+            interrupt: Arc::default(),
             scenario: scenario.clone(),
             names: scenario.nodes.iter().map(|node| node.name.clone()).collect(),
             wires: wires.clone(),
+            client_links: client_links.clone(),
             findings: findings.clone(),
             planted,
             machine: Shared::new(HostState {
@@ -208,10 +215,8 @@ impl Host {
     }
 
     /// Runs the server, and restarts it whenever it ends, as systemd would.
-    pub(super) async fn supervise(self) -> turmoil::Result {
-        current::enter(self.node);
-        let starts = Duration::from_millis(self.scenario.nodes[self.node].start_at_ms);
-        tokio::time::sleep(starts.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
+    pub(super) async fn supervise(self) {
+        tokio::time::sleep(at_ms(self.scenario.nodes[self.node].start_at_ms).since(now())).await;
 
         loop {
             match self.open() {
@@ -221,7 +226,7 @@ impl Host {
                 Err(_) => {}
             }
             if self.machine.lock().stays_down {
-                return Ok(());
+                return;
             }
             tokio::time::sleep(RESTART_AFTER).await;
         }
@@ -354,7 +359,12 @@ impl Host {
         let machine = self.machine.clone();
 
         Platform {
-            network: SimNetwork { process, names: self.names.clone(), wires: self.wires.clone() },
+            network: SimNetwork {
+                process,
+                names: self.names.clone(),
+                wires: self.wires.clone(),
+                client_links: self.client_links.clone(),
+            },
             storage: self.watched(storage),
             node_key: NodeKey::from_bytes(key.bytes()),
             token: TOKEN.into(),
@@ -362,7 +372,7 @@ impl Host {
             dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).expect("it reads nothing"),
             seed,
             wall: Arc::new(move || {
-                let elapsed = turmoil::sim_elapsed().unwrap_or_default().as_millis();
+                let elapsed = now().since(Instant::ZERO).as_millis();
                 let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
                 Wall(WALL_ORIGIN_MS + elapsed + machine.lock().offset_s * 1_000)
             }),
@@ -434,5 +444,5 @@ impl Host {
 
 /// The simulated time. It is zero outside the tasks of the simulation.
 pub(super) fn now() -> Instant {
-    Instant::ZERO + turmoil::sim_elapsed().unwrap_or_default()
+    current::time().unwrap_or(Instant::ZERO)
 }

@@ -1,4 +1,4 @@
-//! A server's sockets: [`Wires`] to peers and leaves, turmoil's TCP to clients.
+//! A server's sockets: [`Wires`] to peers and leaves, [`ClientLinks`] to clients.
 
 use std::future::poll_fn;
 use std::io;
@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use knot_server::net::{Datagrams, Listener, Network};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
-use turmoil::net::{TcpListener, TcpStream};
 
+use super::client_links::{ClientLinks, ClientListener, ClientStream};
 use super::provider;
 use super::wires::{SocketId, Wires};
 use crate::harness::{CLUSTER_PORT, HTTP_PORT};
@@ -22,20 +22,21 @@ pub(super) struct SimNetwork {
     /// The host names of all machines.
     pub(super) names: std::sync::Arc<[String]>,
     pub(super) wires: Wires,
+    pub(super) client_links: ClientLinks,
 }
 
 #[derive(Debug)]
 pub(super) struct SimDatagrams(SimNetwork);
 
 pub(super) enum SimListener {
-    /// Accepts leaves from the wires, and clients from turmoil.
-    Http(SimNetwork, TcpListener),
+    /// Accepts leaves from the wires, and clients from their own links.
+    Http(SimNetwork, SocketAddr, ClientListener),
     Cluster(SimNetwork, SocketAddr),
 }
 
 pub(super) enum SimStream {
     /// A connection from a client, which no fault of the network affects.
-    Http(TcpStream),
+    Http(ClientStream),
     Provider(DuplexStream),
     /// A connection between two machines, of which one may be a leaf.
     Cluster(Wire),
@@ -81,7 +82,7 @@ impl Network for SimNetwork {
     }
 
     async fn listen(&self, on: SocketAddr) -> io::Result<SimListener> {
-        TcpListener::bind(on).await.map(|listener| SimListener::Http(self.clone(), listener))
+        Ok(SimListener::Http(self.clone(), on, self.client_links.listen(self.process.node)))
     }
 
     async fn listen_for_servers(&self, on: SocketAddr) -> io::Result<SimListener> {
@@ -128,10 +129,10 @@ impl Listener for SimListener {
 
     async fn accept(&mut self) -> io::Result<(SimStream, SocketAddr)> {
         match self {
-            Self::Http(network, listener) => tokio::select! {
+            Self::Http(network, _, listener) => tokio::select! {
                 biased;
                 leaf = network.accept(HTTP_PORT) => Ok(leaf),
-                client = listener.accept() => client.map(|(stream, from)| (SimStream::Http(stream), from)),
+                client = listener.accept() => Ok((SimStream::Http(client?), ClientLinks::client_address(network.names.len()))),
             },
             Self::Cluster(network, _) => Ok(network.accept(CLUSTER_PORT).await),
         }
@@ -139,8 +140,7 @@ impl Listener for SimListener {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Http(_, listener) => listener.local_addr(),
-            Self::Cluster(_, on) => Ok(*on),
+            Self::Http(_, on, _) | Self::Cluster(_, on) => Ok(*on),
         }
     }
 }

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use knot_engine::Instant;
-use turmoil::Sim;
 
 use super::host::Host;
+use super::scheduler::Scheduler;
 use super::wires::Wires;
 use crate::harness::{Command, Schedule};
 use crate::observation::coverage;
@@ -59,15 +59,15 @@ impl<'a> SimulatedMachines<'a> {
         }
     }
 
-    /// Runs until the clients finish or `is_over`. Fails if turmoil times out.
+    /// Runs until the clients finish or `is_over`. Fails if they take too long.
     pub(super) fn play(
         &mut self,
-        sim: &mut Sim<'_>,
+        sim: &mut Scheduler,
         orders: &Shared<VecDeque<Command>>,
         is_over: impl Fn() -> bool,
     ) -> Result<(), String> {
         loop {
-            self.tick_began.set(now(sim));
+            self.tick_began.set(sim.now());
             self.apply_due(sim, orders);
             self.wires.lock().advance(sim.elapsed());
             let stepped = sim.step();
@@ -78,14 +78,14 @@ impl<'a> SimulatedMachines<'a> {
             match stepped {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                Err(error) => return Err(error.to_string()),
+                Err(why) => return Err(why),
             }
         }
     }
 
     /// Does to the machines what is due before the next tick.
-    fn apply_due(&mut self, sim: &mut Sim<'_>, orders: &Shared<VecDeque<Command>>) {
-        while let Some(command) = self.schedule.poll_command(now(sim)) {
+    fn apply_due(&mut self, sim: &mut Scheduler, orders: &Shared<VecDeque<Command>>) {
+        while let Some(command) = self.schedule.poll_command(sim.now()) {
             self.execute(sim, command);
         }
         let ordered = std::mem::take(&mut *orders.lock());
@@ -101,7 +101,7 @@ impl<'a> SimulatedMachines<'a> {
         }
     }
 
-    fn execute(&mut self, sim: &mut Sim<'_>, command: Command) {
+    fn execute(&mut self, sim: &mut Scheduler, command: Command) {
         match command {
             Command::Fault { index, on } => self.on_fault(sim, index, on),
             Command::Crash { node, power } => self.crash(sim, node, crash_kind(power)),
@@ -122,17 +122,17 @@ impl<'a> SimulatedMachines<'a> {
 
     /// Begins the fault with this index if `on` is true, and ends it otherwise.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest are network faults")]
-    fn on_fault(&mut self, sim: &mut Sim<'_>, index: usize, on: bool) {
+    fn on_fault(&mut self, sim: &mut Scheduler, index: usize, on: bool) {
         let event = if on { Observed::FaultBegins(index) } else { Observed::FaultEnds(index) };
-        self.wires.lock().recording.observe(now(sim), event);
+        self.wires.lock().recording.observe(sim.now(), event);
 
         let kind = &self.scenario.faults[index].kind;
-        coverage::on_fault(kind, on, now(sim));
+        coverage::on_fault(kind, on, sim.now());
         match *kind {
             FaultKind::Reset { node } if on => self.wires.lock().reset(node),
             FaultKind::HalfOpen { node } if on => self.wires.lock().make_half_open(node),
             FaultKind::Crash { node, moves, .. } | FaultKind::Stop { node, moves } => {
-                if !on && moves && !sim.is_host_running(self.name(node)) {
+                if !on && moves && !sim.is_running(node) {
                     self.wires.lock().change_address(node);
                 }
             }
@@ -148,7 +148,7 @@ impl<'a> SimulatedMachines<'a> {
             FaultKind::BitRot { node, bits } if on => {
                 self.crash(sim, node, End::Power);
                 self.hosts[node].disk.rot(bits);
-                self.hosts[node].record_loss(Instant::ZERO, now(sim));
+                self.hosts[node].record_loss(Instant::ZERO, sim.now());
             }
             FaultKind::BitRot { node, .. } => self.release(sim, node),
             FaultKind::MisdirectedWrite { node } => {
@@ -156,7 +156,7 @@ impl<'a> SimulatedMachines<'a> {
                 if !on {
                     // The cache hides the misdirected write until a power cut.
                     self.restart(sim, node, End::Power);
-                    self.hosts[node].record_loss(Instant::ZERO, now(sim));
+                    self.hosts[node].record_loss(Instant::ZERO, sim.now());
                 }
             }
             FaultKind::FsyncFails { node, power } => {
@@ -168,6 +168,10 @@ impl<'a> SimulatedMachines<'a> {
             FaultKind::ReadFails { node } | FaultKind::DiskFull { node } | FaultKind::SlowDisk { node, .. } => {
                 self.update_disk_faults(node, index, on);
             }
+            FaultKind::Pause { node } => {
+                self.wires.lock().recording.observe(sim.now(), Observed::Pauses { node, on });
+                sim.set_paused(node, on);
+            }
             FaultKind::Clock { node, offset_s } => self.hosts[node].shift_clock(if on { offset_s } else { -offset_s }),
             FaultKind::Reset { .. }
             | FaultKind::HalfOpen { .. }
@@ -178,9 +182,9 @@ impl<'a> SimulatedMachines<'a> {
         }
     }
 
-    fn restart(&mut self, sim: &mut Sim<'_>, node: usize, how: End) {
+    fn restart(&mut self, sim: &mut Scheduler, node: usize, how: End) {
         self.crash(sim, node, how);
-        self.schedule.release_at(now(sim) + RESTART_AFTER, node);
+        self.schedule.release_at(sim.now() + RESTART_AFTER, node);
     }
 
     fn update_disk_faults(&mut self, node: usize, index: usize, on: bool) {
@@ -191,12 +195,13 @@ impl<'a> SimulatedMachines<'a> {
     }
 
     /// Ends all faults of the scenario's core, and starts its servers. Faults outside the core remain.
-    fn heal(&mut self, sim: &mut Sim<'_>) {
+    fn heal(&mut self, sim: &mut Scheduler) {
         self.wires.lock().heal(&self.scenario.core);
         for &node in &self.scenario.core {
             self.fuses.retain(|_, fuse| fuse.node != node);
             self.hosts[node].disk.clear_faults();
             self.hosts[node].set_slow(Duration::ZERO);
+            sim.end_pauses(node);
             if self.held_down[node] > 0 {
                 self.held_down[node] = 1;
                 self.release(sim, node);
@@ -204,16 +209,12 @@ impl<'a> SimulatedMachines<'a> {
         }
     }
 
-    fn name(&self, node: usize) -> &str {
-        self.hosts[node].name()
-    }
-
     /// Kills the process, and puts a hold on its machine.
-    fn crash(&mut self, sim: &mut Sim<'_>, node: usize, how: End) {
+    fn crash(&mut self, sim: &mut Scheduler, node: usize, how: End) {
         self.held_down[node] += 1;
         self.crashes += 1;
 
-        // Cut off I/O first: turmoil drops the futures, and their destructors would still write.
+        // Cut off I/O first: the destructors of the tasks would still write.
         let power = how == End::Power;
         self.hosts[node].disk.end(power);
         if power {
@@ -222,11 +223,11 @@ impl<'a> SimulatedMachines<'a> {
         self.wires.lock().process_died(node, how);
 
         self.hosts[node].clear_fenced();
-        sim.crash(self.name(node));
+        sim.kill(node);
     }
 
     /// Removes one hold, and starts the process if that was the last.
-    fn release(&mut self, sim: &mut Sim<'_>, node: usize) {
+    fn release(&mut self, sim: &mut Scheduler, node: usize) {
         let held = &mut self.held_down[node];
         *held = held.saturating_sub(1);
         if *held > 0 {
@@ -234,13 +235,13 @@ impl<'a> SimulatedMachines<'a> {
         }
 
         self.hosts[node].allow_start();
-        if !sim.is_host_running(self.hosts[node].name()) {
-            sim.bounce(self.hosts[node].name());
+        if !sim.is_running(node) {
+            sim.start(node);
         }
     }
 
     /// Crashes each machine whose fuse has blown.
-    fn watch_fuses(&mut self, sim: &mut Sim<'_>) {
+    fn watch_fuses(&mut self, sim: &mut Scheduler) {
         let blown = self.fuses.iter().filter(|(_, fuse)| self.hosts[fuse.node].disk.is_fuse_blown());
         let blown: Vec<usize> = blown.map(|(index, _)| *index).collect();
         for index in blown {
@@ -254,8 +255,4 @@ impl<'a> SimulatedMachines<'a> {
 /// How a process ends in a fault with the field `power`.
 pub(super) fn crash_kind(power: bool) -> End {
     if power { End::Power } else { End::Killed }
-}
-
-fn now(sim: &Sim<'_>) -> Instant {
-    Instant::ZERO + sim.elapsed()
 }

@@ -8,8 +8,8 @@ use super::host::now;
 use crate::primitives::shared::Shared;
 use crate::swarm::timeline::Line;
 
-/// Enables knot's own log, and turmoil's span with the name of the machine.
-const FILTER: &str = "knot=info,turmoil::sim=info";
+/// Enables knot's own log, and the scheduler's span with the name of the machine.
+const FILTER: &str = "knot=info";
 const LINES_MAX: usize = 100_000;
 
 /// The writer of the subscriber. It keeps the lines of machines, with their simulated times.

@@ -2,13 +2,15 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use knot_engine::Instant;
 
+use super::client_links::ClientLinks;
 use super::host::Host;
 use super::play::SimulatedMachines;
 use super::runtimes::Runtimes;
+use super::scheduler::Scheduler;
 use super::strikes::Strikes;
 use super::wires::{Network, Wires};
 use super::{Planted, current};
@@ -20,7 +22,6 @@ use crate::results::panics;
 use crate::results::report::Report;
 use crate::scenario::{Scenario, Tuning};
 
-const TICK: Duration = Duration::from_millis(10);
 /// Time for the final reads after convergence.
 const AUDIT_WITHIN: Duration = Duration::from_secs(600);
 
@@ -31,6 +32,7 @@ pub(super) struct Simulation {
     pub(super) triggers: Shared<Triggers>,
     pub(super) findings: Shared<Findings>,
     pub(super) wires: Wires,
+    pub(super) client_links: ClientLinks,
     pub(super) runtimes: Shared<Runtimes>,
     pub(super) hosts: Vec<Host>,
     /// Commands from the clients, beside those of the scenario's faults. They run before the next tick.
@@ -42,26 +44,30 @@ impl Simulation {
         let scenario = Arc::new(scenario.expanded());
         let findings = Shared::new(Findings::default());
         let wires = Wires::new(Network::new(&scenario));
+        let client_links = ClientLinks::new();
         let runtimes = Shared::new(Runtimes::default());
         let hosts: Vec<Host> = (0..scenario.nodes.len())
-            .map(|node| Host::new(node, &scenario, &wires, &findings, &runtimes, planted))
+            .map(|node| Host::new(node, &scenario, &wires, &client_links, &findings, &runtimes, planted))
             .collect();
         let triggers = Shared::new(Triggers::new(&scenario, tuning));
-        Self { scenario, tuning: tuning.clone(), triggers, findings, wires, runtimes, hosts, orders: Shared::default() }
+        Self {
+            scenario,
+            tuning: tuning.clone(),
+            triggers,
+            findings,
+            wires,
+            client_links,
+            runtimes,
+            hosts,
+            orders: Shared::default(),
+        }
     }
 
     /// Runs the machines and the faults until `clients` returns or a violation ends the run.
     pub(super) fn run(self, clients: impl Future<Output = ()> + 'static) -> Report {
-        let Self { scenario, tuning, triggers, findings, wires, hosts, orders, .. } = self;
-        let mut sim = new_turmoil(&scenario);
-        for host in &hosts {
-            let host = host.clone();
-            sim.host(host.name().to_owned(), move || host.clone().supervise());
-        }
-        sim.client("clients", async {
-            clients.await;
-            Ok(())
-        });
+        let Self { scenario, tuning, triggers, findings, wires, client_links, hosts, orders, .. } = self;
+        let limit = Duration::from_millis(scenario.quiet_at_ms) + settle_bound(scenario.nodes.len()) + AUDIT_WITHIN;
+        let mut sim = Scheduler::new(&hosts, clients, client_links, limit);
 
         // Every panic counts, even if a task catches it, except in libraries that read a corrupt disk.
         let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
@@ -94,20 +100,6 @@ impl Simulation {
         report.counts.crashes = crashes;
         report
     }
-}
-
-/// Only the clients use turmoil's own network, so that has a fixed latency and no faults.
-fn new_turmoil<'a>(scenario: &Scenario) -> turmoil::Sim<'a> {
-    let duration = Duration::from_millis(scenario.quiet_at_ms) + settle_bound(scenario.nodes.len()) + AUDIT_WITHIN;
-    turmoil::Builder::new()
-        .simulation_duration(duration)
-        .tick_duration(TICK)
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(Duration::from_millis(1))
-        .tcp_capacity(16_384)
-        .epoch(SystemTime::UNIX_EPOCH)
-        .rng_seed(scenario.seed)
-        .build()
 }
 
 /// Adds what the network has seen: a leak of plaintext, the trace and the counts.

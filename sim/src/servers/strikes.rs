@@ -52,6 +52,8 @@ impl Strikes {
                 self.hosts[node].disk.set_fuse(Some(0));
                 self.wires.lock().process_died(node, crash_kind(power));
             }
+            // Only tasks that are ready at this instant still run.
+            FaultKind::Pause { node } => self.hosts[node].interrupt.notify_waiters(),
             FaultKind::DiskFull { node } => self.hosts[node].disk.set_full(true),
             FaultKind::ReadFails { node } => self.hosts[node].disk.set_reads_fail(true),
             FaultKind::FsyncFails { node, .. } => self.hosts[node].disk.set_sync_fails(true),

@@ -1,7 +1,6 @@
 //! Sockets on top of level 1's links and streams.
 //!
-//! turmoil's network drops links rather than packets, has no asymmetry and never resumes a stream. Reusing level 1's
-//! also makes faults identical at both levels. Deliveries happen between turmoil's ticks.
+//! Reusing those makes faults identical at both levels. Deliveries happen between two ticks.
 //!
 //! Each call into the links or the streams fills a [`Plan`] of future deliveries. The [`Network`] queues these by time,
 //! and turns each into a change of a socket once it is due. A *canary* is a known text that no server may send
@@ -17,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use knot_engine::membership::Closed;
 use knot_engine::{Instant, SessionEvent, SessionId};
 
+use super::current;
 use crate::checker::content::leak_in;
 use crate::draw::Draw;
 use crate::harness::{CLUSTER_PORT, HTTP_PORT};
@@ -347,7 +347,7 @@ impl Network {
 
     /// The caller's clock, less than one tick ahead of the deliveries.
     fn local_now(&self) -> Instant {
-        turmoil::sim_elapsed().map_or(self.now, |elapsed| Instant::ZERO + elapsed)
+        current::time().unwrap_or(self.now)
     }
 
     /// Adds sent bytes to the trace, and searches them for canaries.

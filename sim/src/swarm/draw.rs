@@ -143,6 +143,7 @@ fn mixed(seed: u64) -> Swarm {
     logins::add(&mut swarm);
     revocations::add(&mut swarm);
     administration::add(&mut swarm);
+    faults::add_pauses(&mut swarm);
     swarm
 }
 

@@ -118,6 +118,7 @@ const fn fault_feature(kind: &FaultKind) -> &'static str {
         FaultKind::DiskFull { .. } | FaultKind::SlowDisk { .. } => "bad disk",
         FaultKind::FsyncFails { .. } | FaultKind::ReadFails { .. } => "bad disk",
         FaultKind::Clock { .. } => "clock",
+        FaultKind::Pause { .. } => "pause",
         _ => "bad link",
     }
 }

@@ -399,10 +399,8 @@ fn errors_include_hints() {
 #[test]
 #[cfg(feature = "l2")]
 fn unsupported_features_are_named() {
-    let stderr = usage_error(&["replay", "laptop-asleep", "--level", "2"]);
-    assert!(stderr.contains("level 2 does not support: pause") && stderr.contains("run it at level 1"), "{stderr}");
     let stderr = usage_error(&["replay", "hostile-member", "--level", "2"]);
-    assert!(stderr.contains("level 2 does not support: hostile"), "{stderr}");
+    assert!(stderr.contains("level 2 does not support: hostile") && stderr.contains("run it at level 1"), "{stderr}");
     let rotten = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-level-2/rotten-after-a-clean-stop.toml");
     let stderr = usage_error(&["run", "--scenario", rotten]);
     assert!(stderr.contains("level 1 does not support: bit_rot, misdirected_write"), "{stderr}");

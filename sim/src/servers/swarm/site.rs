@@ -10,12 +10,12 @@ use knot_engine::Instant;
 use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::seal::ClusterKey;
 use serde_json::{Value, json};
-use turmoil::net::TcpStream;
 
 use crate::harness::site::{Order, Pending, Site, SpaceResources, Stream};
-use crate::harness::{self, CLUSTER_KEY, Command, HTTP_PORT};
+use crate::harness::{self, CLUSTER_KEY, Command};
 use crate::primitives::shared::Shared;
 use crate::scenario::Scenario;
+use crate::servers::client_links::ClientLinks;
 use crate::servers::host::{Host, WALL_ORIGIN_MS};
 use crate::servers::runtimes::Runtimes;
 use crate::servers::simulation::Simulation;
@@ -31,6 +31,7 @@ pub(super) struct SimulatedSite {
     scenario: Arc<Scenario>,
     hosts: Vec<Host>,
     wires: Wires,
+    client_links: ClientLinks,
     runtimes: Shared<Runtimes>,
     commands: Shared<VecDeque<Command>>,
     backup_file: Shared<Vec<u8>>,
@@ -60,6 +61,7 @@ impl SimulatedSite {
             scenario: simulation.scenario.clone(),
             hosts: simulation.hosts.clone(),
             wires: simulation.wires.clone(),
+            client_links: simulation.client_links.clone(),
             runtimes: simulation.runtimes.clone(),
             commands: simulation.orders.clone(),
             backup_file: Shared::default(),
@@ -114,7 +116,7 @@ impl Site for SimulatedSite {
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let stream = TcpStream::connect((self.scenario.nodes[node].name.as_str(), HTTP_PORT)).await?;
+            let stream = self.client_links.connect(node).await?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }

@@ -172,11 +172,11 @@ fn may_delete_without(view: &MemberView, server: &str) -> bool {
     view.live.iter().all(|live| live != server) && view.live.len() >= view.failed
 }
 
-/// Whether the fault ends the server's process, or partitions it from at least half of the servers.
+/// Whether the fault ends or pauses the server's process, or partitions it from at least half of the servers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the views show the effect of all other faults")]
 fn makes_unreachable(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
     match kind {
-        FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } => *node == server,
+        FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } | FaultKind::Pause { node } => *node == server,
         FaultKind::Partition { left, right, .. } => [(left, right), (right, left)].iter().any(|(own, other)| {
             let unreachable = swarm.servers().filter(|peer| other.contains(peer)).count();
             own.contains(&server) && 2 * unreachable >= swarm.servers().count()

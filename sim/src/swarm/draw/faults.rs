@@ -34,6 +34,24 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
     faults
 }
 
+/// Pauses one or two machines in a quarter of the seeds.
+pub(super) fn add_pauses(swarm: &mut Swarm) {
+    let draw = &mut Draw::new(swarm.scenario.seed, "swarm pauses");
+    if !draw.chance(250) {
+        return;
+    }
+
+    for _ in 0..draw.between(1, 3) {
+        let lengths_ms = if draw.chance(500) { LONG_MS } else { BRIEF_MS };
+        let for_ms = draw.between(lengths_ms.start, lengths_ms.end);
+        let at_ms = draw.between(SET_UP_MS, swarm.scenario.quiet_at_ms - for_ms);
+        let fault = Fault::new(at_ms, Some(for_ms), FaultKind::Pause { node: draw.index(swarm.machines().end) });
+        if is_compatible(&swarm.scenario.faults, &fault) {
+            swarm.scenario.faults.push(fault);
+        }
+    }
+}
+
 /// Adds a random fault if it is compatible with the others, and often a second one that hinders the recovery.
 fn add_fault(faults: &mut Vec<Fault>, draw: &mut Draw, swarm: &Swarm) {
     let lengths_ms = if draw.chance(700) { LONG_MS } else { BRIEF_MS };

@@ -152,3 +152,17 @@ fn a_spare_replaces_the_older_row_that_a_lost_commit_uncovers() {
     assert_eq!(meta_keys(&store), "driver/salvaged lost node other");
     assert_eq!(contents(&store)[&(Table::Meta, NODE_KEY.into())], "adopted");
 }
+
+#[test]
+fn a_compaction_deletes_an_older_version_only_once_the_loss_of_the_newer_would_be_noticed() {
+    let folder = MemoryFolder::default();
+    let store = open_idle(&folder);
+    store.commit(&[&[put(Table::Meta, "a", "older")]]).unwrap();
+    let mut pass = crate::storage::segments::compaction::Pass::begin(&store.log).unwrap();
+    store.commit(&[&[put(Table::Meta, "a", "the latest")]]).unwrap();
+    while pass.step(&store.log).unwrap() {}
+
+    let killed = folder.after_kill();
+    flip(&killed, b"the latest");
+    assert!(matches!(open(&killed), Err(StorageError::Corrupt(_))));
+}

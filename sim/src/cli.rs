@@ -22,6 +22,8 @@ mod scenario;
 mod selection;
 mod shrink;
 #[cfg(feature = "l2")]
+mod store;
+#[cfg(feature = "l2")]
 mod swarm;
 mod trace;
 

@@ -27,6 +27,7 @@
 //! | `harness` | the HTTP client, fault schedule and monitors that levels 2 and 3 share |
 //! | `swarm` | the workloads and checkers of levels 2 and 3, and random mixes of them |
 //! | `servers` | level 2: whole servers on a virtual clock |
+//! | `store` | the store alone, on the disk of level 2 |
 //! | `processes` | level 3: real processes in network namespaces |
 //! | `search` | runs many seeds, and shrinks failures |
 //! | `analysis` | pages and measurements |
@@ -54,6 +55,8 @@ pub mod scenario;
 mod search;
 #[cfg(feature = "l2")]
 mod servers;
+#[cfg(feature = "l2")]
+mod store;
 #[cfg(any(feature = "l2", feature = "l3"))]
 mod swarm;
 

@@ -37,7 +37,7 @@ pub(crate) use self::generate::zones;
 pub use self::generate::{Length, Profile, Shape};
 pub use self::network::{LinkSpec, NetworkSpec, Spread};
 pub use self::promises::Promises;
-pub(crate) use self::tuning::{FaultOptions, Tuning};
+pub(crate) use self::tuning::{Damage, FaultOptions, Tuning};
 pub(crate) use self::writer::{Defaults, Fields, without_key};
 
 /// Which [`Document`](knot_engine::documents::Document) is replicated.

@@ -18,7 +18,7 @@ pub mod away;
 mod client_links;
 mod containers;
 mod current;
-mod disk;
+pub(crate) mod disk;
 mod draw;
 pub mod expiry;
 pub mod grants;

@@ -66,6 +66,14 @@ struct ClusterState<'a> {
 }
 
 pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
+    #[cfg(feature = "l2")]
+    if let Some(scenario) = args.run.pick_store()? {
+        if args.until.is_some() || args.trace || args.page.is_some() || args.json {
+            return Err(CliError::Usage("a run of the store has only a log; use --log".to_owned()));
+        }
+        return super::store::replay(&scenario, args.log);
+    }
+
     let selection = args.run.pick()?;
     let report = match selection.level() {
         Level::Engines => replay_engines(args, &selection)?,

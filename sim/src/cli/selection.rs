@@ -59,6 +59,25 @@ impl SelectionArgs {
         self.pick_with(bugs.in_engine)?.with_swarm_bug(bugs.in_swarm)
     }
 
+    /// Loads the file that the arguments name, if it has a table `[store]`. It leaves a pipe unread for [`Self::pick`].
+    #[cfg(feature = "l2")]
+    pub(super) fn pick_store(&self) -> Result<Option<crate::store::StoreScenario>, CliError> {
+        let Some(what) = self.what.as_deref().filter(|what| Path::new(what).is_file()) else { return Ok(None) };
+        if what.parse::<u64>().is_ok() {
+            return Ok(None);
+        }
+
+        let invalid = |source| CliError::BadScenario { what: what.to_owned(), source };
+        let Some(mut scenario) = crate::store::StoreScenario::from_toml(&read_text(what)?).map_err(invalid)? else {
+            return Ok(None);
+        };
+        if self.plant.is_some() || self.swarm {
+            return Err(CliError::Usage("a run of the store takes neither --plant nor --swarm".to_owned()));
+        }
+        scenario.seed = self.seed.unwrap_or(scenario.seed);
+        Ok(Some(scenario))
+    }
+
     fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {
         let run_options = RunOptions { planted, level: self.level.playable(planted)? };
         #[cfg(feature = "l2")]

@@ -31,6 +31,14 @@ pub(super) struct ShrinkArgs {
 }
 
 pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
+    #[cfg(feature = "l2")]
+    if let Some(scenario) = args.run.pick_store()? {
+        if args.page.is_some() {
+            return Err(CliError::Usage("a run of the store has no page; remove --page".to_owned()));
+        }
+        return super::store::shrink(scenario, args.replays);
+    }
+
     let selection = args.run.pick()?;
     let budget = Budget { runs: args.replays, deadline: None };
     let Some(shrunk) = shrink_input(selection.input.clone(), selection.planted, budget, &print_progress)? else {

@@ -2,6 +2,8 @@
 //!
 //! The limits that operators can set are in [`Bounds`](super::Bounds) instead.
 
+use std::collections::BTreeMap;
+
 /// One use of `knob!` in the product, or several that must agree.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Knob {
@@ -78,6 +80,19 @@ pub(crate) const OF_LEAVES: &[Knob] = &[
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Knob> {
     OF_ENGINES.iter().chain(OF_SERVERS).chain(OF_STORES).chain(OF_LEAVES)
+}
+
+/// Fails if a knob is unknown, or set too low.
+pub(crate) fn check(settings: &BTreeMap<String, u32>) -> Result<(), String> {
+    for (name, value) in settings {
+        let Some(knob) = all().find(|knob| knob.name == name) else {
+            return Err(format!("there is no knob `{name}`; `knot-sim list --knobs` shows them"));
+        };
+        if *value < knob.values[0] {
+            return Err(format!("the knob {name} must be at least {}", knob.values[0]));
+        }
+    }
+    Ok(())
 }
 
 const fn knob(name: &'static str, values: &'static [u32], about: &'static str) -> Knob {

@@ -72,6 +72,10 @@ impl Level {
         if self == Self::Processes && !tuning.knobs.is_empty() {
             missing.push("knobs");
         }
+        if self != Self::Servers {
+            let keys = scenario.faults.iter().flat_map(|fault| tuning.options(fault).disk_keys());
+            missing.extend(std::collections::BTreeSet::from_iter(keys.map(|(key, _)| key)));
+        }
         missing
     }
 

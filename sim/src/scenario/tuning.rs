@@ -36,13 +36,46 @@ pub(crate) struct FaultOptions {
     /// Which hit of the mark, counted from 1. The default is the first.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) hit: Option<u32>,
+    /// With `disk_full`: the disk gets the capacity at which the files can grow by this much.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) room_bytes: Option<u64>,
+    /// With `bit_rot`: what happens to the file.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) damage: Damage,
+    /// With `misdirected_write`: a read is misdirected instead.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) reads: bool,
+}
+
+/// What happens to a file behind the store's back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Damage {
+    #[default]
+    Flipped,
+    Truncated,
+    Missing,
 }
 
 impl FaultOptions {
     /// The keys in a file.
-    pub(super) const KEYS: &[&str] = &["at_mark", "hit"];
+    pub(super) const KEYS: &[&str] = &["at_mark", "hit", "room_bytes", "damage", "reads"];
+
+    /// The keys that are set and concern files, each with the kind of fault that takes it.
+    pub(super) fn disk_keys(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        let keys = [
+            ("room_bytes", "disk_full", self.room_bytes.is_some()),
+            ("damage", "bit_rot", !is_default(&self.damage)),
+            ("reads", "misdirected_write", self.reads),
+        ];
+        keys.into_iter().filter(|(.., is_set)| *is_set).map(|(key, kind, _)| (key, kind))
+    }
 
     fn check(&self, fault: &Fault) -> Result<(), String> {
+        if let Some((key, kind)) = self.disk_keys().find(|(_, kind)| *kind != fault.kind.name()) {
+            return Err(format!("{key} requires the kind {kind}"));
+        }
+
         let Some(mark) = &self.at_mark else {
             return if self.hit.is_some() { Err("hit requires at_mark".to_owned()) } else { Ok(()) };
         };
@@ -107,15 +140,7 @@ impl Tuning {
 
     /// Checks the knobs, and the options against their faults.
     pub(crate) fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        for (name, value) in &self.knobs {
-            let Some(knob) = knobs::all().find(|knob| knob.name == name) else {
-                return Err(format!("there is no knob `{name}`; `knot-sim list --knobs` shows them"));
-            };
-            if *value < knob.values[0] {
-                return Err(format!("the knob {name} must be at least {}", knob.values[0]));
-            }
-        }
-
+        knobs::check(&self.knobs)?;
         for (index, fault) in scenario.faults.iter().enumerate() {
             self.options(fault).check(fault).map_err(|why| format!("[[faults]] number {index}: {why}"))?;
         }
@@ -181,6 +206,7 @@ mod tests {
             ("hit = 2", "hit = 0", "hit counts from 1"),
             ("at_mark = 'repair started', ", "", "hit requires at_mark"),
             ("900, for_ms = 500", "900", "at_mark needs for_ms"),
+            ("hit = 2", "room_bytes = 9", "room_bytes requires the kind disk_full"),
             ("901", "900", "must differ in at_ms"),
         ] {
             let error = Tuning::parse(&TUNED.replacen(from, to, 1)).unwrap_err().to_string();

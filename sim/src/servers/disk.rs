@@ -5,23 +5,29 @@
 //!
 //! A *fuse* crashes the process in the middle of its storage work. It counts the writes and syncs down, and is *blown*
 //! at zero. From then on they fail, and the simulation kills the process before its next tick.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `image` | one file: its durable bytes, its page cache and the operations between them |
+//! | `mount` | the calls of a process, and the errors that faults give them |
+//! | `damage` | changes files behind the store's back, and tells which writes that has hit |
 
+mod damage;
 mod image;
+mod mount;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use knot_server::storage::{SegmentFile, SegmentFolder};
-
-use self::image::{BLOCK_BYTES, Image};
+pub(crate) use self::damage::DamagedWrite;
+use self::image::Image;
+pub(crate) use self::mount::Mount;
 use crate::draw::Draw;
 
-/// Linux error numbers, which the server inspects.
-const ENOSPC: i32 = 28;
-const EIO: i32 = 5;
+/// The usual unit of torn and misdirected writes.
+pub(crate) const BLOCK_BYTES: usize = 4 << 10;
 
 /// One folder. As in a file system, names refer to files by number.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +39,8 @@ struct Files {
     durable_names: BTreeMap<String, u64>,
     /// The store is created, and holds the backup if there is one.
     is_installed: bool,
+    /// All that damage has hit, in order.
+    damaged: Vec<DamagedWrite>,
 }
 
 /// The files of a disk, and its current faults.
@@ -46,9 +54,21 @@ struct DiskState {
     created: u64,
     /// The current process. Writes from earlier ones fail.
     owner: u64,
+    /// How many handles the current process has of each file.
+    handles: BTreeMap<u64, usize>,
+    block_bytes: usize,
+    /// Refuses all writes, although the file system reports no lack of space.
     full: bool,
+    /// The size of the disk, if that limits the files.
+    capacity_bytes: Option<usize>,
+    lacks_descriptors: bool,
     reads_fail: bool,
     sync_fails: bool,
+    /// The next write stops halfway, and fails.
+    write_fails: bool,
+    /// The next read returns one block from somewhere else.
+    misreads: bool,
+    errors: Errors,
     /// Misdirects the next write of at least one block.
     misdirects: bool,
     /// The number of writes and syncs that remain until the process dies.
@@ -56,9 +76,18 @@ struct DiskState {
     draw: Draw,
 }
 
+/// How many calls have failed on a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Errors {
+    /// For lack of space or descriptors.
+    pub(crate) refusals: u64,
+    /// With an I/O error.
+    pub(crate) failures: u64,
+}
+
 /// One machine's disk, as the simulation controls it. A process reaches it through a [`Mount`].
 #[derive(Clone, Debug)]
-pub(super) struct CrashDisk(Arc<Mutex<DiskState>>);
+pub(crate) struct CrashDisk(Arc<Mutex<DiskState>>);
 
 impl Files {
     fn get(&mut self, number: u64) -> &mut Image {
@@ -66,7 +95,7 @@ impl Files {
     }
 
     /// Keeps a random part of what was not synced: first of the creations and removals, then of each file's writes.
-    fn cut_power(&mut self, draw: &mut Draw) {
+    fn cut_power(&mut self, block_bytes: usize, draw: &mut Draw) {
         let mut persisted = Vec::new();
         for name in self.names.keys().chain(self.durable_names.keys()) {
             if self.names.get(name) != self.durable_names.get(name) && draw.chance(500) {
@@ -83,7 +112,7 @@ impl Files {
         self.names.clone_from(&self.durable_names);
 
         for file in self.images.values_mut() {
-            file.cut_power(draw);
+            file.cut_power(block_bytes, draw);
         }
     }
 
@@ -104,17 +133,54 @@ impl Files {
     }
 }
 
+impl DiskState {
+    /// The size of all files. A removed file counts for as long as it is open.
+    fn used_bytes(&self) -> usize {
+        let is_named = |number: &u64| self.files.names.values().any(|named| named == number);
+        let used = self.files.images.iter().filter(|(number, _)| is_named(number) || self.handles.contains_key(number));
+        used.map(|(_, file)| file.len()).sum()
+    }
+
+    fn free_bytes(&self) -> Option<usize> {
+        Some(self.capacity_bytes?.saturating_sub(self.used_bytes()))
+    }
+
+    /// A disk that has reported its free space goes on doing so, because a store waits for that to rise.
+    fn enlarge(&mut self) {
+        if let Some(capacity_bytes) = &mut self.capacity_bytes {
+            *capacity_bytes = usize::MAX / 2;
+        }
+    }
+
+    fn end_process(&mut self) {
+        self.owner += 1;
+        self.handles.clear();
+    }
+}
+
 impl CrashDisk {
-    pub(super) fn new(draw: Draw) -> Self {
+    pub(crate) fn new(draw: Draw) -> Self {
+        Self::with_block_bytes(BLOCK_BYTES, draw)
+    }
+
+    /// A disk that tears and misdirects writes in units of this size.
+    pub(crate) fn with_block_bytes(block_bytes: usize, draw: Draw) -> Self {
         Self(Arc::new(Mutex::new(DiskState {
             files: Files::default(),
             created: 0,
             backup: None,
             own: None,
             owner: 0,
+            handles: BTreeMap::new(),
+            block_bytes,
             full: false,
+            capacity_bytes: None,
+            lacks_descriptors: false,
             reads_fail: false,
             sync_fails: false,
+            write_fails: false,
+            misreads: false,
+            errors: Errors::default(),
             misdirects: false,
             fuse: None,
             draw,
@@ -126,39 +192,39 @@ impl CrashDisk {
     }
 
     /// Starts a process, which alone can write from now on.
-    pub(super) fn take_over(&self) -> Mount {
+    pub(crate) fn take_over(&self) -> Mount {
         let mut state = self.state();
-        state.owner += 1;
-        Mount { disk: self.clone(), owner: state.owner }
+        state.end_process();
+        Mount::new(self.clone(), state.owner)
     }
 
-    pub(super) fn is_installed(&self) -> bool {
+    pub(crate) fn is_installed(&self) -> bool {
         self.state().files.is_installed
     }
 
-    pub(super) fn mark_installed(&self) {
+    pub(crate) fn mark_installed(&self) {
         self.state().files.is_installed = true;
     }
 
     /// Ends the current process, so that its destructors cannot write. With `power`, the machine also loses power.
-    pub(super) fn end(&self, power: bool) {
+    pub(crate) fn end(&self, power: bool) {
         let mut state = self.state();
-        state.owner += 1;
+        state.end_process();
         state.fuse = None;
 
-        let DiskState { files, draw, .. } = &mut *state;
+        let DiskState { files, draw, block_bytes, .. } = &mut *state;
         if power {
-            files.cut_power(draw);
+            files.cut_power(*block_bytes, draw);
         }
         files.drop_removed();
     }
 
-    pub(super) fn back_up(&self) {
+    pub(crate) fn back_up(&self) {
         let mut state = self.state();
         state.backup = Some(state.files.durable_copy());
     }
 
-    pub(super) fn restore(&self) {
+    pub(crate) fn restore(&self) {
         let mut state = self.state();
         if let Some(backup) = state.backup.clone() {
             state.files = backup;
@@ -166,7 +232,7 @@ impl CrashDisk {
     }
 
     /// Mounts a copy of another disk's durable state.
-    pub(super) fn mount_copy(&self, other: &Self) {
+    pub(crate) fn mount_copy(&self, other: &Self) {
         let (copy, created) = {
             let other = other.state();
             (other.files.durable_copy(), other.created)
@@ -176,7 +242,7 @@ impl CrashDisk {
         state.own = Some(std::mem::replace(&mut state.files, copy));
     }
 
-    pub(super) fn unmount_copy(&self) {
+    pub(crate) fn unmount_copy(&self) {
         let mut state = self.state();
         if let Some(own) = state.own.take() {
             state.files = own;
@@ -184,177 +250,88 @@ impl CrashDisk {
     }
 
     /// Removes all files.
-    pub(super) fn lose(&self) {
+    pub(crate) fn lose(&self) {
         self.state().files = Files::default();
     }
 
-    /// Flips this many bits, each in a random file that has a name and durable content.
-    pub(super) fn rot(&self, bits: u64) {
+    /// The names of the files, and their sizes.
+    pub(crate) fn sizes(&self) -> BTreeMap<String, usize> {
+        let Files { names, images, .. } = &self.state().files;
+        names.iter().map(|(name, number)| (name.clone(), images[number].len())).collect()
+    }
+
+    /// All that can be read now or after a power cut, each with the name of its file.
+    pub(crate) fn contents(&self) -> Vec<(String, Vec<u8>)> {
+        let Files { names, durable_names, images, .. } = &self.state().files;
+        let cached = names.iter().map(|(name, number)| (name.clone(), images[number].cached().to_vec()));
+        let durable = durable_names.iter().map(|(name, number)| (name.clone(), images[number].durable().to_vec()));
+        cached.chain(durable).collect()
+    }
+
+    pub(crate) fn errors(&self) -> Errors {
+        self.state().errors
+    }
+
+    pub(crate) fn free_bytes(&self) -> Option<usize> {
+        self.state().free_bytes()
+    }
+
+    /// Gives the disk the capacity at which its files can grow by this much. `None` ends that limit.
+    pub(crate) fn set_room(&self, room_bytes: Option<usize>) {
         let mut state = self.state();
-        let DiskState { files: Files { images, names, .. }, draw, .. } = &mut *state;
-        for _ in 0..bits {
-            let named = images.iter_mut().filter(|(number, _)| names.values().any(|named| named == *number));
-            let mut used: Vec<&mut Image> = named.map(|(_, file)| file).filter(|file| file.has_content()).collect();
-            if used.is_empty() {
-                return;
-            }
-            let file = draw.index(used.len());
-            used[file].rot(draw);
+        match room_bytes {
+            Some(room_bytes) => state.capacity_bytes = Some(state.used_bytes().saturating_add(room_bytes)),
+            None => state.enlarge(),
         }
     }
 
-    pub(super) fn set_full(&self, full: bool) {
+    pub(crate) fn set_lacks_descriptors(&self, lacks: bool) {
+        self.state().lacks_descriptors = lacks;
+    }
+
+    pub(crate) fn set_write_fails(&self, fails: bool) {
+        self.state().write_fails = fails;
+    }
+
+    pub(crate) fn set_misreads(&self, misreads: bool) {
+        self.state().misreads = misreads;
+    }
+
+    pub(crate) fn set_full(&self, full: bool) {
         self.state().full = full;
     }
 
-    pub(super) fn set_reads_fail(&self, fail: bool) {
+    pub(crate) fn set_reads_fail(&self, fail: bool) {
         self.state().reads_fail = fail;
     }
 
-    pub(super) fn set_sync_fails(&self, fails: bool) {
+    pub(crate) fn set_sync_fails(&self, fails: bool) {
         self.state().sync_fails = fails;
     }
 
-    pub(super) fn set_misdirects(&self, misdirects: bool) {
+    pub(crate) fn set_misdirects(&self, misdirects: bool) {
         self.state().misdirects = misdirects;
     }
 
-    pub(super) fn set_fuse(&self, operations: Option<u64>) {
+    pub(crate) fn set_fuse(&self, operations: Option<u64>) {
         self.state().fuse = operations;
     }
 
-    pub(super) fn is_fuse_blown(&self) -> bool {
+    pub(crate) fn is_fuse_blown(&self) -> bool {
         self.state().fuse == Some(0)
     }
 
     /// Ends all faults of the disk. Damage that they have done remains.
-    pub(super) fn clear_faults(&self) {
+    pub(crate) fn clear_faults(&self) {
         let mut state = self.state();
         state.full = false;
+        state.enlarge();
+        state.lacks_descriptors = false;
+        state.write_fails = false;
+        state.misreads = false;
         state.reads_fail = false;
         state.sync_fails = false;
         state.misdirects = false;
         state.fuse = None;
-    }
-}
-
-/// The disk as one process sees it.
-#[derive(Clone, Debug)]
-pub(super) struct Mount {
-    disk: CrashDisk,
-    owner: u64,
-}
-
-#[derive(Debug)]
-struct OpenFile {
-    mount: Mount,
-    number: u64,
-}
-
-impl Mount {
-    /// Counts a mutation against the fuse. Fails if the process is dead.
-    fn change(&self) -> io::Result<MutexGuard<'_, DiskState>> {
-        let mut state = self.disk.state();
-        if state.owner != self.owner || state.fuse == Some(0) {
-            return Err(io::Error::from_raw_os_error(EIO));
-        }
-        state.fuse = state.fuse.map(|left| left - 1);
-        Ok(state)
-    }
-}
-
-fn to_index(offset: u64) -> io::Result<usize> {
-    usize::try_from(offset).map_err(io::Error::other)
-}
-
-fn no_space() -> io::Error {
-    io::Error::from_raw_os_error(ENOSPC)
-}
-
-impl SegmentFolder for Mount {
-    fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.disk.state().files.names.keys().cloned().collect())
-    }
-
-    fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>> {
-        let number = self.disk.state().files.names.get(name).copied();
-        Ok(number.map(|number| Arc::new(OpenFile { mount: self.clone(), number }) as _))
-    }
-
-    fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
-        let mut state = self.change()?;
-        if state.full {
-            return Err(no_space());
-        }
-
-        state.created += 1;
-        let DiskState { files, created, .. } = &mut *state;
-        let number = *files.names.entry(name.to_owned()).or_insert(*created);
-        files.get(number).set_len(0);
-        Ok(Arc::new(OpenFile { mount: self.clone(), number }))
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.change()?.files.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let files = &mut self.change()?.files;
-        files.durable_names.clone_from(&files.names);
-        Ok(())
-    }
-}
-
-impl SegmentFile for OpenFile {
-    fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.mount.disk.state().files.get(self.number).len() as u64)
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let mut state = self.mount.disk.state();
-        if state.reads_fail {
-            return Err(io::Error::from_raw_os_error(EIO));
-        }
-        let stored = state.files.get(self.number).read(to_index(offset)?, out.len());
-        out.copy_from_slice(stored.ok_or(io::ErrorKind::UnexpectedEof)?);
-        Ok(())
-    }
-
-    fn truncate(&self, size_bytes: u64) -> io::Result<()> {
-        self.mount.change()?.files.get(self.number).set_len(to_index(size_bytes)?);
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let mut state = self.mount.change()?;
-        if std::mem::take(&mut state.sync_fails) {
-            // As on Linux, the pages are marked clean and never retried.
-            state.files.get(self.number).fail_sync();
-            return Err(io::Error::from_raw_os_error(EIO));
-        }
-        state.files.get(self.number).sync();
-        Ok(())
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut state = self.mount.change()?;
-        let offset = to_index(offset)?;
-        let DiskState { files, draw, misdirects, full, .. } = &mut *state;
-        let file = files.get(self.number);
-
-        if *full {
-            // Space can run out mid-write, even for an overwrite on a copy-on-write file system.
-            if data.len() > BLOCK_BYTES {
-                file.write(offset, &data[..BLOCK_BYTES]);
-            }
-            return Err(no_space());
-        }
-
-        if data.len() >= BLOCK_BYTES && std::mem::take(misdirects) {
-            file.write_elsewhere(offset, data, draw);
-        } else {
-            file.write(offset, data);
-        }
-        Ok(())
     }
 }

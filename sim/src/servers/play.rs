@@ -147,7 +147,9 @@ impl<'a> SimulatedMachines<'a> {
             },
             FaultKind::BitRot { node, bits } if on => {
                 self.crash(sim, node, End::Power);
-                self.hosts[node].disk.rot(bits);
+                for _ in 0..bits {
+                    self.hosts[node].disk.damage_any_file(crate::scenario::Damage::Flipped);
+                }
                 self.hosts[node].record_loss(Instant::ZERO, sim.now());
             }
             FaultKind::BitRot { node, .. } => self.release(sim, node),

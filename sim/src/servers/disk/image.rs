@@ -1,9 +1,9 @@
 //! One file: durable bytes, page cache and unsynced operations.
 
-use crate::draw::Draw;
+use std::ops::Range;
 
-/// The unit of torn writes.
-pub(super) const BLOCK_BYTES: usize = 4 << 10;
+use super::BLOCK_BYTES;
+use crate::draw::Draw;
 
 /// An operation that is not durable yet.
 #[derive(Clone, Debug)]
@@ -22,11 +22,29 @@ pub(super) struct Image {
     cache: Vec<u8>,
     /// The operations since the last sync, in order.
     pending: Vec<Change>,
+    /// Where each write has put its bytes, oldest first. Writes of only zeros are left out.
+    writes: Vec<Range<usize>>,
+    /// Damage has deleted the file, so whatever an open handle still writes is lost too.
+    pub(super) is_lost: bool,
 }
 
 impl Image {
     pub(super) fn len(&self) -> usize {
         self.cache.len()
+    }
+
+    pub(super) fn cached(&self) -> &[u8] {
+        &self.cache
+    }
+
+    pub(super) fn durable(&self) -> &[u8] {
+        &self.durable
+    }
+
+    /// The parts of the file that single writes have filled, oldest first.
+    pub(super) fn writes(&self) -> impl Iterator<Item = Range<usize>> {
+        let cut = self.writes.iter().map(|write| write.start..write.end.min(self.len()));
+        cut.filter(|write| !write.is_empty())
     }
 
     pub(super) fn read(&self, offset: usize, len: usize) -> Option<&[u8]> {
@@ -48,8 +66,22 @@ impl Image {
         if self.changes_nothing(offset, data) {
             return;
         }
-        self.cache[offset..end].copy_from_slice(data);
+        self.write_cache(offset, data);
         self.pending.push(Change::Write(offset, data.to_vec()));
+    }
+
+    /// Bytes that are written over themselves keep the bounds of their first writes.
+    fn write_cache(&mut self, offset: usize, data: &[u8]) {
+        let range = offset..offset + data.len();
+        if self.cache[range.clone()] == *data {
+            return;
+        }
+
+        self.cache[range.clone()].copy_from_slice(data);
+        self.writes.retain(|earlier| earlier.start < range.start || range.end < earlier.end);
+        if data.iter().any(|byte| *byte != 0) {
+            self.writes.push(range);
+        }
     }
 
     /// Whether the file has these bytes whatever a power cut does. It lets `write` skip the zeros that initialize a
@@ -59,16 +91,18 @@ impl Image {
         !has_pending_write && holds_at(&self.cache, offset, data) && holds_at(&self.durable, offset, data)
     }
 
-    /// Persists `data` at a random block, while the cache shows it at `offset`.
-    pub(super) fn write_elsewhere(&mut self, offset: usize, data: &[u8], draw: &mut Draw) {
+    /// Persists `data` at a random block, while the cache shows it at `offset`. Returns the offset of that block.
+    pub(super) fn write_elsewhere(&mut self, offset: usize, data: &[u8], block_bytes: usize, draw: &mut Draw) -> usize {
         let end = offset + data.len();
         if self.cache.len() < end {
             self.set_len(end);
         }
-        self.cache[offset..end].copy_from_slice(data);
+        self.write_cache(offset, data);
 
-        let blocks = (self.cache.len() - data.len()) / BLOCK_BYTES + 1;
-        self.pending.push(Change::Write(draw.index(blocks) * BLOCK_BYTES, data.to_vec()));
+        let blocks = (self.cache.len() - data.len()) / block_bytes + 1;
+        let elsewhere = draw.index(blocks) * block_bytes;
+        self.pending.push(Change::Write(elsewhere, data.to_vec()));
+        elsewhere
     }
 
     pub(super) fn sync(&mut self) {
@@ -101,7 +135,7 @@ impl Image {
     }
 
     /// A power cut keeps random blocks in any order and a prefix of the length changes. Truncated data stays gone.
-    pub(super) fn cut_power(&mut self, draw: &mut Draw) {
+    pub(super) fn cut_power(&mut self, block_bytes: usize, draw: &mut Draw) {
         let pending = std::mem::take(&mut self.pending);
         let lengths = pending.iter().filter(|change| matches!(change, Change::SetLen(_))).count();
         let mut lengths_to_keep = draw.index(lengths + 1);
@@ -124,9 +158,9 @@ impl Image {
 
         draw.shuffle(&mut writes);
         for (offset, data) in writes {
-            for (at, block) in data.chunks(BLOCK_BYTES).enumerate() {
+            for (at, block) in data.chunks(block_bytes).enumerate() {
                 if draw.chance(500) {
-                    self.persist(Change::Write(offset + at * BLOCK_BYTES, block.to_vec()));
+                    self.persist(Change::Write(offset + at * block_bytes, block.to_vec()));
                 }
             }
         }
@@ -143,16 +177,36 @@ impl Image {
         self.durable.iter().any(|byte| *byte != 0)
     }
 
-    /// Flips a bit in a non-zero block.
-    pub(super) fn rot(&mut self, draw: &mut Draw) {
+    /// Draws the offset of a byte in a non-zero block.
+    pub(super) fn draw_used_byte(&self, draw: &mut Draw) -> usize {
         let blocks = self.durable.chunks(BLOCK_BYTES).enumerate();
         let used: Vec<usize> =
             blocks.filter(|(_, block)| block.iter().any(|byte| *byte != 0)).map(|(at, _)| at).collect();
 
         let at = *draw.pick(&used) * BLOCK_BYTES;
         let len = BLOCK_BYTES.min(self.durable.len() - at);
-        self.durable[at + draw.index(len)] ^= 1 << draw.index(8);
-        self.drop_cache();
+        at + draw.index(len)
+    }
+
+    /// Flips a bit on the disk and in the cache.
+    pub(super) fn flip(&mut self, offset: usize, bit: usize) {
+        for bytes in [&mut self.durable, &mut self.cache] {
+            if let Some(byte) = bytes.get_mut(offset) {
+                *byte ^= 1 << bit;
+            }
+        }
+    }
+
+    /// Cuts off the end on the disk and in the cache. Unsynced operations do not bring it back.
+    pub(super) fn cut_off(&mut self, len: usize) {
+        self.durable.truncate(len);
+        self.cache.truncate(len);
+        for change in &mut self.pending {
+            match change {
+                Change::SetLen(pending_len) => *pending_len = len.min(*pending_len),
+                Change::Write(offset, data) => data.truncate(len.saturating_sub(*offset)),
+            }
+        }
     }
 }
 

@@ -1,4 +1,7 @@
+use knot_server::storage::{SegmentFile, SegmentFolder};
+
 use super::*;
+use crate::scenario::Damage;
 
 type Handle = Arc<dyn SegmentFile>;
 
@@ -129,7 +132,9 @@ fn rot_hits_only_used_blocks() {
     file.write(5 * BLOCK_BYTES as u64, &[255; BLOCK_BYTES]).unwrap();
     file.sync().unwrap();
     disk.end(true);
-    disk.rot(3);
+    for _ in 0..3 {
+        disk.damage_any_file(Damage::Flipped);
+    }
     let left = read(&after(&disk), 6 * BLOCK_BYTES);
     let zeros: u32 = left[5 * BLOCK_BYTES..].iter().map(|byte| byte.count_zeros()).sum();
     assert!(zeros == 3 || zeros == 1, "{zeros}");
@@ -148,4 +153,52 @@ fn a_power_cut_may_undo_creations_and_removals_until_the_folder_is_synced() {
         listings.insert(disk.take_over().list().unwrap().join(" "));
     }
     assert_eq!(Vec::from_iter(listings), ["", "file", "file new", "new"]);
+}
+
+#[test]
+fn a_disk_with_a_capacity_has_room_again_once_a_removed_file_is_closed() {
+    let (disk, _) = disk();
+    let folder = disk.take_over();
+    let file = folder.open("file").unwrap().unwrap();
+    disk.set_room(Some(100));
+    file.write(0, &[1; 60]).unwrap();
+    assert_eq!(file.write(60, &[1; 60]).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    assert_eq!((file.size_bytes().unwrap(), folder.free_bytes()), (100, Some(0)));
+    file.write(0, &[2; 100]).unwrap();
+
+    folder.remove("file").unwrap();
+    assert_eq!(folder.free_bytes(), Some(0));
+    drop(file);
+    assert_eq!(folder.free_bytes(), Some(100));
+}
+
+#[test]
+fn damage_names_the_writes_that_it_has_hit() {
+    for seed in 0..16 {
+        for damage in [Damage::Flipped, Damage::Truncated, Damage::Missing] {
+            let (disk, file) = seeded(seed);
+            let writes = [[1; 4], [2; 4], [3; 4]];
+            for (offset, write) in (0..).step_by(4).zip(writes) {
+                file.write(offset, &write).unwrap();
+            }
+            file.write(0, writes.as_flattened()).unwrap();
+            file.sync().unwrap();
+            disk.damage_any_file(damage);
+
+            let left = disk.contents().pop().unwrap_or_default().1;
+            let changed = writes.iter().filter(|write| !left.chunks(4).any(|found| found == *write));
+            assert!(disk.damaged_writes(0).iter().map(|write| &write.bytes[..]).eq(changed), "{damage:?}");
+        }
+    }
+}
+
+#[test]
+fn a_misdirected_read_leaves_the_file_intact() {
+    let (disk, file) = disk();
+    file.write(0, &[1; BLOCK_BYTES]).unwrap();
+    file.write(BLOCK_BYTES as u64, &[2; BLOCK_BYTES]).unwrap();
+    disk.set_misreads(true);
+    assert_ne!(read(&file, 8), [1; 8]);
+    assert_eq!(read(&file, 8), [1; 8]);
+    assert_eq!(disk.damaged_writes(0).len(), 1);
 }

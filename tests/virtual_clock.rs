@@ -6,6 +6,7 @@
 mod clock;
 mod cluster;
 mod credentials;
+mod disk;
 mod http;
 mod leaves;
 mod proxy;

@@ -1,14 +1,17 @@
 //! How a leaf gets through an outage of its servers.
 
 use std::io::{BufReader, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use steps::leaves::fixture::{create, path};
 use support::accounts::{create_administrator, log_in, try_log_in};
 use support::client::read_reply;
+use tempfile::TempDir;
 
 use super::clock::Clock;
+use super::disk::FillableStorage;
 use super::proxy::{Mode, Proxy};
 use super::server::{JOIN_TIME_MAX, Server, cluster, settings};
 
@@ -66,6 +69,29 @@ fn the_offline_login_counts_from_the_last_contact() {
     try_log_in(&anonymous, "ann").expect(200);
 }
 
+#[test]
+fn a_leaf_confirms_a_write_only_once_its_server_has_stored_it() {
+    let clock = Clock::new();
+    let folder = TempDir::new().unwrap();
+    let storage = Arc::new(FillableStorage::open(folder.path()));
+    let server = clock.run(Server::start_on(storage.clone(), folder, settings("n0", "")));
+    let leaf = start_leaf(&clock, &server, &server.running.url);
+    storage.set_full(true);
+
+    let head = leaf.client().head("PUT", &path("notes/a?w=1&timeout=2000"), &[("content-length", "2")]);
+    let mut request = leaf.client().connect().unwrap();
+    request.write_all(format!("{head}\r\n{{}}").as_bytes()).unwrap();
+    clock.advance(Duration::from_secs(3));
+    let reply = read_reply(&mut BufReader::new(request), "PUT").unwrap();
+    assert_eq!((reply.status, &reply.json()["held_by"]), (202, &json!(0)), "{}", reply.text());
+    server.client().get(&path("notes/a")).expect(404);
+
+    storage.set_full(false);
+    clock.advance_until("the leaf repeats its push", Duration::from_secs(60), || {
+        server.client().get(&path("notes/a")).status == 200
+    });
+}
+
 fn status(leaf: &Server) -> Value {
     leaf.client().get("/api/leaf").expect(200).json()
 }
@@ -88,19 +114,23 @@ impl Office {
             proxy.set(Mode::Forward(server.running.http));
         }
 
-        create_administrator(&servers[0].client(), "ann");
-        let ann = log_in(&servers[0].client(), "ann");
-        let token = create(&ann, "tokens", "token", &json!({"name": "laptop", "scopes": ["leaf"]}));
-
-        let origin = format!(
-            "[server.origin]\nserver = '{}'\ntoken = '{token}'\ncollections = ['notes']\noffline_login = '{}s'",
-            proxies[0].url,
-            OFFLINE_LOGIN.as_secs(),
-        );
-        let leaf = clock.run(Server::start(settings("laptop", &origin)));
-        clock.advance(JOIN_TIME_MAX);
-        assert_eq!(status(&leaf)["synced"], true);
-
+        let leaf = start_leaf(&clock, &servers[0], &proxies[0].url);
         Self { clock, servers, proxies, leaf }
     }
+}
+
+/// Starts a leaf of the new user `ann`, which reaches `server` at `url`, and waits until it is in sync.
+fn start_leaf(clock: &Clock, server: &Server, url: &str) -> Server {
+    create_administrator(&server.client(), "ann");
+    let ann = log_in(&server.client(), "ann");
+    let token = create(&ann, "tokens", "token", &json!({"name": "laptop", "scopes": ["leaf"]}));
+
+    let origin = format!(
+        "[server.origin]\nserver = '{url}'\ntoken = '{token}'\ncollections = ['notes']\noffline_login = '{}s'",
+        OFFLINE_LOGIN.as_secs(),
+    );
+    let leaf = clock.run(Server::start(settings("laptop", &origin)));
+    clock.advance(JOIN_TIME_MAX);
+    assert_eq!(status(&leaf)["synced"], true);
+    leaf
 }

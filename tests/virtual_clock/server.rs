@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use knot_engine::{Faults, NodeKey, Wall};
-use knot_node::storage::JournaledStorage;
+use knot_node::storage::{JournaledStorage, Storage};
 use knot_server::config::Settings;
 use knot_server::simulated::Simulated;
 use knot_server::{Platform, Running, run_server};
@@ -43,6 +43,12 @@ impl Server {
     }
 
     pub(super) async fn start_in(folder: TempDir, settings: Settings) -> Self {
+        let storage = Arc::new(JournaledStorage::open(folder.path()).unwrap());
+        Self::start_on(storage, folder, settings).await
+    }
+
+    /// `storage` keeps its files in `folder`.
+    pub(super) async fn start_on(storage: Arc<dyn Storage>, folder: TempDir, settings: Settings) -> Self {
         let clock_off_ms = Arc::new(AtomicI64::new(0));
         let off_ms = clock_off_ms.clone();
         let began = FIRST_START.with(|instant| *instant);
@@ -64,7 +70,6 @@ impl Server {
         // A restarted server keeps its key, and draws other random numbers.
         let key = *blake3::hash(settings.config.name.as_bytes()).as_bytes();
         let seed = *blake3::keyed_hash(&key, &wall().0.to_be_bytes()).as_bytes();
-        let storage = Arc::new(JournaledStorage::open(folder.path()).unwrap());
         let platform = Platform {
             node_key: NodeKey::from_bytes(key),
             token: TOKEN.into(),

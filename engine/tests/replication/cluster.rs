@@ -43,6 +43,8 @@ pub(super) struct Cluster {
     pub(super) abroad: BTreeSet<usize>,
     /// The timers of this node do not fire. Partition it too, so that no message reaches it.
     pub(super) suspended: Option<usize>,
+    /// The disks of these nodes refuse every commit.
+    pub(super) full: BTreeSet<usize>,
     /// Delays and counts the frames between the two zones.
     pub(super) link: Option<Link>,
     /// The group of each partitioned node. It reaches only that group.
@@ -72,6 +74,7 @@ impl Cluster {
             failed_retention: None,
             abroad: BTreeSet::new(),
             suspended: None,
+            full: BTreeSet::new(),
             link: None,
             partitioned,
             streams,
@@ -294,6 +297,9 @@ impl Cluster {
         let reached = |to: &Address| (0..nodes).find(|node| address(*node) == *to).filter(is_reached);
         let Node { engine, disk, events, load_bytes_max } = &mut self.nodes[from];
         match output {
+            Output::Persist { batch, .. } if self.full.contains(&from) => {
+                engine.handle_storage(StorageEvent::Full(batch), now);
+            }
             Output::Persist { batch, writes, .. } => {
                 apply(disk, writes);
                 engine.handle_storage(StorageEvent::Persisted(batch), now);

@@ -46,6 +46,23 @@ fn expired_changes_are_trimmed_in_pages_and_the_latest_versions_stay_readable() 
 }
 
 #[test]
+fn history_stays_until_a_member_with_a_full_disk_has_stored_it() {
+    let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+    cluster.patch(0, &ann, json!({"name": "Ann"}));
+
+    // The member fetches these changes again and again, and can store none.
+    cluster.full.insert(2);
+    cluster.count_to(0, &ann, 50);
+    cluster.run(4 * EXPIRY_MS);
+    assert_eq!(cluster.rows(2, Table::Changes), 1);
+    assert_eq!([0, 1].map(|node| cluster.nodes[node].engine.history_start(&ann)), [0, 0]);
+
+    cluster.full.clear();
+    cluster.converge();
+    assert_eq!(cluster.nodes[0].engine.history_start(&ann), 51 - VERSIONS);
+}
+
+#[test]
 fn a_document_that_is_written_all_the_time_stays_short() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     for count in 0..1_000 {

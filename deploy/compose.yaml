@@ -1,6 +1,6 @@
 # echo "KNOT_CLUSTER_KEY=$(knot genkey)" > .env && docker compose up --wait
 x-server: &server
-  image: ${IMAGE:-localhost/knot:0.1.3}
+  image: ${IMAGE:-localhost/knot:0.1.4}
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]

@@ -33,7 +33,7 @@ spec:
             matchLabels: {app: knot}
       containers:
         - name: knot
-          image: localhost/knot:0.1.3
+          image: localhost/knot:0.1.4
           env:
             - name: KNOT_NAME
               valueFrom:

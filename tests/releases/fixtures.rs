@@ -6,6 +6,7 @@
 mod access;
 mod features;
 mod images;
+mod partition;
 mod recovery;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use bytes::Bytes;
 use knot_measure::sampled;
 use knot_server::storage::{JournaledStorage, StorageError, Table, for_each_row};
 use serde_json::{Value, json};
@@ -48,15 +50,20 @@ fn unpack_folder(folder: &Path, setup: Setup) -> Server {
 
 /// The rows below `{prefix}/` in the storage of a stopped server, by the rest of their keys.
 fn meta_rows(server: &Server, prefix: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let range = (Table::Meta, format!("{prefix}/").into(), format!("{prefix}0").into());
+    rows(server, range).into_iter().map(|(key, value)| (key[prefix.len() + 1..].to_vec(), value)).collect()
+}
+
+/// The rows of a table of a stopped server, from one key up to another. An empty end is no limit.
+fn rows(server: &Server, range: (Table, Bytes, Bytes)) -> BTreeMap<Vec<u8>, Vec<u8>> {
     // Opening repairs what a kill has left, and the server must do that itself.
     let copy = tempfile::tempdir().unwrap();
     support::copy_folder(&server.data_dir(), copy.path());
     let storage = JournaledStorage::open(copy.path()).unwrap();
 
     let mut rows = BTreeMap::new();
-    let range = (Table::Meta, format!("{prefix}/").into(), format!("{prefix}0").into());
     for_each_row::<StorageError>(&storage, range, |key, value| {
-        rows.insert(key[prefix.len() + 1..].to_vec(), value.to_vec());
+        rows.insert(key.to_vec(), value.to_vec());
         Ok(())
     })
     .unwrap();
@@ -149,6 +156,11 @@ fn the_data_of_a_server_reads_as_in_ef1e0830() {
     assert_server_reads("ef1e0830/server");
 }
 
+#[test]
+fn the_data_of_a_server_reads_as_in_279d96f0() {
+    assert_server_reads("279d96f0/server");
+}
+
 fn assert_server_reads(name: &str) {
     let mut server = unpack(name, Setup::new("a", "au"));
     let answers = recorded_answers(name);
@@ -174,7 +186,7 @@ fn the_data_of_a_killed_server_of_format_4_reads_as_it_was_written() {
 
 #[test]
 fn the_server_fixtures_have_snapshots_and_trimmed_histories() {
-    ["4847fd2/server", "51b150e7/server", "ef1e0830/server"]
+    ["4847fd2/server", "51b150e7/server", "ef1e0830/server", "279d96f0/server"]
         .into_iter()
         .for_each(assert_has_snapshots_and_trimmed_histories);
 }
@@ -190,7 +202,7 @@ fn assert_has_snapshots_and_trimmed_histories(name: &str) {
 /// Commits write only part 0 of a generation.
 #[test]
 fn the_server_fixtures_of_format_4_are_compacted() {
-    for release in ["51b150e7", "ef1e0830"] {
+    for release in ["51b150e7", "ef1e0830", "279d96f0"] {
         let files = support::files_in(&fixture(release).join("server/data/segments"));
         assert!(files.iter().any(|file| file.to_str().unwrap().ends_with("-0001.data.lz4")), "{files:?}");
     }
@@ -198,11 +210,15 @@ fn the_server_fixtures_of_format_4_are_compacted() {
 
 /// Starts a new cluster from the backup of a release.
 fn restore(release: &str, setup: Setup) -> Server {
+    restore_file(&fixture(release).join("backup/knot.backup"), setup)
+}
+
+fn restore_file(backup: &Path, setup: Setup) -> Server {
     let mut server = Server::prepare(setup);
     for arguments in [&["verify"][..], &["restore", "--new-cluster"]] {
         let mut command = Command::new(support::knot());
         command.env_clear().env("KNOT_CONFIG", server.config()).arg("backup").args(arguments);
-        let output = command.arg(fixture(release).join("backup/knot.backup")).output().unwrap();
+        let output = command.arg(backup).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
     server.restart();
@@ -235,6 +251,11 @@ fn a_backup_restores_as_in_ef1e0830() {
     assert_backup_restores("ef1e0830");
 }
 
+#[test]
+fn a_backup_restores_as_in_279d96f0() {
+    assert_backup_restores("279d96f0");
+}
+
 const LEAF_COLLECTIONS: [&str; 3] = ["merged", "trimmed", "notes"];
 
 #[test]
@@ -250,6 +271,11 @@ fn the_data_of_a_leaf_reads_as_in_51b150e7() {
 #[test]
 fn the_data_of_a_leaf_reads_as_in_ef1e0830() {
     assert_leaf_reads("ef1e0830/leaf");
+}
+
+#[test]
+fn the_data_of_a_leaf_reads_as_in_279d96f0() {
+    assert_leaf_reads("279d96f0/leaf");
 }
 
 fn assert_leaf_reads(name: &str) {
@@ -275,6 +301,12 @@ fn a_leaf_delivers_the_changes_that_51b150e7_left_unsent() {
 #[test]
 fn a_leaf_delivers_the_changes_that_ef1e0830_left_unsent() {
     let server = deliver_unsent_changes("ef1e0830");
+    assert_eq!(hours_left(&server.client(), "notes/new"), Some(3));
+}
+
+#[test]
+fn a_leaf_delivers_the_changes_that_279d96f0_left_unsent() {
+    let server = deliver_unsent_changes("279d96f0");
     assert_eq!(hours_left(&server.client(), "notes/new"), Some(3));
 }
 

@@ -1,9 +1,7 @@
 //! Inspects encoded changes with the Automerge library, and with neither engine.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use automerge::legacy::{Op, OpId, OpType};
-use automerge::{Change, ObjType};
+use automerge::Change;
+use automerge::legacy::{Op, OpId};
 use bytes::Bytes;
 
 use crate::note::{Id, Note, Target};
@@ -24,47 +22,10 @@ pub(crate) fn depends_on(change: &Bytes, other: &Bytes) -> bool {
     parse(change).deps().contains(&parse(other).hash())
 }
 
-/// A change and its ancestors, in the order of the `log`.
-pub(crate) fn with_ancestors(change: &Bytes, log: &[Bytes]) -> Vec<Bytes> {
-    let mut wanted = BTreeSet::from([parse(change).hash()]);
-    let mut found = Vec::new();
-    for candidate in log.iter().rev() {
-        let parsed = parse(candidate);
-        if wanted.contains(&parsed.hash()) {
-            wanted.extend(parsed.deps());
-            found.push(candidate.clone());
-        }
-    }
-
-    found.reverse();
-    found
-}
-
 pub(crate) fn operations(change: &Bytes) -> Vec<(OpId, Op)> {
     let change = parse(change).decode();
     let ids = (change.start_op.get()..).map(|counter| OpId(counter, change.actor_id.clone()));
     ids.zip(change.operations).collect()
-}
-
-/// Whether concurrent changes have left two live arrays at one path. It does not compare their elements.
-pub(crate) fn has_twin_arrays(changes: &[Bytes]) -> bool {
-    let operations: Vec<_> = changes.iter().flat_map(operations).collect();
-    let overwritten: BTreeSet<&OpId> = operations.iter().flat_map(|(_, op)| op.pred.iter()).collect();
-
-    let mut container_paths = BTreeMap::from([(Id::ROOT, String::new())]);
-    let mut array_paths = BTreeSet::new();
-    for (id, op) in operations.iter().filter(|(id, _)| !overwritten.contains(id)) {
-        let OpType::Make(kind) = op.action else { continue };
-        let target = Target::from_op(op).written_by(id.into());
-        let Some(parent) = container_paths.get(&target.container) else { continue };
-
-        let path = format!("{parent}/{:?}", target.key);
-        if kind == ObjType::List && !array_paths.insert(path.clone()) {
-            return true;
-        }
-        container_paths.insert(id.into(), path);
-    }
-    false
 }
 
 pub(crate) fn names(changes: &[Bytes]) -> String {

@@ -23,7 +23,6 @@ pub(crate) fn run(history: &History, counts: &mut Counts) -> Result<(), Failure>
         pairs: std::array::from_fn(|replica| Pair::new(changes::author(replica))),
         latest: creation.clone(),
         creation,
-        forged: Vec::new(),
         is_large: history.is_large(),
         trace: Vec::new(),
         counts,
@@ -38,8 +37,6 @@ struct Cluster<'a> {
     /// Most creations use this request, so that concurrent ones are equal.
     creation: Request,
     latest: Request,
-    /// The accepted changes that no honest server could have written.
-    forged: Vec<Bytes>,
     is_large: bool,
     trace: Vec<String>,
     counts: &'a mut Counts,
@@ -51,15 +48,15 @@ impl Cluster<'_> {
         match action {
             Action::Edit => {
                 self.latest = self.draw_request(replica, random)?;
-                self.serve_latest(replica, random)?;
+                self.serve_latest(replica)?;
             }
             Action::Retry => {
                 self.counts.retries += 1;
-                self.serve_latest(replica, random)?;
+                self.serve_latest(replica)?;
             }
             Action::Rewrite => {
                 self.latest = request::rewrite(random);
-                self.serve_latest(replica, random)?;
+                self.serve_latest(replica)?;
             }
             Action::Forge(forgery) => self.forge(replica, forgery, random)?,
             Action::Pull { from } => self.pull(replica, from, random)?,
@@ -86,9 +83,9 @@ impl Cluster<'_> {
         Ok(request::edit(random, serde_json::from_str(&reading.json).expect("documents are JSON")))
     }
 
-    fn serve_latest(&mut self, replica: usize, random: &mut Random) -> Result<Vec<Bytes>, Difference> {
+    fn serve_latest(&mut self, replica: usize) -> Result<Vec<Bytes>, Difference> {
         self.trace.push(format!("{replica} {}", self.latest));
-        let written = self.pairs[replica].edit(&self.latest, &self.forged, random, self.counts)?;
+        let written = self.pairs[replica].edit(&self.latest, self.counts)?;
         self.trace.push(format!("  writes {}", changes::names(&written)));
         Ok(written)
     }
@@ -97,7 +94,7 @@ impl Cluster<'_> {
     fn forge(&mut self, replica: usize, forgery: Forgery, random: &mut Random) -> Result<(), Difference> {
         let before = self.pairs[replica].clone();
         self.latest = self.draw_request(replica, random)?;
-        let [honest] = &self.serve_latest(replica, random)?[..] else { return Ok(()) };
+        let [honest] = &self.serve_latest(replica)?[..] else { return Ok(()) };
 
         // The ids of another replica's changes may be concurrent with the forgery, or unknown here.
         let source = if random.one_in(8) { &self.pairs[random.below(REPLICAS)] } else { &before };
@@ -105,13 +102,10 @@ impl Cluster<'_> {
         let forged = [forged];
         self.trace.push(format!("  replaces that with a forgery ({forgery:?}):{}", changes::describe(&forged)));
         self.pairs[replica] = before;
-        let verdict = self.pairs[replica].receive(&forged, self.counts)?;
+        let verdict = self.pairs[replica].receive(&forged)?;
         self.trace.push(format!("  judges it: {verdict:?}"));
 
         self.counts.add_forgery(forgery, &verdict);
-        if verdict.is_ok() && forgery != Forgery::NoNote {
-            self.forged.extend(forged);
-        }
         Ok(())
     }
 
@@ -126,7 +120,7 @@ impl Cluster<'_> {
         for batch in missing.chunks(random.pick(&[1, 3, usize::MAX])) {
             self.trace.push(format!("{replica} receives {}", changes::names(batch)));
             let is_late_after_pruning = self.is_large && pair.is_late(&batch[0]) && pair.is_pruned();
-            if pair.receive(batch, self.counts)?.is_ok() {
+            if pair.receive(batch)?.is_ok() {
                 self.counts.merges += batch.len();
                 self.counts.late_after_pruning += usize::from(is_late_after_pruning);
             }

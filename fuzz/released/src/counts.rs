@@ -8,7 +8,6 @@ use crate::forge::Forgery;
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) edits: usize,
-    pub(crate) equal_bytes: usize,
     pub(crate) refused_edits: usize,
     pub(crate) retries: usize,
     pub(crate) deletes: usize,
@@ -22,11 +21,6 @@ pub(crate) struct Counts {
     pub(crate) refused_operations: usize,
     pub(crate) accepted_notes: usize,
     pub(crate) refused_notes: usize,
-    pub(crate) excused_by_twins: usize,
-    pub(crate) excused_by_forgery: usize,
-    pub(crate) excused_panics: usize,
-    pub(crate) excused_by_order: usize,
-    pub(crate) excused_snapshots: usize,
 }
 
 impl Counts {
@@ -48,7 +42,6 @@ impl Counts {
     fn required(&self) -> impl Iterator<Item = (&'static str, usize)> {
         [
             ("edits", self.edits),
-            ("edits with equal bytes", self.equal_bytes),
             ("refused edits", self.refused_edits),
             ("retries", self.retries),
             ("deletes", self.deletes),
@@ -69,14 +62,7 @@ impl Counts {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let excuses = [
-            ("excused: other bytes with twin arrays", self.excused_by_twins),
-            ("excused: other bytes after a forgery", self.excused_by_forgery),
-            ("excused: panics of the release after a forgery", self.excused_panics),
-            ("excused: refusals of the release in one order of arrival", self.excused_by_order),
-            ("excused: snapshots that only today's engine takes", self.excused_snapshots),
-        ];
-        for (name, count) in self.required().chain(excuses) {
+        for (name, count) in self.required() {
             writeln!(f, "{count:>9}  {name}")?;
         }
         Ok(())

@@ -108,8 +108,8 @@ impl Replica {
     pub(crate) fn correction(&self) -> Option<String> {
         let mut document = AutomergeDocument::new(&id());
         document.apply(&self.changes).expect("accepted changes load");
-        // It has no public fields, so we compare its debug output. Only today's has a plan.
-        document.correction(&|_| true).map(|correction| format!("{correction:?}").replace(" plan: None,", ""))
+        // It has no public fields, so we compare its debug output.
+        document.correction(&|_| true).map(|correction| format!("{correction:?}"))
     }
 
     pub(crate) fn counters(&self) -> Vec<String> {
@@ -130,14 +130,6 @@ impl Replica {
         self.document = AutomergeDocument::resume(&id(), &cut, snapshot).expect("the other engine's snapshot loads");
         self.document.apply(&self.changes[replaced..]).expect("the changes after the snapshot load");
         self.compacted_at = self.changes.len();
-    }
-
-    /// Forgets all but the first `count` changes.
-    pub(crate) fn truncate(&mut self, count: usize) {
-        let changes = std::mem::take(&mut self.changes);
-        self.log = Log::new(&AutomergeDocument::genesis_hash(&id()));
-        self.reload();
-        self.receive(&changes[..count]).expect("these changes were accepted in this order");
     }
 
     /// Loads the whole history, without a snapshot.

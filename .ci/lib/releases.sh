@@ -1,7 +1,7 @@
 # Provides the binaries of earlier releases, for the mixed-cluster tests.
 
 # Oldest first. tests/support/releases.rs lists them too.
-releases=(4524b05 4847fd2 51b150e ef1e083)
+releases=(4524b05 4847fd2 51b150e ef1e083 279d96f)
 shared_releases=../shared/releases
 
 # Sets KNOT_OLD_BINARY, unless the caller has. The gate takes the latest release, and builds none.

@@ -1,7 +1,7 @@
 # Checks the documentation and the compatibility of the Rust API. One run of rustdoc serves both.
 
 # The release whose Rust API must keep working.
-semver_baseline=ef1e083005b990ce2e620beb9d4846cc709a0f77
+semver_baseline=279d96f008c6c0fdfa3b5bbdf1f67218c18c52e5
 
 # Writes the rustdoc JSON of a workspace to a new folder.
 describe_api() { # workspace folder rustdoc-flags [cargo-argument...]

@@ -33,7 +33,7 @@ fn roll_back_the_coordinator(old: &Release) {
     wait_until_equal(&servers, TIMEOUT);
     match old.commit {
         Commit::C4524b05 => assert_eq!(coordinator(&servers[1]), servers[1].setup.name),
-        Commit::C4847fd2 | Commit::C51b150e7 | Commit::Cef1e0830 => {
+        Commit::C4847fd2 | Commit::C51b150e7 | Commit::Cef1e0830 | Commit::C279d96f0 => {
             wait_for("the old server coordinates", TIMEOUT, || {
                 servers.iter().all(|server| coordinator(server) == servers[0].setup.name).then_some(())
             })

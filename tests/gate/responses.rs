@@ -8,7 +8,7 @@ use support::{Server, Setup};
 fn commands_read_earlier_releases() {
     releases::with_each(.., "commands against an earlier release", |release| match release.commit {
         Commit::C4524b05 => run_commands(Some(release.binary.clone()), &[READS]),
-        Commit::C4847fd2 | Commit::C51b150e7 | Commit::Cef1e0830 => {
+        Commit::C4847fd2 | Commit::C51b150e7 | Commit::Cef1e0830 | Commit::C279d96f0 => {
             run_commands(Some(release.binary.clone()), &[READS, READS_SINCE_4847FD2])
         }
     });

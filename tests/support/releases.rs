@@ -18,19 +18,21 @@ pub enum Commit {
     C4847fd2,
     /// Version 0.1.1. It has no shares, quotas, schemas or second factors.
     C51b150e7,
-    /// Version 0.1.2.
+    /// Version 0.1.2. It has no bases, decisions on rights or last writes.
     Cef1e0830,
+    /// Version 0.1.3.
+    C279d96f0,
 }
 
 impl Commit {
-    const ALL: [Self; 4] = [Self::C4524b05, Self::C4847fd2, Self::C51b150e7, Self::Cef1e0830];
+    const ALL: [Self; 5] = [Self::C4524b05, Self::C4847fd2, Self::C51b150e7, Self::Cef1e0830, Self::C279d96f0];
 
     /// The data format that the release writes.
     pub const fn format(self) -> u32 {
         match self {
             Self::C4524b05 => 2,
             Self::C4847fd2 => 3,
-            Self::C51b150e7 | Self::Cef1e0830 => 4,
+            Self::C51b150e7 | Self::Cef1e0830 | Self::C279d96f0 => 4,
         }
     }
 
@@ -41,6 +43,7 @@ impl Commit {
             Self::C4847fd2 => "4847fd2",
             Self::C51b150e7 => "51b150e",
             Self::Cef1e0830 => "ef1e083",
+            Self::C279d96f0 => "279d96f",
         }
     }
 }
@@ -62,6 +65,7 @@ impl Release {
             Some("0.1.0") => Commit::C4524b05,
             Some("0.1.1") => Commit::C51b150e7,
             Some("0.1.2") => Commit::Cef1e0830,
+            Some("0.1.3") => Commit::C279d96f0,
             _ => panic!("{} is not a release: {version}", binary.display()),
         };
         Self { commit, binary }

@@ -209,7 +209,7 @@ pub(super) fn no_token_of_knot_reaches_an_application(Team { ann, servers, .. }:
     support::wait_until("the member's digest has arrived", || !arrives(&bearer(&member)));
     assert!(arrives(&of_application));
 
-    releases::with_each(Commit::Cef1e0830.., "an earlier release's admin token", |release| {
+    releases::with_each(Commit::Cef1e0830..Commit::C279d96f0, "an admin token without a digest", |release| {
         assert!(!arrives(&bearer(&join("earlier", None, Some(release.binary.clone())))));
         assert!(arrives("Bearer own"));
     });

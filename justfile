@@ -47,18 +47,9 @@ check: lint
 sim seeds="0..400":
     cargo run --release -p knot-sim -- run --seeds {{seeds}}
 
-# Simulate short runs from a random seed on until Ctrl-C; `just soak --length medium` for longer ones
-soak *args="--length tiny":
-    #!/usr/bin/env bash
-    set -euo pipefail
-    cargo build --release -p knot-sim
-    trap 'exit 130' INT
-    # A campaign stops after ten failures. The next starts at another seed.
-    while true; do
-        first=$((RANDOM * 32768 + RANDOM))
-        echo "seeds $first.. $(echo {{args}})"
-        target/release/knot-sim run --seeds "$first..$((first + 1000000000))" {{args}} || [ $? -eq 1 ]
-    done
+# Search all deterministic levels for bugs, and continue from the last search: `just chaos 60`
+chaos minutes="10" *args:
+    cargo run --release -p knot-sim -- chaos --minutes {{minutes}} --keep target/chaos-kept {{args}}
 
 # Three real servers under load for 30 minutes; fails if memory, disk or latencies grow: `just soak-servers --help`
 soak-servers *args:

@@ -1,5 +1,6 @@
 # Installs what the steps need: Debian packages on the machine, and all else in $tools.
 
+actionlint_version=1.7.12
 deny_version=0.19.0
 fuzz_version=0.13.2
 # It must read the rustdoc JSON of the toolchain, which is format 57 for Rust 1.95.
@@ -23,6 +24,19 @@ install_tool() { # name version [opt-level]
   CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_OPT_LEVEL=${3:-1} \
     CARGO_TARGET_DIR="$tools/target" cargo install --quiet --locked --force --version "$2" --root "$tools" "$1"
   rm -rf "$tools/target"
+}
+
+# Fails if this machine neither has it nor can install it.
+install_actionlint() {
+  mkdir -p "$tools/bin"
+  if command -v actionlint >/dev/null; then
+    return
+  elif command -v micromamba >/dev/null; then
+    micromamba create -q -y -p "$tools/actionlint" -c conda-forge "actionlint=$actionlint_version" >/dev/null &&
+      ln -sf "$tools/actionlint/bin/actionlint" "$tools/bin"
+  else
+    command -v go >/dev/null && GOBIN=$tools/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
+  fi
 }
 
 # Installs the Debian packages of missing programs, if it may.

@@ -2,6 +2,8 @@
 
 mod account;
 mod arguments;
+#[cfg(feature = "l2")]
+mod chaos;
 mod diff;
 mod explain;
 mod failure;
@@ -76,6 +78,9 @@ enum CliError {
     BadScenario { what: String, source: ScenarioError },
     #[error("cannot write {what}: {source}")]
     Write { what: String, source: std::io::Error },
+    #[cfg(feature = "l2")]
+    #[error("cannot keep runs in {}: {source}", folder.display())]
+    Kept { folder: std::path::PathBuf, source: std::io::Error },
     #[error("cannot write the scenario as TOML: {0}")]
     Toml(#[from] toml::ser::Error),
     #[error("cannot run {what}: {why}")]
@@ -105,6 +110,8 @@ impl CliError {
             }
             Self::Write { what, .. } if what == STDOUT => None,
             Self::Write { .. } => Some("choose a writable path with --out, --page or --junit".to_owned()),
+            #[cfg(feature = "l2")]
+            Self::Kept { .. } => Some("choose a writable folder with --keep".to_owned()),
             Self::NotPlayed { why, .. } | Self::NotRun(why) => Some(why.hint()),
             Self::Usage(_) | Self::Toml(_) | Self::Json(_) => None,
         }
@@ -122,6 +129,7 @@ impl CliError {
 
 const EXAMPLES: &str = "\
 EXAMPLES:
+  knot-sim chaos --minutes 10                search all deterministic levels for bugs
   knot-sim run --seeds 0..1000               run 1,000 random scenarios
   knot-sim replay 17 --page 17.html          replay one as an HTML page
   knot-sim list                              list the built-in scenarios
@@ -143,6 +151,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Search all deterministic levels and presets for bugs, and shrink what fails
+    #[cfg(feature = "l2")]
+    #[command(after_help = chaos::EXAMPLES)]
+    Chaos(chaos::ChaosArgs),
     /// Run many seeds and check every invariant
     #[command(after_help = run::EXAMPLES)]
     Run(run::RunArgs),
@@ -244,6 +256,8 @@ pub fn main() -> ExitCode {
 
 fn perform(command: Command) -> Result<Exit, CliError> {
     match command {
+        #[cfg(feature = "l2")]
+        Command::Chaos(args) => chaos::perform(&args),
         Command::Run(args) => run::perform(&args),
         #[cfg(feature = "l2")]
         Command::Swarm(args) => swarm::perform(&args),

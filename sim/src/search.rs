@@ -4,10 +4,14 @@
 //! [`shrink`] removes all that the failure does not need, and [`recorder`] repeats the run for its page. An [`input`] is
 //! a scenario or a swarm with its level, for the code that treats both alike.
 //!
+//! `chaos` searches all deterministic levels at once. It aims its faults, and varies the runs that reach something new.
+//!
 //! Two searches test our tools. [`matrix`] counts the seeds that the checkers need to find each planted bug, and
 //! `netcheck` compares netcheck's diagnosis of a link with the fault that the link really has.
 
 pub mod campaign;
+#[cfg(feature = "l2")]
+pub(crate) mod chaos;
 pub(crate) mod input;
 pub mod level;
 pub mod matrix;

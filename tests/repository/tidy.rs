@@ -226,7 +226,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
         ("observation", "state watch trace spread coverage"),
         ("compat", "costs parts"),
         ("results", "recording report panics"),
-        ("search", "netcheck level input campaign recorder shrink matrix"),
+        ("search", "netcheck level input campaign recorder shrink chaos matrix"),
         ("swarm", "scenario draw history clients checkers features timeline outcome"),
     ];
 

@@ -55,6 +55,12 @@ impl ShapeArgs {
     }
 }
 
+pub(super) fn parse_minutes(text: &str) -> Result<Duration, String> {
+    let minutes: f64 = text.parse().map_err(|_| "expected a number, such as 10 or 0.5".to_owned())?;
+    let lasting = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
+    if lasting.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(lasting) }
+}
+
 /// Selects the simulation level.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct LevelArgs {

@@ -68,14 +68,14 @@ impl JunitFile {
 }
 
 /// One `<testcase>`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Case {
     name: String,
     result: CaseResult,
     text: String,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum CaseResult {
     Passed,
     Failed { message: String },

@@ -30,9 +30,13 @@ impl ProgressLine {
     /// Writes the progress, unless the previous update is too recent. The last of a known number of runs is always
     /// shown.
     pub(super) fn show(&self, progress: &Progress) {
+        self.show_text(progress.of == Some(progress.runs), || text(progress));
+    }
+
+    /// Like [`Self::show`], with any line.
+    pub(super) fn show_text(&self, is_last: bool, line: impl FnOnce() -> String) {
         let mut shown_at = self.shown_at.lock().unwrap_or_else(PoisonError::into_inner);
         let every = if self.is_live { LIVE_EVERY } else { PLAIN_EVERY };
-        let is_last = progress.of == Some(progress.runs);
         // Delay the first plain line by one interval.
         let last = *shown_at.get_or_insert_with(|| if self.is_live { Instant::now() - every } else { Instant::now() });
         if last.elapsed() < every && !is_last {
@@ -40,7 +44,7 @@ impl ProgressLine {
         }
         *shown_at = Some(Instant::now());
 
-        let line = text(progress);
+        let line = line();
         let mut stderr = std::io::stderr().lock();
         // A closed stderr must not stop the campaign.
         let _ = if self.is_live {
@@ -82,7 +86,7 @@ fn text(progress: &Progress) -> String {
 }
 
 /// Formats the two largest units.
-fn time(time: Duration) -> String {
+pub(super) fn time(time: Duration) -> String {
     match time.as_secs() {
         seconds @ ..60 => format!("{seconds} s"),
         seconds @ 60..3_600 => format!("{} min {:02} s", seconds / 60, seconds % 60),

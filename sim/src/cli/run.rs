@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use knot_engine::Faults;
 
-use super::arguments::{LevelArgs, Seeds, ShapeArgs, jobs, parse_jobs, planted_by_name};
+use super::arguments::{LevelArgs, Seeds, ShapeArgs, jobs, parse_jobs, parse_minutes, planted_by_name};
 use super::junit::{Case, JunitFile};
 use super::output::{print, print_json};
 use super::progress::ProgressLine;
@@ -49,7 +49,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "SEED", conflicts_with = "seeds")]
     seed: Option<u64>,
     /// Start no new seeds after this many minutes
-    #[arg(long, value_name = "M", value_parser = minutes)]
+    #[arg(long, value_name = "M", value_parser = parse_minutes)]
     minutes: Option<Duration>,
     /// Run a built-in scenario or a file, with the given seeds or its own
     #[arg(long, value_name = "SCENARIO|FILE")]
@@ -93,12 +93,6 @@ fn single_seed(seed: u64) -> Result<Range<u64>, CliError> {
         return Err(CliError::Usage(format!("the seed must be less than {seed}")));
     };
     Ok(seed..end)
-}
-
-fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| "expected a number, such as 10 or 0.5".to_owned())?;
-    let lasting = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
-    if lasting.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(lasting) }
 }
 
 impl RunArgs {

@@ -166,10 +166,16 @@ impl Selection {
     /// Writes the input's scenario file into the folder, and selects that.
     #[cfg(feature = "l2")]
     pub(super) fn save(input: Input, name: &str, folder: &Path, planted: Faults) -> Result<Self, CliError> {
-        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
+        let path = Self::path(name, folder);
         super::output::write_file(&path, &input.to_toml()?)?;
         let label = RunLabel { name: name.to_owned(), arguments: quoted(&path.to_string_lossy()) };
         Self::new(input, label, planted)
+    }
+
+    /// Where [`Self::save`] writes the file of this name.
+    #[cfg(feature = "l2")]
+    pub(super) fn path(name: &str, folder: &Path) -> std::path::PathBuf {
+        folder.join(name.replace(' ', "-")).with_extension("toml")
     }
 
     /// Plants a bug outside the engine, if one is given.
@@ -298,7 +304,7 @@ impl RunLabel {
 }
 
 /// Quotes for a shell.
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./~+:@".contains(c);
     if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

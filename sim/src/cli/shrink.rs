@@ -87,7 +87,7 @@ fn write_page(selection: &Selection, shrunk: &FailedRun, path: &Path) -> Result<
 }
 
 /// The comment at the top of the minimized file: the violation, and the `options` that reproduce it.
-fn comment(shrunk: &FailedRun, options: &str) -> String {
+pub(super) fn comment(shrunk: &FailedRun, options: &str) -> String {
     let violation = shrunk.violation.to_string().replace('\n', "\n# ");
     let condition = if options.is_empty() { String::new() } else { format!("\n# It fails with{options}.") };
     format!("# {violation}{condition}")

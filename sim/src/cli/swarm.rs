@@ -98,7 +98,7 @@ pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
     if args.json {
         print_json(&totals.to_json(&problems))?;
     } else {
-        print(totals.promises_table())?;
+        print(promises_table(&totals.cases))?;
         if args.pairs {
             print(format!("\n{}\n", totals.pairs_table()))?;
         }
@@ -199,22 +199,7 @@ impl SwarmTotals {
             let seeds: Vec<String> = self.failures.keys().map(u64::to_string).collect();
             problems.push(format!("these seeds broke a promise: {}", seeds.join(", ")));
         }
-        problems.extend(self.excused_too_often());
-        problems
-    }
-
-    /// One problem for each promise that the campaign has hardly tested, because most of its cases were excused.
-    fn excused_too_often(&self) -> Vec<String> {
-        if self.runs < EXCUSES_JUDGED_FROM {
-            return Vec::new();
-        }
-
-        let mut problems = Vec::new();
-        for (promise, cases) in &self.cases {
-            if cases.excuses() > cases.held + cases.broken {
-                problems.push(format!("\"{}\" was excused more often than checked", <&str>::from(*promise)));
-            }
-        }
+        problems.extend(excused_too_often(&self.cases, self.runs));
         problems
     }
 
@@ -226,7 +211,7 @@ impl SwarmTotals {
 
     fn into_junit_cases(self) -> Vec<Case> {
         let passed = self.runs - self.failures.len() as u64;
-        let excused = self.excused_too_often();
+        let excused = excused_too_often(&self.cases, self.runs);
 
         let mut cases: Vec<Case> = self.failures.into_values().collect();
         for problem in excused {
@@ -234,21 +219,6 @@ impl SwarmTotals {
         }
         cases.extend(Case::passing_seeds(passed));
         cases
-    }
-
-    fn promises_table(&self) -> String {
-        let mut table = table(&["PROMISE", "HELD", "BROKEN", "EXCUSED", "BECAUSE"]);
-        for (promise, cases) in &self.cases {
-            let reasons: Vec<String> = cases.excused.iter().map(|(why, count)| format!("{why} ({count})")).collect();
-            table.add_row([
-                Cell::new(<&str>::from(*promise)),
-                number(cases.held),
-                number(cases.broken),
-                number(cases.excuses()),
-                Cell::new(reasons.join(", ")),
-            ]);
-        }
-        render_table(table)
     }
 
     /// A triangular table of the runs in which two features occurred together. Each row has a number and a feature, and
@@ -268,4 +238,34 @@ impl SwarmTotals {
         }
         render_table(table)
     }
+}
+
+/// One problem for each promise that the campaign has hardly tested, because most of its cases were excused.
+pub(super) fn excused_too_often(promises: &BTreeMap<Promise, Cases>, runs: u64) -> Vec<String> {
+    if runs < EXCUSES_JUDGED_FROM {
+        return Vec::new();
+    }
+
+    let mut problems = Vec::new();
+    for (promise, cases) in promises {
+        if cases.excuses() > cases.held + cases.broken {
+            problems.push(format!("\"{}\" was excused more often than checked", <&str>::from(*promise)));
+        }
+    }
+    problems
+}
+
+pub(super) fn promises_table(promises: &BTreeMap<Promise, Cases>) -> String {
+    let mut table = table(&["PROMISE", "HELD", "BROKEN", "EXCUSED", "BECAUSE"]);
+    for (promise, cases) in promises {
+        let reasons: Vec<String> = cases.excused.iter().map(|(why, count)| format!("{why} ({count})")).collect();
+        table.add_row([
+            Cell::new(<&str>::from(*promise)),
+            number(cases.held),
+            number(cases.broken),
+            number(cases.excuses()),
+            Cell::new(reasons.join(", ")),
+        ]);
+    }
+    render_table(table)
 }

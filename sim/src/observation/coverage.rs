@@ -32,6 +32,12 @@ pub(crate) enum Feature {
     Struck(&'static str, &'static str),
 }
 
+impl Feature {
+    pub(crate) const fn mark(&self) -> Option<&'static str> {
+        if let Self::Mark(mark) = self { Some(mark) } else { None }
+    }
+}
+
 /// One hit of a mark, described as the trigger that would fire at it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sighting {

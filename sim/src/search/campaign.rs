@@ -323,17 +323,17 @@ impl Totals {
 }
 
 /// Thread CPU time if available, otherwise wall time.
-struct CpuClock {
+pub(crate) struct CpuClock {
     cpu: Option<Duration>,
     wall: Instant,
 }
 
 impl CpuClock {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self { cpu: thread_cpu(), wall: Instant::now() }
     }
 
-    fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         match (self.cpu, thread_cpu()) {
             (Some(before), Some(now)) => now.saturating_sub(before),
             _ => self.wall.elapsed(),

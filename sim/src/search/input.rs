@@ -98,6 +98,16 @@ impl Input {
         !matches!(self, Self::Plain { .. })
     }
 
+    #[cfg(feature = "l2")]
+    pub(crate) const fn swarm(&self) -> Option<&Swarm> {
+        if let Self::Swarm { swarm, .. } = self { Some(swarm) } else { None }
+    }
+
+    #[cfg(feature = "l2")]
+    pub(crate) const fn swarm_mut(&mut self) -> Option<&mut Swarm> {
+        if let Self::Swarm { swarm, .. } = self { Some(swarm) } else { None }
+    }
+
     /// The machines, the network and the faults. The scenario of a swarm has no operations.
     pub(crate) fn scenario(&self) -> &Scenario {
         match self {

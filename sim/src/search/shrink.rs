@@ -141,7 +141,7 @@ fn minimize<E>(
 
 /// What two violations must share to count as the same failure: the invariant, and the place of a panic or the name of
 /// a swarm's promise, which stands in brackets at the start of the detail.
-fn signature(violation: &Violation) -> (Invariant, Option<&str>) {
+pub(crate) fn signature(violation: &Violation) -> (Invariant, Option<&str>) {
     let Violation { invariant, detail, .. } = violation;
     if *invariant == Invariant::NoPanic {
         return (*invariant, detail.rsplit_once(", at ").map(|(_, place)| place));

@@ -28,6 +28,7 @@ mod windows;
 
 use std::collections::BTreeMap;
 
+use clap::ValueEnum;
 use knot_engine::Instant;
 use serde::Serialize;
 
@@ -45,7 +46,7 @@ const LISTED: &str = "the edit is listed";
 type Excuse = Option<&'static str>;
 
 /// A guarantee of the manual. `docs/simulate/swarm.md` states each one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(into = "&str")]
 pub(crate) enum Promise {
     InSync,
@@ -136,6 +137,11 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
 }
 
 impl Promise {
+    /// The promises that knot's own workloads test.
+    pub(crate) fn built_in() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied().filter(|promise| *promise != Self::Own)
+    }
+
     /// The promise's name, and the invariant under which a report lists its violations.
     const fn describe(self) -> (&'static str, Invariant) {
         match self {

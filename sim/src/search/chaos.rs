@@ -1,0 +1,278 @@
+//! A campaign over all deterministic levels and presets, which aims its faults and varies what it finds.
+//!
+//! ```text
+//! source --draw--> small sizes, faults at marks --run--> something new? --keep--> kept runs
+//!                                 ^                                                  |
+//!                                 +----------- vary at a rarely struck mark ---------+
+//! ```
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`source`] | the generators, and their shares of the time |
+//! | [`lane`] | one sequence of runs: what to run next, and what to keep |
+//! | [`sizes`], [`vary`] | change a scenario |
+//! | [`folder`] | the kept runs between two campaigns |
+//!
+//! Every run is an ordinary scenario, so its file repeats it. `docs/decisions/search.md` gives the reasons.
+
+pub(crate) mod folder;
+mod lane;
+mod sizes;
+pub(crate) mod source;
+mod vary;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use self::lane::{Lane, Origin};
+use self::source::{Sample, Source};
+use crate::checker::{Invariant, Violation};
+use crate::observation::coverage::{self, Feature};
+use crate::primitives::jobs::{into_inner, lock};
+use crate::results::report::Report;
+use crate::scenario::bugs::Bugs;
+use crate::search::campaign::CpuClock;
+use crate::search::input::Input;
+use crate::search::shrink::signature;
+use crate::store::StoreScenario;
+use crate::swarm::checkers::{Cases, Promise};
+
+/// A campaign also stops after this many failed runs, however few kinds of failure they show.
+const FAILED_RUNS_MAX: u64 = 100;
+/// How many runs the swarm may take in all to have a case of every promise.
+const RUNS_FOR_PROMISES_MAX: u64 = 200;
+
+/// What to search, and for how long.
+#[derive(Debug)]
+pub(crate) struct Chaos {
+    /// The sources, with the runs that an earlier campaign has kept of each.
+    pub(crate) sources: BTreeMap<Source, Vec<Input>>,
+    /// No run starts after this time, unless a promise still lacks a case and `needs_every_promise` is set.
+    pub(crate) lasting: Duration,
+    pub(crate) needs_every_promise: bool,
+    pub(crate) seed: u64,
+    pub(crate) jobs: usize,
+    pub(crate) planted: Bugs,
+    /// The campaign stops at this many kinds of failure.
+    pub(crate) failures_max: usize,
+}
+
+/// The first run that has broken one invariant or promise.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub(crate) source: Source,
+    pub(crate) sample: Sample,
+    /// The first of the run.
+    pub(crate) violation: Violation,
+    /// The processor time that the campaign had used by the end of this run.
+    pub(crate) after: Duration,
+}
+
+/// The result of a campaign, or its state so far.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    pub(crate) tallies: BTreeMap<Source, Tally>,
+    pub(crate) failures: Vec<Failure>,
+    pub(crate) cases: BTreeMap<Promise, Cases>,
+    pub(crate) marks: BTreeSet<&'static str>,
+    /// Filled at the end.
+    pub(crate) kept: BTreeMap<Source, Vec<Input>>,
+}
+
+/// The runs of one source.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Tally {
+    pub(crate) runs: u64,
+    /// The runs that were variations of kept ones.
+    pub(crate) varied: u64,
+    /// The runs that an earlier campaign had kept.
+    pub(crate) resumed: u64,
+    pub(crate) failed: u64,
+    pub(crate) cpu_s: f64,
+}
+
+/// Receives news, on any worker thread.
+pub(crate) trait Listener: Sync {
+    fn on_progress(&self, findings: &Findings, elapsed: Duration);
+    /// Called once for each kind of failure.
+    fn on_failure(&self, failure: &Failure);
+}
+
+/// What the worker threads share.
+struct State {
+    /// The lanes that no worker holds, with the processor time that each has had.
+    idle: Vec<(Lane, Duration)>,
+    /// The number of lanes of each source.
+    lanes: BTreeMap<Source, u32>,
+    findings: Findings,
+}
+
+impl Chaos {
+    /// Runs the campaign on `jobs` threads.
+    pub(crate) fn run(&self, listener: &dyn Listener) -> Findings {
+        let begun = Instant::now();
+        let state = Mutex::new(self.initial_state());
+        std::thread::scope(|scope| {
+            for _ in 0..self.jobs {
+                scope.spawn(|| self.work(&state, begun, listener));
+            }
+        });
+
+        let State { idle, mut findings, .. } = into_inner(state);
+        for (lane, _) in idle {
+            findings.kept.entry(lane.source).or_default().extend(lane.into_kept());
+        }
+        findings
+    }
+
+    /// Gives each source enough lanes for its share of the threads.
+    fn initial_state(&self) -> State {
+        let total_weight: usize = self.sources.keys().map(|source| source.weight() as usize).sum();
+        let mut state = State { idle: Vec::new(), lanes: BTreeMap::new(), findings: Findings::default() };
+        for (source, resumed) in &self.sources {
+            let count = (self.jobs * source.weight() as usize).div_ceil(total_weight);
+            for number in 0..count {
+                let own = resumed.iter().skip(number).step_by(count).cloned().collect();
+                state.idle.push((Lane::new(*source, self.seed, number, own), Duration::ZERO));
+                *state.lanes.entry(*source).or_default() += 1;
+            }
+            state.findings.tallies.insert(*source, Tally::default());
+        }
+        state
+    }
+
+    fn work(&self, state: &Mutex<State>, begun: Instant, listener: &dyn Listener) {
+        loop {
+            let Some((mut lane, spent)) = self.take_lane(&mut lock(state), begun.elapsed()) else { return };
+            let clock = CpuClock::start();
+            let run = self.run_next(&mut lane);
+            let cpu = clock.elapsed();
+
+            let mut state = lock(state);
+            if let Some(failure) = state.findings.add(lane.source, run, cpu) {
+                listener.on_failure(failure);
+            }
+            state.idle.push((lane, spent + cpu));
+            listener.on_progress(&state.findings, begun.elapsed());
+        }
+    }
+
+    /// Takes the idle lane that is furthest behind its share, or `None` if this worker is done.
+    fn take_lane(&self, state: &mut State, elapsed: Duration) -> Option<(Lane, Duration)> {
+        let findings = &state.findings;
+        if findings.failures.len() >= self.failures_max || findings.failed_runs() >= FAILED_RUNS_MAX {
+            return None;
+        }
+
+        let is_wanted = |source: Source| elapsed < self.lasting || self.is_still_needed(source, findings);
+        let wanted = state.idle.iter().enumerate().filter(|(_, (lane, _))| is_wanted(lane.source));
+        let lag = |source: Source, spent: Duration| spent * state.lanes[&source] / source.weight();
+        let (index, _) = wanted.min_by_key(|(_, (lane, spent))| lag(lane.source, *spent))?;
+        Some(state.idle.remove(index))
+    }
+
+    /// Whether a source must go on although the time is up: each runs once, and the swarm may owe cases.
+    fn is_still_needed(&self, source: Source, findings: &Findings) -> bool {
+        let runs = findings.tallies[&source].runs;
+        let owes_cases = self.needs_every_promise && source == Source::Swarm && !findings.unchecked().is_empty();
+        runs == 0 || (owes_cases && runs < RUNS_FOR_PROMISES_MAX)
+    }
+
+    fn run_next(&self, lane: &mut Lane) -> Run {
+        match lane.next() {
+            (Sample::Cluster(input), origin) => self.run_cluster(lane, *input, origin),
+            (Sample::Store(scenario), origin) => run_store(scenario, origin),
+        }
+    }
+
+    fn run_cluster(&self, lane: &mut Lane, input: Input, origin: Origin) -> Run {
+        let mut planted = Box::new(input.clone());
+        if let (Some(swarm), Some(bug)) = (planted.swarm_mut(), self.planted.in_swarm) {
+            swarm.settings.planted_bug = Some(bug);
+        }
+        let ((report, cases), coverage) = coverage::record(vary::fault_period_ms(&input), || self.judge(&planted));
+
+        let marks = coverage.features.iter().filter_map(Feature::mark).collect();
+        let violation = report.violations.into_iter().next();
+        if violation.is_none() {
+            let cost = report.counts.events + report.counts.frames + report.counts.datagrams;
+            lane.learn(input, coverage, cost);
+        }
+        Run { sample: Sample::Cluster(planted), origin, violation, cases, marks }
+    }
+
+    /// Runs a scenario. Only a swarm has cases of promises.
+    fn judge(&self, input: &Input) -> (Report, BTreeMap<Promise, Cases>) {
+        let Some(swarm) = input.swarm() else {
+            return (input.run(self.planted.in_engine).expect("its level supports it"), BTreeMap::new());
+        };
+        let outcome = crate::servers::swarm::run(swarm, self.planted.in_engine);
+        (outcome.report, outcome.cases)
+    }
+}
+
+fn run_store(scenario: StoreScenario, origin: Origin) -> Run {
+    let outcome = scenario.run();
+    let violation = outcome.violations.first().map(|what| Violation {
+        invariant: Invariant::AcknowledgedKept,
+        at_us: 0,
+        node: 0,
+        detail: format!("[store] {what}"),
+    });
+    Run { sample: Sample::Store(scenario), origin, violation, cases: BTreeMap::new(), marks: outcome.marks }
+}
+
+/// One finished run.
+struct Run {
+    sample: Sample,
+    origin: Origin,
+    violation: Option<Violation>,
+    cases: BTreeMap<Promise, Cases>,
+    marks: BTreeSet<&'static str>,
+}
+
+impl Findings {
+    pub(crate) fn runs(&self) -> u64 {
+        self.tallies.values().map(|tally| tally.runs).sum()
+    }
+
+    pub(crate) fn failed_runs(&self) -> u64 {
+        self.tallies.values().map(|tally| tally.failed).sum()
+    }
+
+    pub(crate) fn cpu(&self) -> Duration {
+        Duration::from_secs_f64(self.tallies.values().map(|tally| tally.cpu_s).sum())
+    }
+
+    /// The promises of the swarm that no case has tested.
+    pub(crate) fn unchecked(&self) -> Vec<Promise> {
+        let is_checked = |promise: &Promise| self.cases.get(promise).is_some_and(|cases| cases.held + cases.broken > 0);
+        Promise::built_in().filter(|promise| !is_checked(promise)).collect()
+    }
+
+    /// Counts a run. Returns its failure if that is the first of its kind.
+    fn add(&mut self, source: Source, run: Run, cpu: Duration) -> Option<&Failure> {
+        let Run { sample, origin, violation, cases, marks } = run;
+        let tally = self.tallies.entry(source).or_default();
+        tally.runs += 1;
+        tally.varied += u64::from(origin == Origin::Varied);
+        tally.resumed += u64::from(origin == Origin::Resumed);
+        tally.failed += u64::from(violation.is_some());
+        tally.cpu_s += cpu.as_secs_f64();
+
+        self.marks.extend(marks);
+        for (promise, cases) in &cases {
+            self.cases.entry(*promise).or_default().add(cases);
+        }
+
+        let violation = violation?;
+        if self.failures.iter().any(|earlier| signature(&earlier.violation) == signature(&violation)) {
+            return None;
+        }
+        self.failures.push(Failure { source, sample, violation, after: self.cpu() });
+        self.failures.last()
+    }
+}

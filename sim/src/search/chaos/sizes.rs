@@ -1,0 +1,69 @@
+//! Draws sizes and timeouts small, so that a run of seconds does what a cluster does in days.
+//!
+//! FoundationDB calls this "buggify". Chances are per mille.
+
+use std::collections::BTreeMap;
+
+use crate::draw::Draw;
+use crate::scenario::knobs::{self, Knob};
+use crate::scenario::level::Level;
+use crate::search::input::Input;
+use crate::swarm::scenario::{COLLECTIONS, Verb};
+
+/// The share of the knobs that a run lowers. One small size can hide the effect of another, so most runs have few.
+const LOWERED_PER_MILLE: [u64; 4] = [0, 150, 300, 600];
+const KEPT_DOCUMENTS_PER_MILLE: [u64; 4] = [250, 400, 600, 1_000];
+/// A member that is down is reaped within the run.
+const REAPED_AFTER_S: [u64; 2] = [2, 5];
+
+/// Replaces the run's knobs, and may lower its other sizes.
+pub(super) fn draw(input: &mut Input, draw: &mut Draw) {
+    let per_mille = *draw.pick(&LOWERED_PER_MILLE);
+    let relevant = relevant_knobs(input);
+    let lowered = &mut input.tuning_mut().knobs;
+    lowered.clear();
+    for knob in relevant {
+        if draw.chance(per_mille) {
+            lowered.insert(knob.name.to_owned(), *draw.pick(knob.values));
+        }
+    }
+
+    let is_swarm = input.swarm().is_some();
+    let scenario = input.scenario_mut();
+    if draw.chance(per_mille) {
+        scenario.bounds.retention_s = *draw.pick(&REAPED_AFTER_S);
+    }
+    // Level 1 draws these by itself.
+    if is_swarm && draw.chance(per_mille) {
+        scenario.disk.commit_max_us = *draw.pick(&[5_000, 40_000]);
+    }
+    if is_swarm && draw.chance(per_mille) {
+        scenario.bounds.orphans = 2;
+    }
+}
+
+/// Often drops all requests for a share of a swarm's documents.
+///
+/// Requests take most of the time of a run, and documents hardly affect each other. Fewer of them therefore buy more
+/// runs, each with other faults and settings.
+pub(super) fn drop_documents(input: &mut Input, draw: &mut Draw) {
+    let Some(swarm) = input.swarm_mut() else { return };
+    let per_mille = *draw.pick(&KEPT_DOCUMENTS_PER_MILLE);
+
+    let mut is_kept = BTreeMap::new();
+    swarm.steps.retain(|step| {
+        let is_independent = COLLECTIONS.contains(&step.collection.as_str()) && step.action != Verb::Follow;
+        !is_independent || *is_kept.entry(step.target()).or_insert_with(|| draw.chance(per_mille))
+    });
+}
+
+fn relevant_knobs(input: &Input) -> Vec<Knob> {
+    let mut relevant = knobs::OF_ENGINES.to_vec();
+    if input.level() == Level::Servers {
+        relevant.extend(knobs::OF_SERVERS);
+    }
+    if input.swarm().is_some_and(|swarm| swarm.has_leaves()) {
+        relevant.extend(knobs::OF_LEAVES);
+    }
+    relevant
+}

@@ -16,7 +16,7 @@ pub(crate) struct Replica {
     actor: Actor,
     log: Log,
     /// All accepted changes, in the order of the log.
-    changes: Vec<Bytes>,
+    pub(super) changes: Vec<Bytes>,
     /// The length of the log when the document took its snapshot, or zero if it has none.
     compacted_at: usize,
 }
@@ -30,10 +30,6 @@ impl Replica {
             changes: Vec::new(),
             compacted_at: 0,
         }
-    }
-
-    pub(crate) fn changes(&self) -> &[Bytes] {
-        &self.changes
     }
 
     /// Serves a request, and returns its changes or the refusal.

@@ -7,6 +7,7 @@ pub(crate) mod bugs;
 mod check;
 mod client;
 mod disk_faults;
+mod disk_options;
 pub(crate) mod envelope;
 mod fault;
 mod file;

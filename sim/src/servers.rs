@@ -11,6 +11,7 @@
 //! | `host`, `leaf`, `current` | one machine, which starts the production server again and again |
 //! | `disk`, `network`, `wires`, `client_links`, `containers`, `runtimes`, `provider` | replace the real world for that server |
 //! | `watched`, `server_log` | collect its commits and its log |
+//! | `losses` | tells which documents the damage to a disk has hit |
 //! | `draw` | turns a seed into a scenario |
 //! | [`swarm`], [`away`], [`expiry`], [`grants`], [`leaves`] | run the swarm and its presets |
 
@@ -25,6 +26,7 @@ pub mod grants;
 mod host;
 mod leaf;
 pub mod leaves;
+mod losses;
 mod network;
 mod play;
 mod provider;

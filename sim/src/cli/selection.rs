@@ -265,7 +265,9 @@ fn pick_any(
     let RunOptions { planted, level } = run_options;
     if let Some(drawn) = generator_seed(what, seed)? {
         let label = RunLabel { name: format!("seed {drawn}"), arguments: format!("{drawn}{}", options(shape)) };
-        return Selection::new(Input::from_scenario(level.generate(drawn, shape), level), label, planted);
+        let scenario = level.generate(drawn, shape);
+        let tuning = level.generate_tuning(&scenario);
+        return Selection::new(Input::Plain { scenario, tuning, level }, label, planted);
     }
 
     ShapeArgs::check_unused(shape)?;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use knot_engine::Instant;
+use knot_engine::documents::DocumentId;
 
 use super::archive::Archive;
 use super::fencing::Fenced;
 use crate::checker::{Invariant, Violation};
 use crate::results::recording::Recording;
 use crate::results::report::{Counts, Report};
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, Target};
 
 /// The observations that belong to no workload.
 #[derive(Debug, Default)]
@@ -31,14 +32,26 @@ pub(crate) struct Findings {
 }
 
 /// A fault may have lost the writes that `node` acknowledged in this interval.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Loss {
     pub(crate) node: usize,
     pub(crate) since: Instant,
     pub(crate) until: Instant,
+    /// The documents that damage has hit. `None` if the machine has lost all of them.
+    pub(crate) documents: Option<BTreeSet<DocumentId>>,
 }
 
 impl Loss {
+    /// A loss of all documents.
+    pub(crate) const fn new(node: usize, since: Instant, until: Instant) -> Self {
+        Self { node, since, until, documents: None }
+    }
+
+    /// Whether the loss can include writes to this document.
+    pub(crate) fn concerns(&self, target: &Target) -> bool {
+        self.documents.as_ref().is_none_or(|documents| documents.iter().any(|id| is_named(id, target)))
+    }
+
     /// Whether the loss can include a write that `node` has stored at some time between `sent` and `answered`.
     pub(crate) fn overlaps(&self, node: usize, sent: Instant, answered: Instant) -> bool {
         self.node == node && self.since <= answered && sent <= self.until
@@ -48,6 +61,10 @@ impl Loss {
     pub(crate) fn covers(&self, node: usize, at: Instant) -> bool {
         self.overlaps(node, at, at)
     }
+}
+
+fn is_named(id: &DocumentId, target: &Target) -> bool {
+    id.collection() == target.collection && id.key() == target.key && *id.scope() == target.scope()
 }
 
 /// The start or the removal of a container.

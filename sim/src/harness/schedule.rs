@@ -132,8 +132,8 @@ impl Schedule {
         loop {
             match self.queue.pop_front() {
                 Some(Queued::Run(command)) => return Some(command),
-                Some(Queued::Lose(node, since)) => self.findings.lock().lose(Loss { node, since, until: now }),
-                Some(Queued::RollBack(node)) => self.findings.lock().lose(Loss { node, since: now, until: now }),
+                Some(Queued::Lose(node, since)) => self.findings.lock().lose(Loss::new(node, since, now)),
+                Some(Queued::RollBack(node)) => self.findings.lock().lose(Loss::new(node, now, now)),
                 Some(Queued::ReleaseAfter(node, delay)) => self.release_at(now + delay, node),
                 None => match self.pop_due(now)? {
                     Due::Begin(_) | Due::End(_) if self.is_healed => {}

@@ -63,6 +63,16 @@ pub(crate) fn caught(scenario: Scenario, run: impl FnOnce(Scenario) -> Report) -
     Report { marks: hits.iter().map(|(mark, _)| mark).collect(), ..report }
 }
 
+/// Calls `run`, which has no servers. Returns the message and the place of its panic, if it has one.
+#[cfg(feature = "l2")]
+pub(crate) fn caught_as_text<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    install_hook();
+    PANICS.set(Some(Panics::default()));
+    let result = catch_unwind(AssertUnwindSafe(run));
+    let first = PANICS.take().and_then(|panics| panics.first);
+    result.map_err(|_| first.map(|panic| panic.text).unwrap_or_default())
+}
+
 /// Declares which server's code runs, until it is dropped. A level without tasks uses this.
 #[derive(Debug)]
 pub(crate) struct Blame {

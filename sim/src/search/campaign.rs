@@ -253,7 +253,12 @@ pub(crate) fn run_with_tuning(
         }
 
         let clock = CpuClock::start();
-        let report = match campaign.level.run_tuned(campaign.scenario(seed), tuning, campaign.planted) {
+        let scenario = campaign.scenario(seed);
+        let tuning = match campaign.runs {
+            Runs::Drawn(_) => &campaign.level.generate_tuning(&scenario),
+            Runs::Of(_) => tuning,
+        };
+        let report = match campaign.level.run_tuned(scenario, tuning, campaign.planted) {
             Ok(report) => report,
             Err(why) => {
                 jobs::lock(&not_run).get_or_insert(why);

@@ -25,6 +25,15 @@ impl Level {
         }
     }
 
+    /// Draws the options of a [generated](Self::generate) scenario's faults.
+    pub(crate) fn generate_tuning(self, scenario: &Scenario) -> Tuning {
+        let mut tuning = Tuning::default();
+        if self == Self::Servers {
+            tuning.draw_disk_options(scenario);
+        }
+        tuning
+    }
+
     /// Runs a scenario. A panic is reported as a violation.
     ///
     /// # Errors

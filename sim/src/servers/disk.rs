@@ -277,10 +277,13 @@ impl CrashDisk {
     }
 
     /// Gives the disk the capacity at which its files can grow by this much. `None` ends that limit.
-    pub(crate) fn set_room(&self, room_bytes: Option<usize>) {
+    pub(crate) fn set_room(&self, room_bytes: Option<u64>) {
         let mut state = self.state();
         match room_bytes {
-            Some(room_bytes) => state.capacity_bytes = Some(state.used_bytes().saturating_add(room_bytes)),
+            Some(room_bytes) => {
+                let room_bytes = usize::try_from(room_bytes).unwrap_or(usize::MAX).min(usize::MAX / 4);
+                state.capacity_bytes = Some(state.used_bytes() + room_bytes);
+            }
             None => state.enlarge(),
         }
     }

@@ -16,8 +16,9 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::client_links::ClientLinks;
 use super::containers::SimContainers;
-use super::disk::CrashDisk;
+use super::disk::{CrashDisk, DamagedWrite};
 use super::leaf::LeafState;
+use super::losses::Places;
 use super::network::SimNetwork;
 use super::runtimes::Runtimes;
 use super::watched::WatchedStorage;
@@ -31,7 +32,7 @@ use crate::models::network::Process;
 use crate::models::node::fast_membership;
 use crate::observation::watch::End;
 use crate::primitives::shared::Shared;
-use crate::scenario::{FaultKind, LEAF_ZONE, RESTART_AFTER, Scenario};
+use crate::scenario::{LEAF_ZONE, RESTART_AFTER, Scenario};
 
 /// The Unix time at which every run starts.
 pub(super) const WALL_ORIGIN_MS: i64 = 1_800_000_000_000;
@@ -87,6 +88,7 @@ struct HostState {
     restored: Vec<Write>,
     /// The name of the cluster, if it is not the default.
     cluster_name: Option<String>,
+    places: Places,
 }
 
 impl Host {
@@ -134,6 +136,7 @@ impl Host {
                 storage: None,
                 restored: Vec::new(),
                 cluster_name: None,
+                places: Places::default(),
             }),
             containers,
         }
@@ -170,6 +173,17 @@ impl Host {
         self.machine.lock().storage.as_ref()?.upgrade()
     }
 
+    /// Commits drive the maintenance of a simulated store. On a disk with a capacity it must also run while the server
+    /// refuses writes, because only the maintenance frees space and ends the shortage.
+    pub(super) fn maintain_store(&self) {
+        if self.disk.free_bytes().is_some()
+            && let Some(storage) = self.storage()
+        {
+            // The server learns of a failure from its store.
+            let _ = storage.commit(&[]);
+        }
+    }
+
     /// Fills the disk of a replaced machine, as `knot backup restore` does.
     pub(super) fn restore(&self, rows: Vec<Write>) {
         self.machine.lock().restored = rows;
@@ -184,6 +198,8 @@ impl Host {
     pub(super) fn mount_copy(&self, other: &Self) {
         let key = other.key();
         self.machine.lock().copied_key = Some(key);
+        let places = other.machine.lock().places.clone();
+        self.machine.lock().places.extend(places);
         self.disk.mount_copy(&other.disk);
     }
 
@@ -241,7 +257,7 @@ impl Host {
 
         let storage = match open(false) {
             Err(StorageError::Corrupt(why)) => {
-                self.record_damage(&why);
+                self.on_corruption(&why);
                 let storage = open(true)?;
                 // A leaf starts only with its operator's consent, which accepts the doubtful documents.
                 if self.scenario.nodes[self.node].zone == LEAF_ZONE {
@@ -255,6 +271,7 @@ impl Host {
         // A real folder gets its name only once it holds the whole backup, so an interrupted restore starts again.
         if !self.disk.is_installed() {
             let restored = self.machine.lock().restored.clone();
+            self.machine.lock().places.on_commit(&restored);
             storage.commit(&[&restored])?;
             self.disk.mark_installed();
         }
@@ -273,7 +290,8 @@ impl Host {
 
         match ended {
             Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
-            Err(RunError::Storage(damage @ StorageError::Corrupt(_))) => self.wipe(&damage.to_string()),
+            // The next start salvages the rest.
+            Err(RunError::Storage(StorageError::Corrupt(why))) => self.on_corruption(&why),
             Err(RunError::Panicked(why)) => self.violation(Invariant::NoPanic, why),
             Ok(_) | Err(_) => {}
         }
@@ -281,35 +299,31 @@ impl Host {
 
     /// Wipes the disk, as the corruption error tells operators to.
     fn wipe(&self, why: &str) {
-        self.record_damage(why);
+        self.on_corruption(why);
+        self.findings.lock().lose(Loss::new(self.node, Instant::ZERO, now()));
         self.disk.lose();
     }
 
-    /// Corruption excuses lost writes, but must itself be explained by a fault.
-    fn record_damage(&self, why: &str) {
-        let now = now();
-        if !self.may_be_damaged(now) {
+    /// Handles a server's report of corruption, which damage must explain.
+    fn on_corruption(&self, why: &str) {
+        let damaged = self.disk.damaged_writes(0);
+        if damaged.is_empty() {
             self.violation(Invariant::AcknowledgedKept, format!("data is corrupt without a fault: {why}"));
         }
-        self.record_loss(Instant::ZERO, now);
+        self.record_loss(&damaged, now());
     }
 
-    /// Whether a fault has damaged this disk, or a disk of which this machine has mounted a copy.
-    fn may_be_damaged(&self, now: Instant) -> bool {
-        let begun = || self.scenario.faults.iter().filter(|fault| Instant::from_micros(fault.at_ms * 1_000) <= now);
-        let mut disks = vec![self.node];
-        for fault in begun() {
-            if let FaultKind::Clone { node, to } = fault.kind
-                && to == self.node
-            {
-                disks.push(node);
-            }
+    /// Excuses the loss of what damage has hit so far. The store can rebuild all files but those with data.
+    pub(super) fn record_damage(&self, now: Instant) {
+        let damaged = self.disk.damaged_writes(0);
+        if damaged.iter().any(DamagedWrite::is_data) {
+            self.record_loss(&damaged, now);
         }
-        begun().any(|fault| fault.kind.damages().is_some_and(|node| disks.contains(&node)))
     }
 
-    pub(super) fn record_loss(&self, since: Instant, until: Instant) {
-        self.findings.lock().lose(Loss { node: self.node, since, until });
+    fn record_loss(&self, damaged: &[DamagedWrite], now: Instant) {
+        let documents = Some(self.machine.lock().places.documents_in(damaged));
+        self.findings.lock().lose(Loss { documents, ..Loss::new(self.node, Instant::ZERO, now) });
     }
 
     fn violation(&self, invariant: Invariant, detail: String) {
@@ -385,7 +399,9 @@ impl Host {
     fn watched(&self, storage: JournaledStorage) -> Arc<dyn Storage> {
         let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
         let leaf_state = self.leaf_state.clone();
+        let machine = self.machine.clone();
         let on_commit = move |writes: &[Write]| {
+            machine.lock().places.on_commit(writes);
             if let Some(leaf_state) = &leaf_state {
                 for value in writes.iter().flat_map(|write| &write.value) {
                     leaf_state.lock().committed.extend_from_slice(value);

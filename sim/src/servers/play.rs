@@ -17,11 +17,15 @@ use crate::harness::{Command, Schedule};
 use crate::observation::coverage;
 use crate::observation::watch::{End, Observed, Observer};
 use crate::primitives::shared::Shared;
-use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario};
+use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario, Tuning};
+
+/// How often the maintenance of a store runs without a commit, if its disk has a capacity.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Carries out the commands of the schedule and of the swarm's operator on the simulated machines.
 pub(super) struct SimulatedMachines<'a> {
     scenario: &'a Scenario,
+    tuning: &'a Tuning,
     hosts: &'a [Host],
     wires: &'a Wires,
     schedule: Schedule,
@@ -30,6 +34,7 @@ pub(super) struct SimulatedMachines<'a> {
     /// The storage crashes that have yet to happen, by the index of their fault.
     fuses: BTreeMap<usize, Fuse>,
     disk_faults: DiskFaults,
+    maintenance_at: Instant,
     pub(super) crashes: u64,
     /// When the current tick began.
     pub(super) tick_began: Rc<Cell<Instant>>,
@@ -42,18 +47,26 @@ struct Fuse {
 }
 
 impl<'a> SimulatedMachines<'a> {
-    pub(super) fn new(scenario: &'a Scenario, hosts: &'a [Host], wires: &'a Wires, schedule: Schedule) -> Self {
+    pub(super) fn new(
+        scenario: &'a Scenario,
+        tuning: &'a Tuning,
+        hosts: &'a [Host],
+        wires: &'a Wires,
+        schedule: Schedule,
+    ) -> Self {
         let held_down = vec![0; hosts.len()];
         let fuses = BTreeMap::new();
         let disk_faults = DiskFaults::default();
         Self {
             scenario,
+            tuning,
             hosts,
             wires,
             schedule,
             held_down,
             fuses,
             disk_faults,
+            maintenance_at: Instant::ZERO,
             crashes: 0,
             tick_began: Rc::new(Cell::new(Instant::ZERO)),
         }
@@ -93,6 +106,13 @@ impl<'a> SimulatedMachines<'a> {
             self.execute(sim, command);
         }
 
+        if sim.now() >= self.maintenance_at {
+            self.maintenance_at = sim.now() + MAINTENANCE_INTERVAL;
+            for host in self.hosts {
+                host.maintain_store();
+            }
+        }
+
         self.watch_fuses(sim);
         for node in self.schedule.fenced_without_duplicate() {
             if self.held_down[node] == 0 {
@@ -127,6 +147,7 @@ impl<'a> SimulatedMachines<'a> {
         self.wires.lock().recording.observe(sim.now(), event);
 
         let kind = &self.scenario.faults[index].kind;
+        let options = self.tuning.options(&self.scenario.faults[index]);
         coverage::on_fault(kind, on, sim.now());
         match *kind {
             FaultKind::Reset { node } if on => self.wires.lock().reset(node),
@@ -148,17 +169,18 @@ impl<'a> SimulatedMachines<'a> {
             FaultKind::BitRot { node, bits } if on => {
                 self.crash(sim, node, End::Power);
                 for _ in 0..bits {
-                    self.hosts[node].disk.damage_any_file(crate::scenario::Damage::Flipped);
+                    self.hosts[node].disk.damage_any_file(options.damage);
                 }
-                self.hosts[node].record_loss(Instant::ZERO, sim.now());
+                self.hosts[node].record_damage(sim.now());
             }
             FaultKind::BitRot { node, .. } => self.release(sim, node),
             FaultKind::MisdirectedWrite { node } => {
-                self.hosts[node].disk.set_misdirects(on);
+                self.hosts[node].disk.set_misdirects(on && !options.reads);
+                self.hosts[node].disk.set_misreads(on && options.reads);
                 if !on {
                     // The cache hides the misdirected write until a power cut.
                     self.restart(sim, node, End::Power);
-                    self.hosts[node].record_loss(Instant::ZERO, sim.now());
+                    self.hosts[node].record_damage(sim.now());
                 }
             }
             FaultKind::FsyncFails { node, power } => {
@@ -166,6 +188,9 @@ impl<'a> SimulatedMachines<'a> {
                 if !on && power {
                     self.restart(sim, node, End::Power);
                 }
+            }
+            FaultKind::DiskFull { node } if options.room_bytes.is_some() => {
+                self.hosts[node].disk.set_room(if on { options.room_bytes } else { None });
             }
             FaultKind::ReadFails { node } | FaultKind::DiskFull { node } | FaultKind::SlowDisk { node, .. } => {
                 self.update_disk_faults(node, index, on);

@@ -73,10 +73,16 @@ impl Simulation {
         let has_damage = scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
         panics::find_server_with(current::machine);
         let schedule = Schedule::new(&scenario, &findings).with_triggers(&triggers);
-        let mut machines = SimulatedMachines::new(&scenario, &hosts, &wires, schedule);
+        let mut machines = SimulatedMachines::new(&scenario, &tuning, &hosts, &wires, schedule);
         let tick_began = machines.tick_began.clone();
-        let strikes =
-            Strikes { scenario: scenario.clone(), triggers, hosts: hosts.clone(), wires: wires.clone(), tick_began };
+        let strikes = Strikes {
+            scenario: scenario.clone(),
+            tuning: tuning.clone(),
+            triggers,
+            hosts: hosts.clone(),
+            wires: wires.clone(),
+            tick_began,
+        };
 
         let listening = strikes.listen();
         let is_over = || panics::first(has_damage).is_some() || findings.lock().is_over;

@@ -16,11 +16,12 @@ use super::wires::Wires;
 use crate::models::triggers::{Listening, Triggers};
 use crate::observation::coverage;
 use crate::primitives::shared::Shared;
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{Fault, FaultKind, Scenario, Tuning};
 
 /// What the listener of a run needs.
 pub(super) struct Strikes {
     pub(super) scenario: Arc<Scenario>,
+    pub(super) tuning: Tuning,
     pub(super) triggers: Shared<Triggers>,
     pub(super) hosts: Vec<Host>,
     pub(super) wires: Wires,
@@ -39,14 +40,15 @@ impl Strikes {
 
         let fired = self.triggers.lock().handle_mark(node, mark, now());
         for index in fired {
-            self.strike(&self.scenario.faults[index].kind);
+            self.strike(&self.scenario.faults[index]);
         }
     }
 
     /// Applies an effect that does no harm if the beginning of the fault repeats it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the rest can wait for the end of the tick")]
-    fn strike(&self, kind: &FaultKind) {
-        match *kind {
+    fn strike(&self, fault: &Fault) {
+        let options = self.tuning.options(fault);
+        match fault.kind {
             // The process runs on until the tick ends, but reaches neither its disk nor its peers.
             FaultKind::Crash { node, power, .. } => {
                 self.hosts[node].disk.set_fuse(Some(0));
@@ -54,6 +56,10 @@ impl Strikes {
             }
             // Only tasks that are ready at this instant still run.
             FaultKind::Pause { node } => self.hosts[node].interrupt.notify_waiters(),
+            FaultKind::DiskFull { node } if options.room_bytes.is_some() => {
+                self.hosts[node].disk.set_room(options.room_bytes)
+            }
+            FaultKind::MisdirectedWrite { node } if options.reads => self.hosts[node].disk.set_misreads(true),
             FaultKind::DiskFull { node } => self.hosts[node].disk.set_full(true),
             FaultKind::ReadFails { node } => self.hosts[node].disk.set_reads_fail(true),
             FaultKind::FsyncFails { node, .. } => self.hosts[node].disk.set_sync_fails(true),

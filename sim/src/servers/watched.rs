@@ -56,6 +56,10 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
         self.storage.take_damaged()
     }
 
+    fn is_short_of_space(&self) -> bool {
+        self.storage.is_short_of_space()
+    }
+
     fn keeps_values(&self) -> bool {
         self.storage.keeps_values()
     }

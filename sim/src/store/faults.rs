@@ -117,7 +117,7 @@ impl Faults {
             StoreFaultKind::WriteFails => self.disk.set_write_fails(true),
             StoreFaultKind::ReadFails => self.disk.set_reads_fail(true),
             StoreFaultKind::DiskFull => self.disk.set_full(true),
-            StoreFaultKind::Capacity { room_bytes } => self.disk.set_room(Some(room_bytes as usize)),
+            StoreFaultKind::Capacity { room_bytes } => self.disk.set_room(Some(room_bytes.into())),
             StoreFaultKind::NoDescriptors => self.disk.set_lacks_descriptors(true),
             StoreFaultKind::MisdirectedWrite => self.disk.set_misdirects(true),
             StoreFaultKind::MisdirectedRead => self.disk.set_misreads(true),

@@ -1,7 +1,6 @@
 //! Runs the steps of a scenario.
 
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use knot_server::storage::Storage;
 
@@ -13,6 +12,7 @@ use super::scenario::{Step, StoreScenario, inline};
 use super::{reads, space};
 use crate::draw::Draw;
 use crate::models::triggers::Listening;
+use crate::results::panics::caught_as_text;
 use crate::scenario::Tuning;
 
 /// The result of a run.
@@ -34,11 +34,8 @@ impl StoreScenario {
 
         let mut tuning = Tuning::default();
         tuning.knobs.clone_from(&self.knobs);
-        let played = tuning.with_knobs(|| catch_unwind(AssertUnwindSafe(move || run.play(&self.steps))));
-        let verdict = played.unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            Err(format!("panic: {}", text.unwrap_or("no message")))
-        });
+        let played = tuning.with_knobs(|| caught_as_text(move || run.play(&self.steps)));
+        let verdict = played.unwrap_or_else(|panic| Err(format!("panic: {panic}")));
 
         let mut faults = faults.lock();
         StoreOutcome {

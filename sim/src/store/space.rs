@@ -212,7 +212,7 @@ pub(super) fn fill(machine: &mut Machine, room_bytes: u32) -> Verdict {
     // The reserve grows with the store and with its largest segment.
     let stats_before = stats(machine);
     let room_bytes = u64::from(room_bytes) + stats_before.live_bytes + stats_before.reserve_bytes;
-    machine.disk.set_room(usize::try_from(room_bytes).ok());
+    machine.disk.set_room(Some(room_bytes));
     let errors = machine.disk.errors();
 
     let filler = single(RowKind::Change, FILLER, Some(FILLER_BYTES));

@@ -148,7 +148,7 @@ async fn play_plain(client: &Client, scenario: &Arc<Scenario>) {
     // Writes held only by permanently dead servers are lost.
     let living = living(scenario);
     for node in client.swarm.machines().filter(|node| !living.contains(node)) {
-        client.findings.lock().lose(Loss { node, since: Instant::ZERO, until: Instant::from_micros(u64::MAX) });
+        client.findings.lock().lose(Loss::new(node, Instant::ZERO, Instant::from_micros(u64::MAX)));
     }
 
     let inspector = Inspector::new(&client.site, scenario, &client.findings);

@@ -74,6 +74,7 @@ impl Preset {
         swarm.steps.retain(|step| step.at_ms <= swarm.scenario.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.scenario.faults.sort_by_key(|fault| fault.at_ms);
+        swarm.tuning.draw_disk_options(&swarm.scenario);
         swarm
     }
 }

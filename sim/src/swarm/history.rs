@@ -309,10 +309,16 @@ impl History {
         self.writes_to(step).any(|write| !write.is_refused() && write.seen.contains(&step.mark))
     }
 
+    /// The losses that can include the step's document.
+    pub(crate) fn losses_of(&self, step: &Step) -> impl Iterator<Item = &Loss> {
+        let target = step.target();
+        self.losses.iter().filter(move |loss| loss.concerns(&target))
+    }
+
     /// Whether a fault has taken the write from its own machine.
     pub(crate) fn has_author_lost(&self, write: &Write) -> bool {
         let stored = write.reply.as_ref().map_or(write.sent, |reply| reply.at);
-        self.losses.iter().any(|loss| loss.overlaps(write.step.node, write.sent, stored))
+        self.losses_of(&write.step).any(|loss| loss.overlaps(write.step.node, write.sent, stored))
     }
 
     /// Whether faults can have taken the write from its machine, from as many others as the reply counted, and from
@@ -323,19 +329,20 @@ impl History {
         }
 
         // If more servers have confirmed the write than have lost a disk, one of them still holds it.
-        let later_losses = self.losses.iter().filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
+        let later_losses =
+            self.losses_of(&write.step).filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
         let other_machines: BTreeSet<usize> = later_losses.map(|loss| loss.node).collect();
         if write.reply.as_ref().is_some_and(|reply| reply.held_by > other_machines.len()) {
             return false;
         }
 
         let mut on_servers = self.showing(&write.step).filter(|lookup| !lookup.is_on_leaf);
-        on_servers.all(|lookup| self.losses.iter().any(|loss| loss.covers(lookup.node, lookup.answered)))
+        on_servers.all(|lookup| self.losses_of(&write.step).any(|loss| loss.covers(lookup.node, lookup.answered)))
     }
 
     /// Whether the write's machine has lost a disk since, and with it an entry that may have listed the write.
     pub(crate) fn may_have_lost_list(&self, write: &Write) -> bool {
-        self.has_lost_disk_since(write.step.node, write.sent)
+        self.losses_of(&write.step).any(|loss| loss.node == write.step.node && write.sent <= loss.until)
     }
 
     /// Whether an earlier attempt of the edit was sent, and this one may have changed something too.

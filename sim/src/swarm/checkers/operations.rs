@@ -171,7 +171,7 @@ fn lose_disks(losses: &[Loss], ledger: &mut Ledger) {
     for loss in losses {
         let is_lost = |write: &&Write| {
             let Outcome::Acknowledged { at, .. } = write.outcome else { return false };
-            loss.overlaps(write.operation.node, write.asked, at)
+            loss.overlaps(write.operation.node, write.asked, at) && loss.concerns(&write.operation.target)
         };
         let lost: Vec<u32> = ledger.writes().filter(is_lost).map(|write| write.operation.id).collect();
         for id in lost {
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn a_disk_loss_excuses_only_writes_in_its_interval() {
         let nothing = json!({});
-        let loss = |seconds| Loss { node: 0, since: Instant::ZERO, until: at_s(seconds) };
+        let loss = |seconds| Loss::new(0, Instant::ZERO, at_s(seconds));
         assert_eq!(broken([200; 2], &nothing, &[loss(2), loss(6)]), (vec![], 2));
         assert_eq!(broken([200; 2], &nothing, &[loss(2)]), (vec![Invariant::AcknowledgedKept], 1));
         let copied = Loss { since: at_s(4), ..loss(6) };

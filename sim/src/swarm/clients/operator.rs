@@ -125,7 +125,7 @@ impl Operator {
 
         command(client, Command::Halt(node)).await;
         command(client, Command::Restore(node)).await;
-        client.findings.lock().lose(Loss { node, since, until: client.now() });
+        client.findings.lock().lose(Loss::new(node, since, client.now()));
         command(client, Command::Release(node)).await;
         true
     }
@@ -176,7 +176,7 @@ fn needs_new_token(leaf_status: &Value) -> bool {
 async fn wipe(client: &Client, node: usize) {
     command(client, Command::Halt(node)).await;
     command(client, Command::ReplaceDisk(node)).await;
-    client.findings.lock().lose(Loss { node, since: Instant::ZERO, until: client.now() });
+    client.findings.lock().lose(Loss::new(node, Instant::ZERO, client.now()));
 }
 
 /// Asks the other servers in turn to force-leave the member `id`, until one does so or the faults end.

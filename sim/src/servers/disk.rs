@@ -66,7 +66,7 @@ struct DiskState {
     sync_fails: bool,
     /// The next write stops halfway, and fails.
     write_fails: bool,
-    /// The next read returns one block from somewhere else.
+    /// The next read returns bytes from somewhere else.
     misreads: bool,
     errors: Errors,
     /// Misdirects the next write of at least one block.

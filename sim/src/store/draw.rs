@@ -251,7 +251,7 @@ impl Generator {
 
     /// Damages the files of a running store or of a stopped one.
     fn add_damage(&mut self) {
-        use Aim::{BothManifests, Data, Keys, Manifest, NewestCommits, Segment};
+        use Aim::{BothManifests, Data, Keys, Manifest, NewestCommits, NewestSegment, Segment};
 
         let kind = match self.draw.index(8) {
             0 => StoreFaultKind::MisdirectedWrite,
@@ -265,6 +265,7 @@ impl Generator {
                     Data,
                     Keys,
                     Segment,
+                    NewestSegment,
                     Manifest,
                     BothManifests,
                 ]),
@@ -272,12 +273,20 @@ impl Generator {
             },
         };
 
+        // A store treats its latest commits differently from those that a checkpoint has secured.
+        if self.draw.chance(400) {
+            self.add(Move::Maintain);
+        }
+
         if self.draw.chance(400) {
             let stop = self.stop();
             self.steps.extend([stop, Step::Fault(at_once(kind))]);
         } else if self.draw.chance(650) {
             // Reads, the scrub and compaction each have their own way to handle damage.
-            let finder = *self.draw.pick(&[Move::Read, Move::Idle, Move::Idle, Move::Erase, Move::EditDocument]);
+            let finder = *self.draw.pick(&[Move::Read, Move::Read, Move::Idle, Move::Erase, Move::Maintain]);
+            if finder == Move::Read {
+                self.steps.push(Step::Snapshot);
+            }
             self.steps.push(Step::Fault(at_once(kind)));
             self.add(finder);
         } else {

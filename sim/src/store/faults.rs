@@ -144,6 +144,7 @@ impl Faults {
             Aim::NewestCommits => vec![format!("{newest}.data")],
             Aim::Data => vec![format!("{any}.data")],
             Aim::Keys => vec![format!("{any}.keys")],
+            Aim::NewestSegment => vec![format!("{newest}.data"), format!("{newest}.keys")],
             Aim::Segment => vec![format!("{any}.data"), format!("{any}.keys")],
             Aim::Manifest => vec![(*draw.pick(&MANIFESTS)).to_owned()],
             Aim::BothManifests => MANIFESTS.map(str::to_owned).to_vec(),

@@ -10,7 +10,8 @@
 //! | an earlier version, or a removed row | the row is hit, and the store reports that it has lost commits |
 //! | the state before its last commits | all of them are hit, and less than a second old |
 //!
-//! The last case looks like a torn write, so no store could report it.
+//! The last case looks like a torn write, so no store could report it. If a run's only damage is to older commits in one
+//! data file, the store must know which rows it has lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -52,6 +53,10 @@ pub(super) struct Model {
     is_interrupted: bool,
     /// Damage has hit the store's own report of a loss since the last complete start.
     is_report_hit: bool,
+    /// Since the last complete start, damage has hit a data file in a way that can look like a torn write.
+    may_look_torn: bool,
+    /// The last damage has hit one data file, at a time when the store had secured all its commits.
+    is_damage_secured: bool,
     /// The names of the rows that the open store has reported as damaged.
     pub(super) reported: BTreeSet<Bytes>,
 }
@@ -160,7 +165,13 @@ impl Model {
         self.undecided.clear();
     }
 
-    pub(super) fn on_damage(&mut self, writes: &[DamagedWrite]) {
+    /// `is_present` tells whether a file still exists. `is_at_rest` means that no call of the store was under way.
+    pub(super) fn on_damage(&mut self, writes: &[DamagedWrite], is_present: impl Fn(&str) -> bool, is_at_rest: bool) {
+        let is_in_data = |write: &DamagedWrite| write.is_data() && is_present(&write.file);
+        let is_secured = is_at_rest && self.recent.is_empty() && self.undecided.is_empty() && !self.is_interrupted;
+        self.is_damage_secured = is_secured && writes.iter().all(is_in_data);
+        self.may_look_torn |= writes.iter().any(is_in_data);
+
         self.damages += 1;
         self.rollbacks.extend(self.recent.iter().map(|(state, _)| state.clone()));
         self.rollbacks.push(self.rows.clone());
@@ -174,6 +185,13 @@ impl Model {
             for name in names.iter().filter(|name| write.names(name)) {
                 self.hit_after.insert(name.clone(), self.commits);
             }
+        }
+    }
+
+    /// The open store has stopped because of damage, and so must not take that for a torn write later.
+    pub(super) fn on_damage_noticed(&mut self) {
+        if self.damages == 1 {
+            self.may_look_torn = false;
         }
     }
 
@@ -198,6 +216,10 @@ impl Model {
             return Err("a start reports a loss, although nothing is damaged".to_owned());
         }
 
+        if self.damages == 1 && self.is_damage_secured && report.doubted_until.is_some() {
+            return Err("a start cannot tell which rows it has lost, although only a data file is damaged".to_owned());
+        }
+
         let judged = self.judge_start(&self.rows, &found, report);
         if judged.is_err() {
             let rollbacks = self.rollbacks.iter().filter(|state| self.can_roll_back_to(state));
@@ -214,6 +236,7 @@ impl Model {
             self.damaged_manifests.clear();
             self.is_interrupted = false;
             self.is_report_hit = false;
+            self.may_look_torn = false;
         } else {
             self.undecided.push(before);
         }
@@ -221,7 +244,7 @@ impl Model {
     }
 
     fn can_roll_back_to(&self, state: &Rows) -> bool {
-        differing_keys(state, &self.rows).all(|key| self.is_hit(key))
+        self.may_look_torn && differing_keys(state, &self.rows).all(|key| self.is_hit(key))
     }
 
     fn judge_start(&self, expected: &Rows, found: &Rows, report: LossReport) -> Verdict {
@@ -285,8 +308,7 @@ impl Model {
 
         let Some(doubted_until) = report.doubted_until else { return Err("the store reports no lost commits") };
         if rows::is_record(key)
-            && let Some((sequence, ..)) = Recovered::document_state(&key.1, &found[key])
-            && sequence > doubted_until
+            && Recovered::document_state(&key.1, &found[key]).is_none_or(|(sequence, ..)| sequence > doubted_until)
         {
             return Err("the store does not doubt it");
         }

@@ -143,7 +143,7 @@ impl Machine {
         let folder = Arc::new(self.disk.take_over().watched(move || faults.lock().handle_disk_call()));
         let opened = JournaledStorage::on_segments_simulated(folder.clone(), false, None);
 
-        self.learn_of_damage();
+        self.learn_of_damage(false);
         match opened {
             Err(StorageError::Corrupt(why)) if self.model.damages > 0 => {
                 self.log(&format!("the start finds damage: {why}"));
@@ -242,6 +242,7 @@ impl Machine {
         if errors != errors_before || self.faults.lock().death.is_some() {
             self.model.on_interrupted(self.recent_steps());
         }
+        self.learn_of_damage(false);
         if self.apply_faults() {
             return Ok(Answer::Ended);
         }
@@ -250,7 +251,7 @@ impl Machine {
             Ok(value) => return Ok(Answer::Done(value)),
             Err(error) => error,
         };
-        self.log(&error.to_string().split(';').next().unwrap_or_default().to_owned());
+        self.log(error.to_string().split(';').next().unwrap_or_default());
         if !self.has_cause(&error, errors_before) {
             return Err(format!("the store fails without a cause: {error}"));
         }
@@ -258,6 +259,9 @@ impl Machine {
             return Ok(Answer::Refused);
         }
 
+        if matches!(error, StorageError::Corrupt(_)) && self.store.is_some() && errors == self.errors_at_start {
+            self.model.on_damage_noticed();
+        }
         self.model.on_interrupted(self.recent_steps());
         self.end(false);
         Ok(Answer::Ended)
@@ -277,13 +281,13 @@ impl Machine {
 
     /// Takes note of the faults that have struck. Returns whether one has ended the process.
     pub(super) fn apply_faults(&mut self) -> bool {
-        self.learn_of_damage();
+        self.learn_of_damage(true);
         let Some(death) = self.faults.lock().death.take() else { return false };
         self.end(death.power);
         true
     }
 
-    fn learn_of_damage(&mut self) {
+    fn learn_of_damage(&mut self, is_at_rest: bool) {
         let writes = self.disk.damaged_writes(self.known_damage);
         if writes.is_empty() {
             return;
@@ -293,7 +297,8 @@ impl Machine {
             self.log(&format!("damage has hit {} writes of {}", of_file.len(), of_file[0].file));
         }
         self.known_damage += writes.len();
-        self.model.on_damage(&writes);
+        let sizes = self.disk.sizes();
+        self.model.on_damage(&writes, |file| sizes.contains_key(file), is_at_rest);
     }
 
     /// Reads all tables. Returns `None` if the process ends meanwhile.

@@ -17,13 +17,15 @@ const SNAPSHOTS_MAX: usize = 4;
 
 /// Makes one read of each kind.
 pub(super) fn read(machine: &mut Machine, draw: &mut Draw) -> Verdict {
-    scan(machine, draw)?;
     look_up(machine, draw)?;
-    visit_documents(machine)?;
-    for snapshot in machine.snapshots.clone() {
-        scan_snapshot(machine, &snapshot, draw)?;
+    for table in Table::ALL {
+        let query = draw_query(&machine.model, table, draw);
+        scan(machine, &query)?;
+        for snapshot in machine.snapshots.clone() {
+            scan_snapshot(machine, &snapshot, &query)?;
+        }
     }
-    Ok(())
+    visit_documents(machine)
 }
 
 /// Reads all rows.
@@ -43,17 +45,15 @@ pub(super) fn take_snapshot(machine: &mut Machine) -> Verdict {
     Ok(())
 }
 
-fn scan(machine: &mut Machine, draw: &mut Draw) -> Verdict {
-    let query = draw_query(&machine.model, draw);
-    let Some(found) = machine.read_range(&query, |store, page| store.scan(page))? else { return Ok(()) };
-    let expected = within(&machine.model.rows, &query);
+fn scan(machine: &mut Machine, query: &Query) -> Verdict {
+    let Some(found) = machine.read_range(query, |store, page| store.scan(page))? else { return Ok(()) };
+    let expected = within(&machine.model.rows, query);
     judge(&machine.model, &expected, found, Source::Store).map_err(|why| format!("{why}, in {query:?}"))
 }
 
-fn scan_snapshot(machine: &mut Machine, snapshot: &Snapshot, draw: &mut Draw) -> Verdict {
-    let query = draw_query(&machine.model, draw);
-    let Some(mut found) = machine.read_range(&query, |_, page| snapshot.snapshot.scan(page))? else { return Ok(()) };
-    let expected = within(&snapshot.rows, &query);
+fn scan_snapshot(machine: &mut Machine, snapshot: &Snapshot, query: &Query) -> Verdict {
+    let Some(mut found) = machine.read_range(query, |_, page| snapshot.snapshot.scan(page))? else { return Ok(()) };
+    let expected = within(&snapshot.rows, query);
 
     // A backup must learn that it lacks a document, so a damaged record is shown as empty.
     let mut records = expected.keys().filter(|key| rows::is_record(key));
@@ -141,8 +141,7 @@ fn within(rows: &Rows, query: &Query) -> Rows {
     wanted.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-fn draw_query(model: &Model, draw: &mut Draw) -> Query {
-    let table = *draw.pick(&Table::ALL);
+fn draw_query(model: &Model, table: Table, draw: &mut Draw) -> Query {
     let keys: Vec<&Key> = model.values.keys().filter(|key| key.0 == table).collect();
     let mut start = draw_bound(&keys, draw);
     let mut end = draw_bound(&keys, draw);
@@ -158,10 +157,10 @@ fn draw_bound(keys: &[&Key], draw: &mut Draw) -> Bytes {
         return Bytes::new();
     }
     let (_, key) = draw.pick(keys);
-    match draw.index(5) {
-        0 => Bytes::new(),
-        1 => [key, &[0][..]].concat().into(),
-        2 => key.slice(..draw.index(key.len())),
+    match draw.index(7) {
+        0..3 => Bytes::new(),
+        3 => [key, &[0][..]].concat().into(),
+        4 => key.slice(..draw.index(key.len())),
         _ => key.clone(),
     }
 }

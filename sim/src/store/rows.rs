@@ -25,6 +25,8 @@ pub(super) const LOSS_KEYS: [&[u8]; 2] = [SALVAGED_KEY, LOST_COMMITS_KEY];
 /// The rows that no peer can supply, so that the store must keep a second copy.
 const SPARED_KEYS: [&[u8]; 3] = [NODE_KEY, b"trimmed", LEAF_STATE_KEY];
 const REPORT_PREFIX: &[u8] = b"damaged/";
+/// The first byte of a record.
+const RECORD_FORMAT: u8 = 1;
 
 pub(super) type Key = (Table, Bytes);
 pub(super) type Rows = BTreeMap<Key, Bytes>;
@@ -122,7 +124,7 @@ fn record(sequence: u64, tag: &[u8]) -> Vec<u8> {
 
     // The other fields are flags, a time and counts.
     let fields = (id, vec![head], [false; 2], sequence, [0_u8; 4]);
-    postcard::to_extend(&fields, Vec::new()).expect("a vector has room")
+    postcard::to_extend(&fields, vec![RECORD_FORMAT]).expect("a vector has room")
 }
 
 /// The name of a document. The order of the names differs from that of their numbers, and one is the greatest possible.

@@ -119,6 +119,7 @@ pub(super) enum Aim {
     Keys,
     /// Both files of one segment.
     Segment,
+    NewestSegment,
     Manifest,
     BothManifests,
 }

@@ -138,6 +138,10 @@ pub(super) fn idle(machine: &mut Machine) -> Verdict {
     }
     machine.model.reported = reported;
 
+    if machine.snapshots.is_empty() && machine.disk.has_lost_file_open() {
+        return Err("an idle store still relies on a file that was deleted".to_owned());
+    }
+
     let contents = machine.disk.contents();
     let [one, other] = MANIFESTS.map(|name| contents.iter().find(|(file, _)| file == name).map(|(_, bytes)| bytes));
     if one.is_none() || one != other {

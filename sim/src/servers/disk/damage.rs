@@ -66,6 +66,12 @@ impl CrashDisk {
         files.damage(name, damage, offset, draw);
     }
 
+    /// Whether the process still has a handle of a file that damage has deleted.
+    pub(crate) fn has_lost_file_open(&self) -> bool {
+        let state = self.state();
+        state.handles.keys().any(|number| state.files.images.get(number).is_some_and(|file| file.is_lost))
+    }
+
     /// What damage has hit in the present files, without the first `skipped` entries.
     pub(crate) fn damaged_writes(&self, skipped: usize) -> Vec<DamagedWrite> {
         self.state().files.damaged.get(skipped..).unwrap_or_default().to_vec()
@@ -106,9 +112,32 @@ impl Files {
 }
 
 impl DiskState {
-    /// Replaces one block of a read at `offset` by another block of the file, or by zeros. Returns the part of the
-    /// file that the reader has missed.
+    /// Changes the result of a read at `offset`. Returns the part of the file that the reader has missed.
     pub(super) fn misread(&mut self, number: u64, offset: usize, out: &mut [u8]) -> Range<usize> {
+        if self.draw.chance(500) && self.misread_write(number, offset, out) {
+            return offset..offset + out.len();
+        }
+        self.misread_block(number, offset, out)
+    }
+
+    /// Reads from the same position within another write, where a similar record with a valid checksum may be. Returns
+    /// false if the file has no such write.
+    fn misread_write(&mut self, number: u64, offset: usize, out: &mut [u8]) -> bool {
+        let file = &*self.files.get(number);
+        let Some(own) = file.writes().find(|write| write.contains(&offset)) else { return false };
+        let others = file.writes().filter(|write| *write != own);
+        let candidates: Vec<&[u8]> =
+            others.filter_map(|write| file.read(write.start + offset - own.start, out.len())).collect();
+        if candidates.is_empty() {
+            return false;
+        }
+
+        out.copy_from_slice(candidates[self.draw.index(candidates.len())]);
+        true
+    }
+
+    /// Replaces one block by another block of the file, or by zeros.
+    fn misread_block(&mut self, number: u64, offset: usize, out: &mut [u8]) -> Range<usize> {
         let Self { files, draw, block_bytes, .. } = self;
         let file = files.get(number).cached();
         let block = (offset + draw.index(out.len())) / *block_bytes;

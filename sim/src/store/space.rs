@@ -104,6 +104,11 @@ pub(super) fn close(machine: &mut Machine) -> Verdict<Option<u64>> {
         return Ok(None);
     }
     machine.model.on_closed();
+
+    // A compaction that has failed can leave a copy which only the next start uses.
+    if errors != machine.errors_at_start {
+        return Ok(None);
+    }
     Ok(Some(live_bytes))
 }
 

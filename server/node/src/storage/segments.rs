@@ -74,7 +74,7 @@ pub(super) use self::recovery::Replayed;
 use self::rows::{Group, RECORD, VALUE};
 pub(super) use self::segment::SegmentId;
 use super::background::BackgroundThread;
-use super::error::StorageError;
+use super::error::{StorageError, open_error};
 use super::lock;
 use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
@@ -442,6 +442,6 @@ fn maintain(log: &Log, schedule: &Mutex<Schedule>, opened: Instant, stopped: &mp
 }
 
 fn has_segments(folder: &dyn SegmentFolder) -> Result<bool, StorageError> {
-    let names = folder.list().map_err(StorageError::Failed)?;
+    let names = folder.list().map_err(open_error)?;
     Ok(names.iter().any(|name| SegmentId::from_file_name(name).is_some()))
 }

@@ -19,6 +19,7 @@ pub(crate) mod acknowledged;
 pub(crate) mod amplification;
 pub(crate) mod causal;
 pub(crate) mod clocks;
+pub(crate) mod clusters;
 pub(crate) mod connected;
 pub(crate) mod connectivity;
 pub(crate) mod content;

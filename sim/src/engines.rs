@@ -5,7 +5,7 @@
 //! | `cluster`, `queue`, `backlogs`, `circuits` | the machines, the network and the pending events |
 //! | `calm`, `timeline` | since when the cluster has been healthy, which decides the deadlines that apply |
 //! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `injection` | workloads, each with its state and its checks |
-//! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `spread` | look at the engines, and tell a [checker] what they see |
+//! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `split`, `spread` | look at the engines, and tell a [checker] what they see |
 //! | `disks`, `observe` | keep the facts and the observer up to date |
 //! | this file, `inputs`, `outputs`, `events`, `faults`, `lifecycle` | `World`, which passes each event to the modules above |
 //! | `settle`, `audit`, `versions`, `idle`, `unchanged`, `scale` | advance a world, and question it |
@@ -45,6 +45,7 @@ mod roaming;
 mod routes;
 mod scale;
 mod settle;
+mod split;
 mod spread;
 mod timeline;
 mod unchanged;
@@ -74,6 +75,7 @@ pub(crate) use self::scale::ManualWorld;
 use self::settle::Answers;
 use self::upgrades::Upgrades;
 use crate::checker;
+use crate::checker::clusters::Origins;
 use crate::checker::identity::Identity;
 use crate::checker::push_acks::PendingPushes;
 use crate::checker::{Facts, Invariant, Machines, Referee};
@@ -156,6 +158,7 @@ struct World<D: Document> {
 #[derive(Debug, Default)]
 struct Checkers {
     identity: Identity,
+    origins: Origins,
     pushes: PendingPushes,
     pairs: Pairs,
     propagation: Propagation,

@@ -204,8 +204,8 @@ impl NodeSpec {
         }
     }
 
-    /// Whether clients may use the server at this time. A separately created server must stay empty until it has
-    /// joined.
+    /// Whether a write at this time leaves the server free to join. A separately created server can do so only while it
+    /// is empty.
     fn takes_writes_at(&self, at_us: u64) -> bool {
         !self.own_cluster || at_us > (self.start_at_ms + JOINS_WITHIN_MS) * 1_000
     }

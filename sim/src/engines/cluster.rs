@@ -48,6 +48,8 @@ pub(super) struct Cluster<D: Document> {
     /// The servers know each other from the start, and never restart. So they get no seeds, and their disks need not
     /// keep the rows that list all members, which would take 14 GB for 10,000 servers.
     pub(super) is_introduced: bool,
+    /// Several clusters have held data, so some servers may never meet.
+    pub(super) is_split: bool,
     queue: Queue<D>,
     spare_plan: Plan,
 }
@@ -67,6 +69,7 @@ impl<D: Document> Cluster<D> {
             trace: Trace::new(watch),
             counts: Counts::default(),
             is_introduced: false,
+            is_split: false,
             queue: Queue::default(),
             spare_plan: Plan::new(),
             nodes,
@@ -99,9 +102,9 @@ impl<D: Document> Cluster<D> {
         self.now.since(one.since.max(other.since).max(self.calm.changed_at()))
     }
 
-    /// Whether all active faults match.
+    /// Whether all active faults match. A split counts as a fault that never does.
     pub(super) fn has_only_faults(&self, is_allowed: impl Fn(&FaultKind) -> bool) -> bool {
-        self.calm.active().iter().all(|index| is_allowed(&self.scenario.faults[*index].kind))
+        !self.is_split && self.calm.active().iter().all(|index| is_allowed(&self.scenario.faults[*index].kind))
     }
 
     /// Whether datagrams are reliable and timely in a full mesh; streams may stall.

@@ -68,11 +68,15 @@ impl<D: Document> World<D> {
                 self.on_fenced(node);
             }
 
+            Event::Adopted(_) => {
+                self.cluster.trace.log(now, node, || format!("{event:?}"));
+                checker::clusters::check_adoption(&mut self.referee.at(now), node);
+            }
+
             Event::NameTaken { .. }
             | Event::ForeignCluster { .. }
             | Event::Evicted { .. }
-            | Event::EvictedCame { .. }
-            | Event::Adopted(_) => self.cluster.trace.log(now, node, || format!("{event:?}")),
+            | Event::EvictedCame { .. } => self.cluster.trace.log(now, node, || format!("{event:?}")),
         }
     }
 

@@ -11,7 +11,7 @@ use knot_engine::documents::Document;
 use knot_engine::{Address, Output, SessionId, Table};
 
 use super::queue::SimEvent;
-use super::{World, injection, observe};
+use super::{World, injection, observe, split};
 use crate::checker;
 use crate::checker::Invariant;
 use crate::draw::Draw;
@@ -173,6 +173,7 @@ impl<D: Document> World<D> {
         let changes = self.referee.facts.tap.read(&batch.writes);
         let cx = &mut self.referee.at(self.cluster.now);
         checker::durability::check_stored(cx, &mut self.checkers.identity, node, &changes);
+        split::on_stored(&mut self.cluster, &mut self.referee, &mut self.checkers.origins, node, &changes);
 
         // A dependency may be in the same batch, so the tap records the batch first.
         self.referee.facts.tap.on_persist(node, &changes);

@@ -15,7 +15,7 @@ use knot_engine::{DocumentView, Engine, HistoryEntry, ReadError, VersionView};
 use super::cluster::Cluster;
 use super::unchanged::NoopEdit;
 use super::upgrades::Upgrades;
-use super::{World, pairs, retention};
+use super::{World, pairs, retention, split};
 use crate::checker;
 use crate::checker::convergence::{Gap, ReplicaStatus, root_gap, settle_bound};
 use crate::checker::{Facts, Invariant, Referee};
@@ -64,6 +64,10 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
         if world.is_over() {
             return None;
         }
+        if world.cluster.is_split {
+            split::set_aside(&world.cluster, &mut world.referee);
+        }
+
         let Some(gap) = first_gap(&world.cluster, &world.referee.facts, &world.hostile, &world.upgrades) else {
             return Some(world.cluster.now.since(since));
         };

@@ -73,8 +73,7 @@ impl Ledger {
         }
     }
 
-    /// A server lists this write as unplaced, so its document need not show it.
-    #[cfg(any(feature = "l2", feature = "l3"))]
+    /// The cluster need not show this write: a server lists it as unplaced, or it belongs to another cluster.
     pub(crate) fn excuse(&mut self, id: u32) {
         if let Some(write) = self.writes.get_mut(&id) {
             write.excused = true;

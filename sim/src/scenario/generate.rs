@@ -10,6 +10,7 @@
 //! `chance(n)` is true `n` times in a thousand.
 
 mod faults;
+mod joining;
 mod topology;
 mod trimming;
 
@@ -135,7 +136,12 @@ impl Scenario {
         let time_ms = phase.begin_ms.min(operations::BEGIN_MS)..phase.quiet_at_ms;
         let mut operations = operations::generate(seed, shape.document, &scenario.nodes, time_ms, bulk);
         operations.retain(|operation| scenario.nodes[operation.node].takes_writes_at(operation.at_us));
-        Self { operations, ..scenario }
+        scenario.operations = operations;
+
+        if allows_plot {
+            joining::maybe_write_while_joining(&mut scenario, phase.begin_ms);
+        }
+        scenario
     }
 
     /// The sorted zone names.

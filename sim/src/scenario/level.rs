@@ -157,6 +157,12 @@ impl Level {
                 node.own_cluster = false;
             }
         }
+
+        // Only level 1 can judge a server that stays in a cluster of its own.
+        if self != Self::Engines {
+            let nodes = &scenario.nodes;
+            scenario.operations.retain(|operation| nodes[operation.node].takes_writes_at(operation.at_us));
+        }
         scenario
     }
 }

@@ -8,7 +8,7 @@
 //! | `simulation`, `play` | build the machines, and advance time while they apply the faults |
 //! | `scheduler` | lets the machines and the clients take turns, and pauses machines |
 //! | `strikes` | lets a fault take effect in the middle of a tick, at a coverage mark |
-//! | `host`, `leaf`, `current` | one machine, which starts the production server again and again |
+//! | `host`, `keys`, `leaf`, `current` | one machine, which starts the production server again and again |
 //! | `disk`, `network`, `wires`, `client_links`, `containers`, `runtimes`, `provider` | replace the real world for that server |
 //! | `watched`, `server_log` | collect its commits and its log |
 //! | `losses` | tells which documents the damage to a disk has hit |
@@ -24,6 +24,7 @@ mod draw;
 pub mod expiry;
 pub mod grants;
 mod host;
+mod keys;
 mod leaf;
 pub mod leaves;
 mod losses;

@@ -55,10 +55,33 @@ pub(crate) enum Order {
     BackUp(usize, Value),
     /// Sets the name of the server's cluster for its next start.
     Rename { node: usize, cluster: String },
+    /// Changes the server's cluster keys. It returns once no process has the earlier ones.
+    SetKeys { node: usize, stage: KeyStage, restart: bool },
     /// Fills the empty disk of a stopped server from the backup file.
     Restore { node: usize, new_cluster: Option<String> },
     /// Removes the container of one start of a space, without telling the server. Fails if there is none.
     RemoveContainer { node: usize, space_id: String, generation: u64 },
+}
+
+/// How far the rotation of the cluster key has come on one server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KeyStage {
+    /// The server has only the old key.
+    #[default]
+    Old,
+    /// It has the old key, and then the new one.
+    Added,
+    /// It has the new key, and then the old one.
+    Promoted,
+    /// It has only the new key.
+    Removed,
+}
+
+impl KeyStage {
+    /// Whether each of two servers has the other's first key.
+    pub(crate) const fn suits(self, other: Self) -> bool {
+        (self as u8).abs_diff(other as u8) <= 1
+    }
 }
 
 /// What one machine holds of a space.

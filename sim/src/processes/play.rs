@@ -163,7 +163,7 @@ impl Supervisor {
                 }
             }
             // Level 3 has no containers.
-            Order::RemoveContainer { .. } => has_succeeded = false,
+            Order::RemoveContainer { .. } | Order::SetKeys { .. } => has_succeeded = false,
             Order::Rename { node, cluster } => self.machines[node].rename_cluster(&cluster)?,
             Order::BackUp(node, _) => has_succeeded = self.machines[node].write_backup(super::address(node)).await?,
             Order::Restore { node, new_cluster } => self.machines[node].restore_backup(new_cluster.is_some()).await?,

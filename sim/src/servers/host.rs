@@ -17,6 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::client_links::ClientLinks;
 use super::containers::SimContainers;
 use super::disk::{CrashDisk, DamagedWrite};
+use super::keys::KeyFile;
 use super::leaf::LeafState;
 use super::losses::Places;
 use super::network::SimNetwork;
@@ -46,8 +47,9 @@ pub(super) struct Host {
     pub(super) leaf_state: Option<Shared<LeafState>>,
     /// More lines for the table `[server.cluster]`.
     pub(super) cluster_settings: String,
-    /// The server offers single sign-on at the simulated provider.
-    pub(super) has_provider: bool,
+    /// The table `[server.oidc]`, if the server offers single sign-on at the simulated provider.
+    pub(super) provider_settings: String,
+    pub(super) keys: KeyFile,
     /// The server has a container runtime, so it can host spaces.
     pub(super) has_containers: bool,
     /// Ends the machine's turn before the end of the tick.
@@ -114,7 +116,8 @@ impl Host {
             disk: CrashDisk::new(draw("crash disk")),
             leaf_state: None,
             cluster_settings: String::new(),
-            has_provider: false,
+            provider_settings: String::new(),
+            keys: KeyFile::default(),
             has_containers: false,
             interrupt: Arc::default(),
             scenario: scenario.clone(),
@@ -281,11 +284,17 @@ impl Host {
     /// Runs one process until it ends.
     async fn serve(&self, storage: JournaledStorage) {
         let process = self.wires.lock().process_started(self.node);
-        let (ready, _) = oneshot::channel();
+        let (ready, running) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         self.machine.lock().stop = Some(stop);
 
-        let ended = run_server(self.settings(), self.platform(process, storage), ready, stopped).await;
+        let mut settings = self.settings();
+        let keys = self.keys.load(&mut settings);
+        let ended = tokio::select! {
+            biased;
+            ended = run_server(settings, self.platform(process, storage), ready, stopped) => ended,
+            never = keys.attend(running) => match never {},
+        };
         self.wires.lock().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
 
         match ended {
@@ -360,10 +369,7 @@ impl Host {
             text.push_str(&format!("name = '{name}'\n"));
         }
 
-        if self.has_provider {
-            text.push_str(&provider::config());
-        }
-        text
+        text + &self.provider_settings
     }
 
     /// What the server gets in place of the operating system.

@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexS
 
 use crate::swarm::history::logins::{CLAIMS, CLIENT_ID, ISSUER};
 use crate::swarm::history::revocations::{ADMITTED, GUARD};
+use crate::swarm::scenario::{SESSION_S, Step, Swarm, VISITOR};
 
 /// The host of [`ISSUER`].
 pub(super) const HOST: &str = "provider.test";
@@ -19,8 +20,12 @@ const SECRET: &str = "the secret of the simulated client";
 const BUFFER_BYTES: usize = 8 << 10;
 
 /// The table `[server.oidc]`. A file may not name an issuer without TLS, so [`set_issuer`] must follow.
-pub(super) fn config() -> String {
-    let tables: String = CLAIMS.map(|(kind, name)| format!("{kind}s.{name} = '{name}'\n")).concat();
+pub(super) fn config(swarm: &Swarm) -> String {
+    let mut tables: String = CLAIMS.map(|(kind, name)| format!("{kind}s.{name} = '{name}'\n")).concat();
+    if swarm.steps.iter().any(Step::issues_session) {
+        tables.push_str(&format!("roles.{VISITOR} = '{VISITOR}'\nsession_lifetime = '{SESSION_S}s'\n"));
+    }
+
     format!(
         "[server.oidc]\nissuer = 'https://{HOST}'\nclient_id = '{CLIENT_ID}'\nclient_secret = '{SECRET}'\n\
          url = 'https://knot.test'\n{tables}roles.{ADMITTED} = '{ADMITTED}'\nroles.{GUARD} = '{GUARD}'\n"

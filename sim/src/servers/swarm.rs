@@ -8,6 +8,8 @@
 
 mod campaign;
 mod site;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,11 +7,15 @@
 
 mod accounts;
 mod administration;
+mod clocks;
 mod completeness;
+mod credentials;
 mod deletes;
 mod expiry;
 mod feeds;
 mod kept;
+mod keys;
+mod large;
 mod logins;
 mod merging;
 mod once;
@@ -81,6 +85,10 @@ pub(crate) enum Promise {
     Status,
     Complete,
     Trimmed,
+    LargeValues,
+    RemovedKey,
+    ValidUntilExpiry,
+    ValidNoLonger,
     Own,
 }
 
@@ -130,6 +138,9 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     logins::check(swarm, history, &mut verdicts);
     revocations::check(swarm, history, &mut verdicts);
     accounts::check(swarm, history, ended, &mut verdicts);
+    large::check(history, &mut verdicts);
+    keys::check(swarm, history, &mut verdicts);
+    credentials::check(swarm, history, &mut verdicts);
     spaces::check(swarm, history, ended, &mut verdicts);
     status::check(swarm, history, &mut verdicts);
     completeness::check(swarm, history, &mut verdicts);
@@ -177,6 +188,10 @@ impl Promise {
             Self::Status => ("status", Invariant::ViewsAgree),
             Self::Complete => ("complete", Invariant::ViewsAgree),
             Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
+            Self::LargeValues => ("large values", Invariant::EditedAsAsked),
+            Self::RemovedKey => ("removed key", Invariant::ScopeEntitlement),
+            Self::ValidUntilExpiry => ("valid until expiry", Invariant::Accounts),
+            Self::ValidNoLonger => ("valid no longer", Invariant::ScopeEntitlement),
             Self::Own => ("own workload", Invariant::EditedAsAsked),
         }
     }

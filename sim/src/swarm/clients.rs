@@ -11,7 +11,9 @@
 mod accounts;
 mod administration;
 mod audit;
+mod credentials;
 mod feed;
+mod keys;
 mod logins;
 mod offline;
 mod operations;
@@ -43,7 +45,7 @@ pub(crate) use self::own::DynWorkload;
 pub use self::own::{Cluster, Response, Workload};
 use self::set_up::User;
 use super::history::{History, MemberView};
-use super::scenario::{ACCOUNTS, Credential, RIGHTS, SET_UP_MS, SPACES, Step, Swarm, Verb, View};
+use super::scenario::{ACCOUNTS, CREDENTIALS, Credential, RIGHTS, SET_UP_MS, SPACES, Step, Swarm, Verb, View};
 use crate::checker::Invariant;
 use crate::harness::site::{Order, Site};
 use crate::harness::{self, Answer, Findings, Inspector, Loss, Request, SharedSite, accuracy, joined, living, rows};
@@ -170,6 +172,7 @@ async fn play_plain(client: &Client, scenario: &Arc<Scenario>) {
 async fn send_all(client: &Client) {
     send_steps(client).await;
     client.sleep_until_ms(client.swarm.scenario.quiet_at_ms).await;
+    keys::catch_up(client).await;
 }
 
 /// Starts each step at its time. Returns once all have ended.
@@ -199,6 +202,9 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
         Verb::Stock => shelves::stock(&client, step).await,
         Verb::Peek => secrets::peek(&client, &step).await,
+        Verb::Probe => Box::pin(keys::probe(&client, id, &step)).await,
+        verb if verb.key_stage().is_some() => keys::change(&client, &step).await,
+        _ if step.collection == CREDENTIALS => Box::pin(credentials::act(&client, id, step)).await,
         _ if step.collection == ACCOUNTS => Box::pin(accounts::act(&client, &step)).await,
         _ if step.collection == SPACES => Box::pin(spaces::act(&client, &step)).await,
         _ if step.collection == RIGHTS => Box::pin(revocations::act(&client, &step)).await,
@@ -344,6 +350,7 @@ impl Client {
         let history = self.history.lock();
         for (index, write) in history.writes.iter().enumerate().rev() {
             if self.wants_token_of(step, &write.step)
+                && history.rotation.has_key_of_token(&self.swarm, write, step.node, self.now())
                 && let Some(reply) = write.acknowledged()
                 && let Some(token) = &reply.token
             {

@@ -11,11 +11,15 @@
 pub(crate) mod absences;
 mod administration;
 mod bases;
+mod credentials;
 mod distance;
 mod documents;
 mod faults;
+mod keys;
+mod large;
 mod leases;
 mod logins;
+mod newcomers;
 pub(crate) mod presets;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 pub(crate) mod processes;
@@ -145,6 +149,10 @@ fn mixed(seed: u64) -> Swarm {
     revocations::add(&mut swarm);
     administration::add(&mut swarm);
     faults::add_pauses(&mut swarm);
+    newcomers::add(&mut swarm);
+    large::add(&mut swarm);
+    credentials::add(&mut swarm);
+    keys::add(&mut swarm);
     swarm
 }
 

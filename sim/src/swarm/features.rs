@@ -62,6 +62,7 @@ fn request_features(swarm: &Swarm, step: &Step) -> impl Iterator<Item = &'static
         ("key", step.keyed),
         ("base", step.based),
         ("ttl", step.ttl_s.is_some() && step.collection != LEASES),
+        ("large", step.bytes > 0),
         ("condition", step.conditional),
         ("user", step.by != Credential::Admin),
         ("zone", step.zone.is_some()),
@@ -86,6 +87,9 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("logins", !history.logins.attempts.is_empty()),
         ("revocations", swarm.has_step(|verb| verb == Verb::Revoke)),
         ("accounts", swarm.has_step(|verb| verb == Verb::CreateUser)),
+        ("late start", swarm.servers().any(|node| swarm.starts_late(node))),
+        ("rotation", !history.rotation.changes.is_empty()),
+        ("credentials", !history.credentials.uses.is_empty()),
         ("spaces", swarm.has_spaces()),
         ("rights", swarm.has_step(|verb| verb == Verb::Withdraw)),
     ];

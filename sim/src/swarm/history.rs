@@ -9,6 +9,9 @@
 //! that rights protect; *shelves* have a schema and a quota.
 
 pub(crate) mod administration;
+pub(crate) mod credentials;
+pub(crate) mod keys;
+pub(crate) mod large;
 pub(crate) mod logins;
 pub(crate) mod marks;
 pub(crate) mod operations;
@@ -43,6 +46,8 @@ pub(crate) struct History {
     pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
     pub(crate) logins: logins::Logins,
     pub(crate) revocations: revocations::Revocations,
+    pub(crate) credentials: credentials::Credentials,
+    pub(crate) rotation: keys::Rotation,
     pub(crate) views: Vec<MemberView>,
     pub(crate) claims: Vec<SyncClaim>,
     pub(crate) all_clears: Vec<AllClear>,
@@ -372,6 +377,10 @@ impl History {
 
     /// Whether a leaf of the user may have refused its own edits or removed documents, for lack of a right.
     pub(crate) fn has_restricted(&self, user: usize) -> bool {
+        if self.credentials.leaf_tokens.iter().any(|token| token.user == user) {
+            return true;
+        }
+
         let mut changes = self.rights.iter().filter(|change| change.user == user);
         changes
             .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. }))

@@ -35,7 +35,10 @@ impl Outcome {
     /// Runs the checkers. `report` has what the level has found by itself, and `lines` what the servers have logged.
     pub(crate) fn new(swarm: &Swarm, history: &History, mut report: Report, lines: Vec<Line>) -> Self {
         let ended = Instant::from_micros(report.simulated_us);
-        let happened = swarm.with_faults(history.faults.as_deref());
+        let mut faults = history.faults.clone().unwrap_or_else(|| swarm.scenario.faults.clone());
+        faults.extend(swarm.late_starts());
+        faults.extend(history.rotation.as_faults(swarm, ended));
+        let happened = swarm.with_faults(Some(&faults));
         let verdicts = checkers::check(&happened, history, ended);
         report.violations.extend(verdicts.violations);
         timeline::add_operations(&swarm.scenario, history, ended, &mut report.recording);

@@ -7,6 +7,7 @@
 //! Every step stands alone, so a shrunk scenario can lack any of them.
 
 mod check;
+mod newcomers;
 mod revocable;
 mod step;
 
@@ -54,6 +55,12 @@ pub(crate) const ACCOUNTS: &str = "accounts";
 pub(crate) const SPACES: &str = "spaces";
 /// Takes the place of the collection in a step whose key names a [`Revocable`].
 pub(crate) const RIGHTS: &str = "rights";
+/// Takes the place of the collection in a step whose key names a token or a session that expires.
+pub(crate) const CREDENTIALS: &str = "credentials";
+/// The role of the users of those credentials, and the provider's name for it.
+pub(crate) const VISITOR: &str = "visitor";
+/// How long a session of the identity provider lasts, in a run that issues one as a credential.
+pub(crate) const SESSION_S: u64 = 5;
 /// The name of the user whose role requires a second factor.
 pub(crate) const STRICT: &str = "strict";
 

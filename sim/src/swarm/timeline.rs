@@ -3,12 +3,15 @@
 //! An edit is *listed* if a server reports it as unplaced, or a leaf as refused.
 
 use knot_engine::Instant;
+use serde_json::Value;
 
 use super::checkers;
+use super::history::credentials::CredentialUse;
+use super::history::keys::{KeyChange, Probe};
 use super::history::logins::Attempt;
 use super::history::operations::outcome;
 use super::history::revocations::RightChange;
-use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write};
+use super::history::{History, Location, Lookup, OperatorAction, SyncClaim, Write, large};
 use super::scenario::{Credential, Step, Swarm};
 use crate::checker::Violation;
 use crate::observation::watch::{Answer, Observed, Observer};
@@ -30,6 +33,8 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     lines.extend(history.logins.attempts.iter().map(login_line));
     lines.extend(history.revocations.changes.iter().map(right_line));
     log_administration(&mut lines, history);
+    log_rotation(&mut lines, history);
+    log_credentials(&mut lines, history);
     log_secrets(&mut lines, history);
     log_claims(&mut lines, history);
     log_feeds(&mut lines, history);
@@ -154,6 +159,25 @@ fn log_administration(lines: &mut Vec<Line>, history: &History) {
     }
 }
 
+fn log_rotation(lines: &mut Vec<Line>, history: &History) {
+    for KeyChange { node, stage, restart, began, ended } in &history.rotation.changes {
+        let way = if *restart { "restart" } else { "reload" };
+        let outcome = ended.map_or("no result".to_owned(), |at| format!("done at {at}"));
+        lines.push((*began, format!("n{node} gets the keys of the stage {stage:?} by a {way}: {outcome}")));
+    }
+    for Probe { author, reader, sent, answered, has_arrived } in &history.rotation.probes {
+        let verb = if *has_arrived { "has" } else { "lacks" };
+        lines.push((*answered, format!("n{reader} {verb} the probe that n{author} took at {sent}")));
+    }
+}
+
+fn log_credentials(lines: &mut Vec<Line>, history: &History) {
+    for CredentialUse { step, lifetime, sent, ended, answer } in &history.credentials.uses {
+        let credential = format!("{}, issued at {} for {} s", step.key, lifetime.sent, lifetime.ttl_s);
+        lines.push((*sent, format!("n{} {} {credential}: {answer:?} at {ended}", step.node, step.action.name())));
+    }
+}
+
 /// Logs the changes of rights, the writes of secrets, and where secrets were seen.
 fn log_secrets(lines: &mut Vec<Line>, history: &History) {
     for change in &history.rights {
@@ -196,11 +220,22 @@ fn log_feeds(lines: &mut Vec<Line>, history: &History) {
 fn log_final_state(lines: &mut Vec<Line>, history: &History) {
     let Some(end) = history.settled() else { return };
     for (target, state) in &end.documents {
-        lines.push((end.at, format!("all have {} as {} {}", target.id(), state.value, state.conflicts)));
+        lines.push((end.at, format!("all have {} as {} {}", target.id(), abridged(&state.value), state.conflicts)));
     }
     for entry in &end.listed {
-        lines.push((end.at, format!("n{} lists {} as {}", entry.node, entry.document, entry.value)));
+        lines.push((end.at, format!("n{} lists {} as {}", entry.node, entry.document, abridged(&entry.value))));
     }
+}
+
+/// The document without the contents of its large values.
+fn abridged(document: &Value) -> Value {
+    let mut document = document.clone();
+    for (name, value) in document.as_object_mut().into_iter().flatten() {
+        if name.starts_with(large::FIELD_PREFIX) {
+            *value = "...".into();
+        }
+    }
+    document
 }
 
 /// `token_of` is the write whose causal token the request has sent, if any.
@@ -210,6 +245,7 @@ fn describe_request(step: &Step, token_of: Option<usize>) -> String {
         step.action.is_write().then(|| step.mark.to_string()),
         Some(step.target().id().to_string()),
         (step.w > 0).then(|| format!("w={}", step.w)),
+        (step.bytes > 0).then(|| format!("{} bytes", step.bytes)),
         step.based.then(|| "with a base".to_owned()),
         step.keyed.then(|| "keyed".to_owned()),
         after.map(|mark| format!("after={mark}")),

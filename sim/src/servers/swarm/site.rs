@@ -11,12 +11,13 @@ use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::seal::ClusterKey;
 use serde_json::{Value, json};
 
-use crate::harness::site::{Order, Pending, Site, SpaceResources, Stream};
+use crate::harness::site::{KeyStage, Order, Pending, Site, SpaceResources, Stream};
 use crate::harness::{self, CLUSTER_KEY, Command};
 use crate::primitives::shared::Shared;
 use crate::scenario::Scenario;
 use crate::servers::client_links::ClientLinks;
 use crate::servers::host::{Host, WALL_ORIGIN_MS};
+use crate::servers::provider;
 use crate::servers::runtimes::Runtimes;
 use crate::servers::simulation::Simulation;
 use crate::servers::wires::Wires;
@@ -47,7 +48,9 @@ impl SimulatedSite {
         let has_provider = swarm.has_provider();
         for server in swarm.servers() {
             let host = &mut simulation.hosts[server];
-            host.has_provider = has_provider;
+            if has_provider {
+                host.provider_settings = provider::config(swarm);
+            }
             host.has_containers = swarm.has_spaces();
             if swarm.settings.capped {
                 host.cluster_settings.push_str("catch_up_kbps = 64\n");
@@ -84,6 +87,24 @@ impl SimulatedSite {
         Some(())
     }
 
+    /// Changes a server's keys, and waits until its process has read them or has ended.
+    async fn set_keys(&self, node: usize, stage: KeyStage, restart: bool) {
+        let keys = &self.hosts[node].keys;
+        keys.write(stage);
+        if restart {
+            self.commands.lock().extend([Command::Stop(node), Command::Release(node)]);
+        } else {
+            keys.reload();
+        }
+
+        loop {
+            tokio::time::sleep(COMMAND_TAKES).await;
+            if !keys.is_behind(stage) {
+                return;
+            }
+        }
+    }
+
     /// Does what `knot backup restore` does with `--same-cluster` or `--new-cluster`.
     fn restore(&self, node: usize, new_cluster: Option<&str>) -> Option<()> {
         let file = self.backup_file.lock().clone();
@@ -116,6 +137,9 @@ impl Site for SimulatedSite {
 
     fn connect(&self, node: usize) -> Pending<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
+            if self.hosts[node].keys.keeps_clients_away() {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             let stream = self.client_links.connect(node).await?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
@@ -139,6 +163,7 @@ impl Site for SimulatedSite {
                     return self.runtimes.lock().remove_externally(&space_id, node, generation);
                 }
                 Order::Rename { node, cluster } => self.hosts[node].rename_cluster(&cluster),
+                Order::SetKeys { node, stage, restart } => self.set_keys(node, stage, restart).await,
                 Order::BackUp(node, status) => return self.back_up(node, &status).is_some(),
                 Order::Restore { node, new_cluster } => {
                     self.restore(node, new_cluster.as_deref()).expect("a backup that was written can be restored")

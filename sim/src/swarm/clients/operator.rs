@@ -48,7 +48,7 @@ impl Operator {
             }
             Verb::RestoreDisk => self.restore_disk(client, node).await,
             Verb::ForceLeave => force_leave(client, node, id_of(client, node).await).await,
-            Verb::Reconnect => reconnect(client, node).await,
+            Verb::Reconnect => reconnect(client, node, step.ttl_s).await,
             _ => unreachable!("{step:?} is no action of an operator"),
         };
 
@@ -131,18 +131,25 @@ impl Operator {
     }
 }
 
-/// After the faults: force-leaves the members that were replaced, and reconnects the leaves whose tokens were lost.
-/// Returns whether it has done any of that.
+/// After the faults: force-leaves the members that were replaced, and reconnects the leaves whose tokens were lost or
+/// expire. Returns whether it has done any of that.
 pub(super) async fn tidy_up(client: &Client) -> bool {
+    let mut has_acted = false;
+    for leaf in client.swarm.leaves() {
+        let has_expiring_token = client.history.lock().credentials.leaf_token(leaf).is_some();
+        if has_expiring_token {
+            has_acted |= reconnect(client, leaf, None).await;
+        }
+    }
     if client.findings.lock().losses().is_empty() {
-        return false;
+        return has_acted;
     }
 
-    let mut has_acted = force_leave_replaced(client).await;
+    has_acted |= force_leave_replaced(client).await;
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
         if needs_new_token(&status) {
-            has_acted |= reconnect(client, leaf).await;
+            has_acted |= reconnect(client, leaf, None).await;
         }
     }
     has_acted
@@ -198,14 +205,18 @@ async fn force_leave(client: &Client, node: usize, id: Option<Value>) -> bool {
 }
 
 /// Gives a leaf a new token, as `knot leaf connect` does, and restarts it.
-async fn reconnect(client: &Client, node: usize) -> bool {
-    if set_up::connect(client, node).await.is_err() {
+async fn reconnect(client: &Client, node: usize, ttl_s: Option<u64>) -> bool {
+    if set_up::connect(client, node, ttl_s).await.is_err() {
         return false;
     }
     let erases = client.swarm.has_planted_bug(PlantedBug::LeafErases)
         && client.history.lock().has_restored_cluster_since(Instant::ZERO);
 
     command(client, Command::Crash { node, power: false }).await;
+    if let Some(token) = client.history.lock().credentials.leaf_token(node) {
+        // A second reconnect may have written this token a moment ago, but the leaf is down until after that.
+        token.installed.get_or_insert(client.now());
+    }
     if erases {
         command(client, Command::ReplaceDisk(node)).await;
     }

@@ -12,11 +12,12 @@ use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
-use super::{Client, logins, revocations, rights, shelves, text};
+use super::{Client, credentials, logins, revocations, rights, shelves, text};
 use crate::harness::site::Order;
 use crate::harness::{Request, path};
 use crate::scenario::Target;
 use crate::scenario::bugs::PlantedBug;
+use crate::swarm::history::credentials::{LeafToken, Lifetime};
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::secrets::{self, Audience, PASSWORD_HASH, Secret};
 use crate::swarm::scenario::{COLLECTIONS, JOBS, LEDGERS, NEW_LEDGER, Verb};
@@ -47,11 +48,11 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     for number in swarm.users() {
         let user = create_user(client, number).await?;
         client.users.lock().push(user);
-        let token = create_token(client, number, &[]).await?;
+        let token = create_token(client, number, &[], None).await?;
         client.users.lock()[number].token = token;
     }
     for leaf in swarm.leaves() {
-        connect(client, leaf).await?;
+        connect(client, leaf, None).await?;
     }
 
     if swarm.settings.indexed {
@@ -62,6 +63,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
         shelves::set_up(client).await?;
     }
     create_ledgers(client).await?;
+    Box::pin(credentials::set_up(client)).await?;
     Box::pin(revocations::set_up(client)).await?;
     Box::pin(logins::set_up(client)).await
 }
@@ -95,10 +97,27 @@ async fn create_counters(client: &Client, ledgers: &BTreeSet<Target>) -> Result<
     Ok(())
 }
 
-/// Gives a leaf a new token, as `knot leaf connect` does.
-pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> {
+/// Gives a leaf a new token, as `knot leaf connect` does. With `ttl_s`, that token expires.
+pub(super) async fn connect(client: &Client, leaf: usize, ttl_s: Option<u64>) -> Result<(), String> {
     let swarm = &client.swarm;
-    let token = create_token(client, swarm.owner(leaf).unwrap_or_default(), &["leaf"]).await?;
+    let user = swarm.owner(leaf).unwrap_or_default();
+    let sent = client.now();
+    let token = create_token(client, user, &["leaf"], ttl_s).await?;
+
+    let answered = client.now();
+    if let Some(previous) = client.history.lock().credentials.leaf_token(leaf) {
+        previous.replaced = Some(answered);
+    }
+    if let Some(ttl_s) = ttl_s {
+        let lifetime = Lifetime { issuer: swarm.first_server(), sent, answered, ttl_s };
+        client.history.lock().credentials.leaf_tokens.push(LeafToken {
+            leaf,
+            user,
+            lifetime,
+            installed: None,
+            replaced: None,
+        });
+    }
 
     // Without a leaf's configuration, the machine starts as a member.
     let is_first = swarm.leaves().next() == Some(leaf);
@@ -117,7 +136,7 @@ pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> 
         collections.retain(|name| name != "todos");
     }
 
-    let servers: Vec<usize> = swarm.servers().collect();
+    let servers: Vec<usize> = swarm.servers().filter(|server| !swarm.starts_late(*server)).collect();
     let origin = servers[leaf % servers.len()];
     client.carry_out(Order::Connect { leaf, origin, token, collections }).await;
     Ok(())
@@ -153,12 +172,15 @@ async fn create_user(client: &Client, number: usize) -> Result<User, String> {
 }
 
 /// Creates a token of the user, and returns its text.
-async fn create_token(client: &Client, user: usize, scopes: &[&str]) -> Result<String, String> {
+async fn create_token(client: &Client, user: usize, scopes: &[&str], ttl_s: Option<u64>) -> Result<String, String> {
     // A restore ends all sessions, so the user logs in again each time.
     let login = json!({ "email": client.user(user).email, "password": PASSWORD });
     let session = text(&send(client, "POST", "/api/auth", login).await?["token"]);
 
     let mut token = json!({ "name": "program", "scopes": scopes });
+    if let Some(ttl_s) = ttl_s {
+        token["expires_in_s"] = ttl_s.into();
+    }
     if client.swarm.settings.grants {
         token["grants"] = rights::grants(client, &[]);
     }

@@ -20,7 +20,7 @@ use super::{Client, collection_path, offline, reads, text};
 use crate::harness::{Answer, Request, joined, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
-use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write};
+use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write, large};
 use crate::swarm::scenario::{BOARDS, Step, Verb};
 
 /// How long a write waits for `w` other servers. It outlasts a short partition, and is shorter than the client's own
@@ -124,7 +124,11 @@ fn retry_put(step: &Step, first: &Write) -> Option<Prepared> {
 /// The request of a blind write. Returns `None` if the write needs a read first.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need a read, or are no writes")]
 pub(super) fn blind_request(step: &Step) -> Option<Request> {
-    let field = json!({ marks::field(step.mark): true });
+    let mut field = json!({ marks::field(step.mark): true });
+    if step.bytes > 0 {
+        field[large::field(step.mark)] = large::value(step.mark, step.bytes);
+    }
+
     Some(match step.action {
         Verb::Set => patch(step, MERGE_PATCH, &field),
         // The patch is empty, because only the time to live in its query string matters.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use crate::draw::Draw;
 use crate::scenario::{Bounds, FaultKind};
-use crate::swarm::scenario::{Credential, LEDGERS, SPACES, Settings, Step, Swarm, Verb, View};
+use crate::swarm::scenario::{CREDENTIALS, Credential, LEDGERS, SPACES, Settings, Step, Swarm, Verb, View};
 
 /// An earlier release, by the features that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,9 @@ impl Swarm {
         self.settings.retires = false;
         self.steps.retain(|step| step.action != Verb::History && !step.needs_provider() && step.collection != SPACES);
 
+        // Its operator cannot change the cluster keys.
+        self.steps.retain(|step| step.action.key_stage().is_none() && step.action != Verb::Probe);
+
         if let Some(release) = release {
             self.mix_with(release);
         }
@@ -75,6 +78,8 @@ impl Swarm {
                 && step.view != View::Conflicts
                 && !step.concerns_logins()
                 && !step.is_administration()
+                && step.collection != CREDENTIALS
+                && (step.action != Verb::Reconnect || step.ttl_s.is_none())
         });
         for grant in self.steps.iter_mut().flat_map(|step| &mut step.grants) {
             grant.shares = false;

@@ -38,7 +38,21 @@ pub(super) struct Requests<'a> {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(swarm: &'a Swarm) -> Self {
-        let mut draw = Draw::new(swarm.scenario.seed, "swarm requests");
+        Self::from_stream(swarm, "swarm requests")
+    }
+
+    /// Prepares to add requests to those that the swarm has already, with options from another random stream.
+    pub(super) fn after_others(swarm: &'a Swarm, stream: &str) -> Self {
+        let mut requests = Self::from_stream(swarm, stream);
+        for step in swarm.steps.iter().filter(|step| step.action.is_write()) {
+            let last_mark = requests.marks.entry(step.target()).or_default();
+            *last_mark = step.mark.max(*last_mark);
+        }
+        requests
+    }
+
+    fn from_stream(swarm: &'a Swarm, stream: &str) -> Self {
+        let mut draw = Draw::new(swarm.scenario.seed, stream);
         let mut rate = || *draw.pick(&[0, 0, 100, 300, 300, 700]);
         let rates = Rates { w: rate(), key: rate(), token: rate(), ttl: rate(), condition: rate(), user: rate() };
         Self { swarm, draw, rates, marks: BTreeMap::new(), last_secret: 0, steps: Vec::new() }

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::{DocumentId, Scope};
 
+use super::{BOARDS, CREDENTIALS, LEASES, Right, Step, Verb, View};
 use super::{COLLECTIONS, LEASE_TTL_MAX_S, LEDGERS, LONG_TTL_S, MARK_MAX, NOTES, RIGHTS, SET_UP_MS, Swarm, TABLE};
-use super::{Right, Step, Verb, View};
 use crate::scenario::{Fault, FaultKind, Target};
 
 /// A digit of a counter has room for three attempts.
@@ -19,6 +19,8 @@ const ATTEMPTS_MAX: usize = 3;
 const REQUESTS_MAX: usize = 100_000;
 /// The setup must create all users before [`SET_UP_MS`].
 const OTHER_USERS_MAX: usize = 4;
+/// A request with a large value stays below the limit of a body.
+const VALUE_BYTES_MAX: usize = 900_000;
 
 impl Swarm {
     /// Returns the first problem of the scenario as a message for its author.
@@ -49,10 +51,12 @@ impl Swarm {
         if self.scenario.faults.iter().any(|fault| fault.at_ms < SET_UP_MS) {
             return Err(format!("the faults of a swarm begin at {SET_UP_MS} ms or later"));
         }
-        if self.servers().all(|node| self.is_disk_destroyed(node)) {
-            return Err("a swarm needs a server whose disk is neither lost nor damaged".to_owned());
+        if self.servers().all(|node| self.is_disk_destroyed(node) || self.starts_late(node)) {
+            return Err(
+                "a swarm needs a server that starts on time, and whose disk is neither lost nor damaged".to_owned()
+            );
         }
-        Ok(())
+        self.check_newcomers()
     }
 
     /// The names of the features that the scenario uses and that only ordinary scenarios support.
@@ -69,7 +73,6 @@ impl Swarm {
             ("administrators", scenario.administrators),
             ("tenants", scenario.tenants),
             ("core", !scenario.core.is_empty()),
-            ("start_at_ms", scenario.nodes.iter().any(|node| node.start_at_ms > 0)),
             ("own_cluster", scenario.nodes.iter().any(|node| node.own_cluster)),
             ("clone beside leaves", self.has_leaves() && has_clone),
             ("clone beside spaces", self.has_spaces() && has_clone),
@@ -97,6 +100,13 @@ impl Swarm {
         }
         if self.settings.other_users > OTHER_USERS_MAX {
             return Err(format!("other_users is at most {OTHER_USERS_MAX}"));
+        }
+
+        // All sessions of the provider have the same lifetime.
+        if self.steps.iter().any(Step::issues_session)
+            && self.steps.iter().any(|step| step.needs_provider() && !step.issues_session())
+        {
+            return Err("issue needs ttl_s beside other logins at the identity provider".to_owned());
         }
 
         for name in &self.settings.earlier {
@@ -201,11 +211,15 @@ impl Swarm {
         let is_same_edit = earlier.action == step.action
             && earlier.based == step.based
             && earlier.ttl_s == step.ttl_s
+            && earlier.bytes == step.bytes
             && self.user_of(earlier) == self.user_of(step);
         if earlier.keyed && step.keyed && is_same_edit {
             return Ok(());
         }
-        Err(format!("the writes with mark {} must be keyed, and have the same action, base, ttl_s and user", step.mark))
+        Err(format!(
+            "the writes with mark {} must be keyed, and have the same action, base, ttl_s, bytes and user",
+            step.mark
+        ))
     }
 }
 
@@ -237,6 +251,7 @@ fn check_document(step: &Step) -> Result<(), String> {
     let needs_key = verb.is_write()
         || step.concerns_logins()
         || step.is_administration()
+        || step.collection == CREDENTIALS
         || matches!(verb, Verb::Read | Verb::Stock);
     if needs_key && step.key.is_empty() {
         return Err(format!("{name} needs a key"));
@@ -254,7 +269,9 @@ fn applies_to_leaves(step: &Step) -> bool {
     if step.action.collections().is_empty() {
         return matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk | Verb::Reconnect);
     }
-    !matches!(step.action, Verb::Peek | Verb::History) && !step.concerns_logins() && !step.is_administration()
+    !matches!(step.action, Verb::Peek | Verb::History | Verb::Issue | Verb::Listen)
+        && !step.concerns_logins()
+        && !step.is_administration()
 }
 
 fn check_options(step: &Step) -> Result<(), String> {
@@ -265,9 +282,18 @@ fn check_options(step: &Step) -> Result<(), String> {
     if step.keyed && !step.based && !step.action.takes_key() {
         return Err(format!("{name} takes no idempotency key"));
     }
+    if step.bytes > 0 && (!step.action.takes_bytes() || [BOARDS, LEASES].contains(&step.collection.as_str())) {
+        return Err("only set, bulk and create of ledgers and jobs take bytes".to_owned());
+    }
+    if step.bytes > VALUE_BYTES_MAX {
+        return Err(format!("bytes is at most {VALUE_BYTES_MAX}"));
+    }
+    if step.restart && step.action.key_stage().is_none() {
+        return Err(format!("{name} takes no restart"));
+    }
     if !has_valid_ttl(step) {
         return Err(format!(
-            "ttl_s is 1 to {LEASE_TTL_MAX_S} for renew, extend and count, or {LONG_TTL_S} for any edit"
+            "ttl_s is 1 to {LEASE_TTL_MAX_S} for renew, extend, count, issue and reconnect, or {LONG_TTL_S} for any edit"
         ));
     }
     if step.mark > MARK_MAX {
@@ -284,7 +310,9 @@ fn has_valid_ttl(step: &Step) -> bool {
     let needs_ttl = verb.is_renewal() || verb == Verb::Count;
     match step.ttl_s {
         Some(LONG_TTL_S) => verb.leaves_mark() || verb.is_renewal(),
-        Some(ttl_s) => needs_ttl && (1..=LEASE_TTL_MAX_S).contains(&ttl_s),
+        Some(ttl_s) => {
+            (needs_ttl || matches!(verb, Verb::Issue | Verb::Reconnect)) && (1..=LEASE_TTL_MAX_S).contains(&ttl_s)
+        }
         None => !needs_ttl,
     }
 }

@@ -7,8 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ACCOUNTS, BOARDS, COLLECTIONS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, RIGHTS, Revocable, SHELVES, SIGN_ONS, SPACES,
+    ACCOUNTS, BOARDS, COLLECTIONS, CREDENTIALS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, RIGHTS, Revocable, SHELVES,
+    SIGN_ONS, SPACES,
 };
+use crate::harness::site::KeyStage;
 use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
 
 /// One entry of `requests` in a scenario file. Most fields apply only to some actions.
@@ -43,6 +45,12 @@ pub(crate) struct Step {
     pub(crate) after: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) ttl_s: Option<u64>,
+    /// The edit also writes a [large value](crate::swarm::history::large) of this size.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) bytes: usize,
+    /// The operator applies the new keys with a restart instead of a reload.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) restart: bool,
     /// Sends `If-Match: *`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) conditional: bool,
@@ -168,8 +176,22 @@ pub(crate) enum Verb {
     /// Starts the machine from the latest copy of its disk.
     RestoreDisk,
     ForceLeave,
-    /// Gives the leaf a new token, and restarts it.
+    /// Gives the leaf a new token, and restarts it. With `ttl_s`, that token expires.
     Reconnect,
+    /// Gives the server the new cluster key as its second.
+    AddKey,
+    /// Gives the server the new cluster key as its first.
+    PromoteKey,
+    /// Leaves the server only the new cluster key.
+    RemoveKey,
+    /// Writes a document, and soon afterwards looks for it on the other servers.
+    Probe,
+    /// Creates a token that expires after `ttl_s`, or else a session at the identity provider.
+    Issue,
+    /// Sends a request with that credential. On a leaf, it asks what the cluster has said of the leaf's token.
+    Present,
+    /// Keeps a feed open with that credential.
+    Listen,
 }
 
 /// How a request authenticates: with the admin token, or with a user's API token or session.
@@ -259,6 +281,22 @@ impl Verb {
         matches!(self, Self::Set | Self::Increment | Self::Append)
     }
 
+    /// Whether the request can write a large value.
+    pub(crate) const fn takes_bytes(self) -> bool {
+        matches!(self, Self::Set | Self::Bulk | Self::Create)
+    }
+
+    /// The keys that the action gives to its server.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the rest change no key")]
+    pub(crate) const fn key_stage(self) -> Option<KeyStage> {
+        match self {
+            Self::AddKey => Some(KeyStage::Added),
+            Self::PromoteKey => Some(KeyStage::Promoted),
+            Self::RemoveKey => Some(KeyStage::Removed),
+            _ => None,
+        }
+    }
+
     pub(crate) const fn is_renewal(self) -> bool {
         matches!(self, Self::Renew | Self::Extend)
     }
@@ -335,6 +373,13 @@ impl Verb {
             Self::RestoreDisk => ("restore_disk", &[]),
             Self::ForceLeave => ("force_leave", &[]),
             Self::Reconnect => ("reconnect", &[]),
+            Self::AddKey => ("add_key", &[]),
+            Self::PromoteKey => ("promote_key", &[]),
+            Self::RemoveKey => ("remove_key", &[]),
+            Self::Probe => ("probe", &[]),
+            Self::Issue => ("issue", &[CREDENTIALS]),
+            Self::Present => ("present", &[CREDENTIALS]),
+            Self::Listen => ("listen", &[CREDENTIALS]),
         }
     }
 }
@@ -367,8 +412,15 @@ impl Step {
         if self.collection == RIGHTS { Revocable::from_name(&self.key) } else { None }
     }
 
+    /// Whether the step begins a session that expires within the run.
+    pub(crate) fn issues_session(&self) -> bool {
+        self.action == Verb::Issue && self.ttl_s.is_none()
+    }
+
     pub(crate) fn needs_provider(&self) -> bool {
-        self.collection == SIGN_ONS || matches!(self.revocable(), Some(Revocable::SignOn | Revocable::Guard))
+        self.collection == SIGN_ONS
+            || self.issues_session()
+            || matches!(self.revocable(), Some(Revocable::SignOn | Revocable::Guard))
     }
 
     /// Whether the step belongs to the workload of accounts or to that of spaces.

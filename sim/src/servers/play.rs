@@ -108,7 +108,7 @@ impl<'a> SimulatedMachines<'a> {
 
         if sim.now() >= self.maintenance_at {
             self.maintenance_at = sim.now() + MAINTENANCE_INTERVAL;
-            for host in self.hosts {
+            for host in self.hosts.iter().filter(|host| !sim.is_paused(host.node)) {
                 host.maintain_store();
             }
         }

@@ -69,6 +69,10 @@ impl Scheduler {
         self.machines[node].program.as_ref().is_some_and(Program::is_running)
     }
 
+    pub(super) fn is_paused(&self, node: usize) -> bool {
+        self.machines[node].pauses > 0
+    }
+
     /// Starts the machine's supervisor.
     pub(super) fn start(&mut self, node: usize) {
         self.kill(node);

@@ -254,7 +254,7 @@ mod tests {
         assert_eq!(broken([200; 2], &nothing, &[loss(2), loss(6)]), (vec![], 2));
         assert_eq!(broken([200; 2], &nothing, &[loss(2)]), (vec![Invariant::AcknowledgedKept], 1));
         let copied = Loss { since: at_s(4), ..loss(6) };
-        assert_eq!(broken([200; 2], &json!({ "w0": 0 }), &[copied]), (vec![], 1));
+        assert_eq!(broken([200; 2], &json!({ "w0": 0 }), std::slice::from_ref(&copied)), (vec![], 1));
         assert_eq!(broken([200; 2], &json!({ "w1": 1 }), &[copied]), (vec![Invariant::AcknowledgedKept], 1));
     }
 

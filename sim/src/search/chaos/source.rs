@@ -80,7 +80,8 @@ impl Source {
         let level = self.level();
         let plain = |profile, length, document| {
             let shape = Shape { profile, length, document, ..Shape::default() };
-            Input::from_scenario(level.generate(seed, &shape).expanded(), level)
+            let scenario = level.generate(seed, &shape);
+            Input::Plain { tuning: level.generate_tuning(&scenario), scenario: scenario.expanded(), level }
         };
         let swarm = |preset: Preset| Input::Swarm { swarm: preset.draw(seed), level };
         let brief = Some(if seed.is_multiple_of(4) { Length::Short } else { Length::Tiny });

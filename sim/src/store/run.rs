@@ -69,12 +69,12 @@ impl Run {
 
         let machine = &mut self.machine;
         match step {
-            Step::Commit { edits } => drop(machine.commit(edits)?),
+            Step::Commit { edits } => _ = machine.commit(edits)?,
             Step::Read { pick } => reads::read(machine, &mut Draw::new((*pick).into(), "store read"))?,
             Step::Snapshot => reads::take_snapshot(machine)?,
             Step::DropSnapshots => machine.snapshots.clear(),
-            Step::Maintain { steps } => drop(space::maintain(machine, (*steps).into())?),
-            Step::Compact => drop(machine.call(|store| Ok(store.request_compaction()))?),
+            Step::Maintain { steps } => _ = space::maintain(machine, (*steps).into())?,
+            Step::Compact => _ = machine.call(|store| Ok(store.request_compaction()))?,
             Step::Erase => space::erase(machine)?,
             Step::Idle => space::idle(machine)?,
             Step::Fill { room_bytes } => space::fill(machine, *room_bytes)?,

@@ -4,7 +4,7 @@
 //! violations there.
 //!
 //! Some checkers enforce performance budgets: traffic (`amplification`, `idle`, `needless_repair`), latency (`spread`,
-//! `propagation`, `connected`, `refutation`, `fenced`, `convergence`) and memory (`queues`).
+//! `propagation`, `connected`, `refutation`, `fenced`, `allowance`) and memory (`queues`).
 //!
 //! Throughout this module, `node` is a server's index in the scenario and `id` is the id of a write. A *target* is the
 //! document of an operation. The *ledger* lists the clients' writes, and the *tap* lists the changes on each disk.
@@ -16,10 +16,13 @@
 
 pub(crate) mod account;
 pub(crate) mod acknowledged;
+pub(crate) mod allowance;
 pub(crate) mod amplification;
+mod awaited;
 pub(crate) mod causal;
 pub(crate) mod clocks;
 pub(crate) mod clusters;
+pub(crate) mod complete;
 pub(crate) mod connected;
 pub(crate) mod connectivity;
 pub(crate) mod content;
@@ -39,6 +42,7 @@ pub(crate) mod honest;
 pub(crate) mod identity;
 pub(crate) mod idle;
 mod invariant;
+pub(crate) mod lasting;
 pub(crate) mod laws;
 mod machines;
 pub(crate) mod membership;

@@ -5,7 +5,7 @@
 //! | `cluster`, `queue`, `backlogs`, `circuits` | the machines, the network and the pending events |
 //! | `calm`, `timeline` | since when the cluster has been healthy, which decides the deadlines that apply |
 //! | `clients`, `roaming`, `evictions`, `upgrades`, `retention`, `injection` | workloads, each with its state and its checks |
-//! | `accuracy`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `split`, `spread` | look at the engines, and tell a [checker] what they see |
+//! | `accuracy`, `comparisons`, `completeness`, `connectivity`, `detection`, `duplicates`, `health`, `pairs`, `propagation`, `routes`, `split`, `spread` | look at the engines, and tell a [checker] what they see |
 //! | `disks`, `observe` | keep the facts and the observer up to date |
 //! | this file, `inputs`, `outputs`, `events`, `faults`, `lifecycle` | `World`, which passes each event to the modules above |
 //! | `settle`, `audit`, `versions`, `idle`, `unchanged`, `scale` | advance a world, and question it |
@@ -23,6 +23,8 @@ mod calm;
 mod circuits;
 mod clients;
 mod cluster;
+mod comparisons;
+mod completeness;
 mod connectivity;
 mod detection;
 mod disks;
@@ -65,6 +67,7 @@ use self::backlogs::Backlogs;
 use self::circuits::Circuits;
 use self::clients::Clients;
 use self::cluster::Cluster;
+use self::comparisons::Comparisons;
 use self::connectivity::Connectivity;
 use self::evictions::Evictions;
 use self::pairs::Pairs;
@@ -76,6 +79,7 @@ use self::settle::Answers;
 use self::upgrades::Upgrades;
 use crate::checker;
 use crate::checker::clusters::Origins;
+use crate::checker::complete::Absences;
 use crate::checker::identity::Identity;
 use crate::checker::push_acks::PendingPushes;
 use crate::checker::{Facts, Invariant, Machines, Referee};
@@ -164,6 +168,8 @@ struct Checkers {
     propagation: Propagation,
     connectivity: Connectivity,
     accuracy: Accuracy,
+    comparisons: Comparisons,
+    absences: Absences,
 }
 
 impl<D: Document> World<D> {
@@ -388,7 +394,9 @@ impl<D: Document> World<D> {
         if self.cluster.has_other_faults() {
             self.cluster.timeline.on_other_fault(self.cluster.now);
         }
-        self.checkers.propagation.check_propagation(&self.cluster, &mut self.referee.at(self.cluster.now));
+        let cx = &mut self.referee.at(self.cluster.now);
+        self.checkers.propagation.check_propagation(&self.cluster, cx);
+        completeness::check_all_clears(&self.cluster, cx, &self.checkers.absences);
         self.cluster
             .schedule(self.cluster.now + self.check_interval(MEMBERSHIP_CHECK_EVERY), SimEvent::MembershipCheck);
     }

@@ -35,7 +35,7 @@ pub fn settle_bound(nodes: usize) -> Duration {
     2 * RETRY + FREEZE + suspicion_factor * SUSPICION + 2 * count * Duration::from_secs(1) + REPAIR
 }
 
-/// A reason why the cluster has not settled yet. It becomes a violation if it outlasts [`settle_bound`].
+/// A reason why the cluster has not settled yet. It becomes a violation if it outlasts the time allowed.
 #[derive(Debug)]
 pub(crate) struct Gap {
     pub(crate) invariant: Invariant,

@@ -94,7 +94,7 @@ impl Facts {
     }
 
     /// Describes a write for a report.
-    pub(super) fn describe(&self, id: u32) -> String {
+    pub(crate) fn describe(&self, id: u32) -> String {
         match self.ledger.get(id) {
             Some(write) => {
                 let operation = &write.operation;

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use knot_engine::ChangeHash;
 
 use super::Invariant;
+use super::awaited::Awaited;
+use super::lasting::Lasting;
 use crate::scenario::Scenario;
 
 /// Rounds add traffic, and a change that meets a purge does not spread.
@@ -26,12 +28,19 @@ pub(crate) struct Trimmed {
     pub(crate) has_outsider: bool,
     /// The heads of the tombstones purged from each server's current disk.
     pub(crate) purged: BTreeMap<usize, Vec<ChangeHash>>,
+    pub(crate) awaited: Awaited,
+    pub(crate) lasting: Lasting,
 }
 
 impl Trimmed {
     /// None if the scenario has no retention.
     pub(crate) fn from_scenario(scenario: &Scenario) -> Option<Self> {
-        scenario.bounds.history_ms.map(|_| Self { has_outsider: scenario.has_outsider(), purged: BTreeMap::new() })
+        Some(Self {
+            has_outsider: scenario.has_outsider(),
+            purged: BTreeMap::new(),
+            awaited: Awaited::default(),
+            lasting: Lasting::new(scenario.bounds.retention()?, scenario),
+        })
     }
 
     /// Whether an invariant cannot be checked in this run.

@@ -30,6 +30,7 @@ pub(super) fn rescan_disk<D: Document>(cluster: &mut Cluster<D>, referee: &mut R
     referee.facts.tap.nodes[node].durable.clear();
     if let Some(trimmed) = &mut referee.facts.trimmed {
         trimmed.purged.remove(&node);
+        trimmed.awaited.on_disk_changed(node);
     }
     let image = cluster.nodes[node].disk.durable();
     referee.facts.tap.on_disk_read(node, image, image);

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use knot_engine::documents::{Document, Scope};
+use knot_engine::membership::Status;
 use knot_engine::{
     DocumentView, EditError, EditId, Edited, Event, HistoryEntry, MemberChange, NodeId, ReadError, ReadId, Summary,
     VersionView,
@@ -170,6 +171,7 @@ impl<D: Document> World<D> {
             format!("has {} at {} deleted {}", summary.id, summary.etag, summary.deleted)
         });
         self.evictions.on_eviction(node, summary);
+        self.checkers.comparisons.on_changed(&self.cluster, node, &summary.id);
         retention::record_tombstone(&mut self.cluster, &self.referee.facts, node, summary);
         observe::observe_scopes(&mut self.cluster, node);
     }
@@ -200,6 +202,11 @@ impl<D: Document> World<D> {
             {
                 running.moved.insert(change.node, member.record.addresses.clone());
             }
+        }
+
+        if let Some(trimmed) = &mut self.referee.facts.trimmed {
+            trimmed.awaited.on_listed(observer, change.node, now);
+            self.checkers.absences.on_member(observer, change.node, change.to <= Status::Suspect, now);
         }
 
         let cx = &mut self.referee.at(now);

@@ -40,6 +40,9 @@ impl Evictions {
         let by = std::iter::once(by).chain(0..cluster.nodes.len()).find(runs)?;
         let id = cluster.id_of(node);
         self.readmitted.remove(&id);
+        if let Some(trimmed) = &mut referee.facts.trimmed {
+            trimmed.awaited.give_up(id);
+        }
         self.change_eviction(cluster, referee, by, id, Action::Put)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use knot_engine::documents::Document;
 
 use super::queue::SimEvent;
-use super::{World, detection, duplicates, observe};
+use super::{World, detection, duplicates, observe, retention};
 use crate::checker;
 use crate::models::ledger::Outcome;
 use crate::models::network::{Plan, Process};
@@ -43,6 +43,8 @@ impl<D: Document> World<D> {
         self.referee.facts.tap.on_disk_read(node, &visible, durable);
         observe::observe_start(&mut self.cluster, &self.referee.facts, node);
         self.evictions.reload_evictions(&self.cluster, node);
+        retention::record_start(&mut self.cluster, &mut self.referee.facts, node);
+        self.checkers.absences.on_start(node);
 
         if let Some(process) = self.cluster.process_of(node) {
             self.cluster.links.process_started(process);
@@ -83,6 +85,10 @@ impl<D: Document> World<D> {
         }
         self.cluster.nodes[node].disk.crash(end == End::Power);
         self.backlogs.process_ended(&mut self.cluster, node);
+        if let Some(trimmed) = &mut self.referee.facts.trimmed {
+            trimmed.awaited.on_process_end(node, self.cluster.nodes[node].disk.durable(), now);
+            self.checkers.absences.on_process_end(&self.referee.facts, node, now);
+        }
 
         self.cluster.links.process_died(node, end != End::Power);
         let mut plan = Plan::new();

@@ -11,7 +11,7 @@ use knot_engine::documents::Document;
 use knot_engine::{Address, Output, SessionId, Table};
 
 use super::queue::SimEvent;
-use super::{World, injection, observe, split};
+use super::{World, injection, observe, retention, split};
 use crate::checker;
 use crate::checker::Invariant;
 use crate::draw::Draw;
@@ -134,6 +134,7 @@ impl<D: Document> World<D> {
         if let Some(to) = self.circuits.peer_of(&self.cluster, cx.facts, process, session) {
             self.evictions.check_eviction(&self.cluster, cx, process.node, to, Some(&frame));
             checker::entitlement::check_entitled(cx, process.node, to, &frame);
+            self.checkers.comparisons.on_frame(&self.cluster, cx, (process, session), to, &frame);
             if self.waits_for_peers {
                 self.checkers.pushes.check_held(cx, process.node, to, &frame);
             }
@@ -180,6 +181,7 @@ impl<D: Document> World<D> {
         for &number in &changes {
             checker::durability::check_dependencies(&mut self.referee.at(self.cluster.now), node, number);
         }
+        retention::check_trims(&self.cluster, &mut self.referee, node, &batch);
 
         if self.crashes_at_storage(node) {
             return;

@@ -18,8 +18,31 @@ use crate::checker::account::Accounting;
 use crate::checker::convergence::{FinalReads, Gap};
 use crate::checker::edited::{Edits, Shown};
 use crate::checker::{Context, Facts, Invariant, Referee};
+use crate::models::disk::Batch;
 use crate::models::network::Process;
 use crate::scenario::Target;
+
+/// Records the members and the tombstones that a new process has found on its disk.
+pub(super) fn record_start<D: Document>(cluster: &mut Cluster<D>, facts: &mut Facts, node: usize) {
+    let Some(trimmed) = &mut facts.trimmed else { return };
+    let Some(running) = &cluster.nodes[node].running else { return };
+
+    for member in running.reported.keys() {
+        trimmed.awaited.on_listed(node, *member, cluster.now);
+    }
+    for summary in running.engine.changes_since(0, usize::MAX) {
+        record_tombstone(cluster, facts, node, &summary);
+    }
+}
+
+/// Judges the trims in a batch that is about to reach the disk.
+pub(super) fn check_trims<D: Document>(cluster: &Cluster<D>, referee: &mut Referee, node: usize, batch: &Batch) {
+    let Facts { trimmed: Some(trimmed), tap, .. } = &mut referee.facts else { return };
+    let disk = &cluster.nodes[node].disk;
+    for trim in trimmed.lasting.on_persist(tap, cluster.id_of(node), disk, &batch.writes, cluster.now) {
+        checker::lasting::check_dropped(&mut referee.at(cluster.now), node, &trim);
+    }
+}
 
 /// Remembers the heads of a tombstone, which the engine forgets when it purges the document.
 pub(super) fn record_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Facts, node: usize, summary: &Summary) {
@@ -37,7 +60,7 @@ pub(super) fn record_tombstone<D: Document>(cluster: &mut Cluster<D>, facts: &Fa
     }
 }
 
-/// Records what a server has trimmed and purged since its last storage event.
+/// Records what a server has trimmed and purged since its last storage event, and judges the purges.
 pub(super) fn record_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mut Referee, node: usize) {
     let local = cluster.nodes[node].clock.read(cluster.now);
     let Some(trimmed) = &mut referee.facts.trimmed else { return };
@@ -52,15 +75,20 @@ pub(super) fn record_expired<D: Document>(cluster: &mut Cluster<D>, referee: &mu
     }
 
     // The status only counts the purges. They hit the tombstones that the engine no longer knows.
+    let mut purges = Vec::new();
     if documents > 0 {
         running.tombstones.retain(|id, heads| {
             let is_held = running.engine.heads(id).is_some();
             if !is_held {
                 cluster.trace.log(cluster.now, node, || format!("has purged {id}"));
+                purges.extend(trimmed.lasting.on_purge(&referee.facts.tap, heads));
                 trimmed.purged.entry(node).or_default().append(heads);
             }
             is_held
         });
+    }
+    for purge in &purges {
+        checker::lasting::check_dropped(&mut referee.at(cluster.now), node, purge);
     }
 
     while let Some(notice) = running.engine.poll_notice() {
@@ -117,9 +145,10 @@ pub(super) fn choose_absent<D: Document>(cluster: &mut Cluster<D>, referee: &mut
             continue;
         }
 
-        // A member that returns has missed stability rounds, so its changes may be late.
-        if !never_returns && let Some(trimmed) = &mut referee.facts.trimmed {
-            trimmed.has_outsider = true;
+        if let Some(trimmed) = &mut referee.facts.trimmed {
+            trimmed.awaited.give_up(id);
+            // A member that returns has missed stability rounds, so its changes may be late.
+            trimmed.has_outsider |= !never_returns;
         }
         cluster.trace.log(cluster.now, by, || format!("force-leaves {id}"));
         cluster.timeline.on_change(cluster.now);

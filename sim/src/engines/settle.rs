@@ -1,7 +1,8 @@
 //! Waits for the cluster to settle after the faults have stopped.
 //!
 //! A cluster has *settled* when no [`Gap`] is left: views and replicas agree, all requests are answered, all streams
-//! are open, and expired history is dropped.
+//! are open, and expired history is dropped. Each gap belongs to a [`Stage`], and the time until the next look counts
+//! against the [`allowance`] of that stage.
 //!
 //! The *core* is the set of servers whose faults end: all of them, unless the scenario names some. Only the core must
 //! settle. The *audit*, the final read of every replica, follows.
@@ -15,8 +16,9 @@ use knot_engine::{DocumentView, Engine, HistoryEntry, ReadError, VersionView};
 use super::cluster::Cluster;
 use super::unchanged::NoopEdit;
 use super::upgrades::Upgrades;
-use super::{World, pairs, retention, split};
+use super::{World, completeness, pairs, retention, split};
 use crate::checker;
+use crate::checker::allowance::{self, Stage};
 use crate::checker::convergence::{Gap, ReplicaStatus, root_gap, settle_bound};
 use crate::checker::{Facts, Invariant, Referee};
 use crate::models::hostile::Hostile;
@@ -58,8 +60,8 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
     let unhealed = &world.referee.facts.unhealed;
     let streams_clear_at = world.cluster.streams.clear_at(|node| !unhealed.contains(&node));
     let since = world.cluster.calm.last_disturbance().max(faults_ended).max(streams_clear_at);
-    let end = since + settle_bound(world.cluster.nodes.len());
 
+    let mut stages: BTreeMap<Stage, StageTime> = BTreeMap::new();
     loop {
         if world.is_over() {
             return None;
@@ -68,15 +70,54 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
             split::set_aside(&world.cluster, &mut world.referee);
         }
 
-        let Some(gap) = first_gap(&world.cluster, &world.referee.facts, &world.hostile, &world.upgrades) else {
+        let Some((stage, gap)) = first_gap(&world.cluster, &world.referee.facts, &world.hostile, &world.upgrades)
+        else {
             return Some(world.cluster.now.since(since));
         };
-        if world.cluster.now >= end {
-            gap.report(&mut world.referee.at(world.cluster.now));
+
+        let time = stages.entry(stage).or_insert_with(|| StageTime::new(world, stage));
+        if time.spent >= time.allowed {
+            let detail = format!("{}, after {:?} for the work that was left", gap.detail, time.spent);
+            Gap { detail, ..gap }.report(&mut world.referee.at(world.cluster.now));
             return None;
         }
-        let next = world.cluster.now + CHECK_EVERY;
-        world.run_until(next);
+        if world.cluster.now >= since {
+            time.spent += CHECK_EVERY;
+        }
+        world.run_until(world.cluster.now + CHECK_EVERY);
+    }
+}
+
+/// The time that a stage may take, and has taken.
+struct StageTime {
+    allowed: Duration,
+    spent: Duration,
+}
+
+impl StageTime {
+    /// Begins a stage with the work that is left now.
+    fn new<D: Document>(world: &World<D>, stage: Stage) -> Self {
+        let World { cluster, referee: Referee { facts, .. }, .. } = world;
+        let running: Vec<usize> = cluster.core_engines(facts).map(|(node, _)| node).collect();
+        let nodes = cluster.nodes.len();
+
+        let mut allowed = match stage {
+            Stage::Meeting => {
+                let has_dead = running.len() < nodes || facts.machines.has_replaced();
+                allowance::to_meet(&cluster.nodes[0].membership(), nodes, has_dead)
+            }
+            Stage::CatchingUp => {
+                let verification = Duration::from_micros(world.verification_max_us);
+                allowance::to_catch_up(facts, &cluster.scenario, &running, verification)
+            }
+            Stage::Dropping => cluster.scenario.bounds.retention().as_ref().map(allowance::to_drop).unwrap_or_default(),
+        };
+
+        // Servers outside the core keep their faults, so they can bring new work at any time.
+        if !facts.unhealed.is_empty() {
+            allowed = allowed.max(settle_bound(nodes));
+        }
+        Self { allowed, spent: Duration::ZERO }
     }
 }
 
@@ -91,20 +132,30 @@ fn write_off_dead_disks<D: Document>(cluster: &Cluster<D>, referee: &mut Referee
 }
 
 /// The first reason why the cluster has not settled. Stops early, because comparing all views is quadratic.
-fn first_gap<D: Document>(cluster: &Cluster<D>, facts: &Facts, hostile: &Hostile, upgrades: &Upgrades) -> Option<Gap> {
+fn first_gap<D: Document>(
+    cluster: &Cluster<D>,
+    facts: &Facts,
+    hostile: &Hostile,
+    upgrades: &Upgrades,
+) -> Option<(Stage, Gap)> {
     let replicas = replicas(cluster, facts);
-    let gap = |(node, engine): (usize, &Engine<D>)| {
+    let view_gap = |(node, engine): (usize, &Engine<D>)| {
         let members: Vec<_> = engine.members().collect();
         checker::convergence::view_gap(facts, node, &members, &replicas)
     };
-    cluster
-        .core_engines(facts)
-        .find_map(gap)
-        .or_else(|| root_gap(&replicas, !hostile.has_forged()))
+    if let Some(gap) = cluster.core_engines(facts).find_map(view_gap).or_else(|| pairs::stream_gap(cluster, facts)) {
+        return Some((Stage::Meeting, gap));
+    }
+
+    let lag = root_gap(&replicas, !hostile.has_forged())
         .or_else(|| unanswered(cluster, facts))
-        .or_else(|| upgrades.release_gap(cluster, facts))
-        .or_else(|| pairs::stream_gap(cluster, facts))
-        .or_else(|| retention::retention_gap(cluster, facts))
+        .or_else(|| upgrades.release_gap(cluster, facts));
+    if let Some(gap) = lag {
+        return Some((Stage::CatchingUp, gap));
+    }
+
+    let gap = retention::retention_gap(cluster, facts).or_else(|| completeness::false_alarm(cluster, facts))?;
+    Some((Stage::Dropping, gap))
 }
 
 /// The status of each running server in the healed core.

@@ -285,6 +285,13 @@ impl Disk {
         StorageEvent::Loaded { load, entries, complete: true }
     }
 
+    /// The rows that a restart would read, and whose keys begin with `prefix`.
+    pub(crate) fn rows_with_prefix(&self, table: Table, prefix: &[u8]) -> Vec<(&Bytes, &Bytes)> {
+        let rows = self.rows_from((table, Bytes::copy_from_slice(prefix)));
+        let matching = rows.take_while(|((of, key), _)| *of == table && key.starts_with(prefix));
+        matching.filter_map(|((_, key), value)| Some((key, value?))).collect()
+    }
+
     /// Merges the image and the tail in key order. A row that the tail removes has no value.
     fn rows_from(&self, start: Key) -> impl Iterator<Item = (&Key, Option<&Bytes>)> {
         let mut durable = self.durable.range(start.clone()..).peekable();

@@ -91,6 +91,11 @@ impl Tap {
         self.by_bytes.get(bytes).copied()
     }
 
+    /// The change in a stored row. `None` for a part of a base, and for a change that the tap has not read.
+    pub(crate) fn number_of_row(&self, stored: &Bytes) -> Option<ChangeNo> {
+        self.number_of_bytes(&change_in(stored))
+    }
+
     pub(crate) fn number_of(&self, hash: &ChangeHash) -> Option<ChangeNo> {
         self.by_hash.get(hash).copied()
     }

@@ -7,7 +7,7 @@ const FRAMES: [&str; 13] = [
     "push",
     "held",
     "roots",
-    "compare",
+    COMPARE,
     "differences",
     "want",
     WINDOW,
@@ -18,6 +18,7 @@ const FRAMES: [&str; 13] = [
     "history",
     "hint",
 ];
+pub(crate) const COMPARE: &str = "compare";
 pub(crate) const WINDOW: &str = "window";
 
 /// The name of a frame's type.

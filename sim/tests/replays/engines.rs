@@ -83,3 +83,48 @@ fn scenario_time_limits_are_enforced() {
         assert_eq!([broken(enough), broken(too_little)], [None, Some(Invariant::Promised)], "{promise}");
     }
 }
+
+/// Each bug is reported at the decision that breaks the promise, although no write is lost in the end.
+#[test]
+fn trims_repairs_and_all_clears_are_judged_when_they_happen() {
+    const CLUSTER: &str = r#"
+        quiet_at_ms = 16000
+        hasty = true
+        nodes = [{ name = "a", zone = "gb" }, { name = "b", zone = "gb" }, { name = "c", zone = "us" }]
+    "#;
+    const TRIM: &str = r#"
+        document = "automerge"
+        bounds = { history_ms = 1000, versions = 1 }
+        clients = [{ every_ms = 300, nodes = [0], keys = 1, actions = ["merge"] }]
+        faults = [{ at_ms = 4000, for_ms = 8000, kind = "stop", node = 2 }]
+    "#;
+    const REPAIR: &str = r#"
+        bounds = { window_bytes = 1500 }
+        clients = [{ every_ms = 5, nodes = [0], from_ms = 4100, until_ms = 6000, keys = 1000, actions = ["put"] }]
+        faults = [
+            { at_ms = 4000, for_ms = 6000, kind = "stop", node = 2 },
+            { at_ms = 7000, for_ms = 300, kind = "stop", node = 0 },
+            { at_ms = 8000, for_ms = 300, kind = "stop", node = 1 },
+        ]
+    "#;
+    const ALL_CLEAR: &str = r#"
+        bounds = { history_ms = 1000 }
+        clients = [{ every_ms = 300, nodes = [1], zone = "gb", keys = 1, actions = ["merge"] }]
+        faults = [
+            { at_ms = 4000, for_ms = 3000, kind = "stop", node = 0 },
+            { at_ms = 6000, for_ms = 10000, kind = "stop", node = 1 },
+        ]
+    "#;
+
+    for (rest, bug, expected) in [
+        (TRIM, Fault::TrimmedEarly, "which the member n2 lacks"),
+        (REPAIR, Fault::WindowTruncated, "has ended without"),
+        (ALL_CLEAR, Fault::AbsentServerVouches, "complete, but lacks"),
+    ] {
+        let scenario = Scenario::from_toml(&format!("{CLUSTER}{rest}")).expect("it is a scenario");
+        assert!(run_scenario(scenario.clone(), Faults::default(), None).violations.is_empty(), "{bug}");
+
+        let violations = run_scenario(scenario, Faults::from(bug), None).violations;
+        assert!(violations.iter().any(|violation| violation.detail.contains(expected)), "{bug}: {violations:?}");
+    }
+}

@@ -18,6 +18,8 @@ const PACE: Pace = Pace { gaps_ms: [2_000, 4_000, 6_000], reserve_ms: 1_000 };
 const FAVOURED: [Class; 5] =
     [Class::Partition, Class::Partition, Class::Restore, Class::DiskFull, Class::CrashAtStorage];
 const FAVOURED_TIMES: usize = 4;
+/// The faults of [`vary_absences`] end by this time.
+const ABSENCES_NEED_MS: u64 = 20_000;
 /// When the burst of concurrent list edits ends.
 const BURST_ENDS_MS: u64 = 2_000;
 /// How long all servers increment one counter before a late join.
@@ -54,10 +56,49 @@ pub(super) fn generate(seed: u64, shape: &Shape) -> Scenario {
     if has_outsiders && draw.chance(500) {
         add_late_join(&mut scenario, &mut draw);
     }
+    vary_absences(&mut scenario);
     scenario.loss_allowed = scenario.may_lose_writes();
 
     reduce_operations(&mut scenario, &mut draw);
     scenario
+}
+
+/// In some seeds, lets servers forget a member that is down, or miss its end.
+fn vary_absences(scenario: &mut Scenario) {
+    let draw = &mut Draw::new(scenario.seed, "absences");
+    if scenario.has_outsider() || scenario.quiet_at_ms < ABSENCES_NEED_MS || draw.chance(400) {
+        return;
+    }
+
+    let mut nodes: Vec<usize> = (0..scenario.nodes.len()).collect();
+    draw.shuffle(&mut nodes);
+    let [absent, author, ..] = nodes[..] else { return };
+    let mut at_ms = draw.between(4_000, 6_000);
+    let mut outage = |draw: &mut Draw, node: usize, for_ms: u64| {
+        let crash = FaultKind::Crash { node, power: draw.chance(500), moves: false };
+        let kind = if draw.chance(500) { crash } else { FaultKind::Stop { node, moves: false } };
+        let fault = Fault::new(at_ms, Some(for_ms), kind);
+        at_ms += draw.between(1_500, 3_000);
+        fault
+    };
+
+    if draw.chance(500) {
+        // The author writes to its zone, and goes down before the absent server returns.
+        let zone = scenario.nodes[author].zone.clone();
+        scenario.nodes[absent].zone.clone_from(&zone);
+        scenario.operations.retain(|operation| operation.node != absent || operation.target.zone.is_none());
+        let writer = client("orders", 2, 300, &[Action::Merge]);
+        scenario.clients.push(ClientSpec { nodes: vec![author], zone: Some(zone), ..writer });
+        scenario.faults = vec![outage(draw, absent, 5_000), outage(draw, author, 10_000)];
+    } else {
+        // The others restart once they have stopped listing the absent server.
+        scenario.bounds.retention_s = 1;
+        scenario.faults = vec![outage(draw, absent, 14_000)];
+        for &node in nodes[1..].iter().take(4) {
+            let restart = outage(draw, node, 300);
+            scenario.faults.push(Fault { at_ms: restart.at_ms + 1_500, ..restart });
+        }
+    }
 }
 
 /// Makes the last server start late and partitioned, so that it takes writes before it reaches the cluster.

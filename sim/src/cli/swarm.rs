@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use clap::Args;
@@ -59,6 +59,9 @@ pub(super) struct SwarmArgs {
     /// Also print in how many runs each pair of features has met; --json always does
     #[arg(long)]
     pairs: bool,
+    /// Also check the rules of completeness that servers do not follow yet
+    #[arg(long)]
+    strict_completeness: bool,
     #[command(flatten)]
     level: LevelArgs,
     /// Print JSON
@@ -145,17 +148,25 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 /// Runs one seed, and reports its failure at once.
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
     let swarm_bug = args.plant.and_then(|bugs| bugs.in_swarm);
-    let selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
-    let Input::Swarm { swarm, level } = &selection.input else { unreachable!("a swarm was picked") };
+    let mut selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
+    let Input::Swarm { swarm, level } = &mut selection.input else { unreachable!("a swarm was picked") };
+    swarm.settings.strict_completeness = args.strict_completeness;
     let Outcome { report, cases, pairs, .. } = run_swarm(swarm, *level, selection.planted)?;
-    let failure = if report.violations.is_empty() { None } else { Some(report_failure(args, &selection, report)) };
-    Ok(SeedResult { failure, cases, pairs })
+    if report.violations.is_empty() {
+        return Ok(SeedResult { failure: None, cases, pairs });
+    }
+
+    let out = args.out.clone().unwrap_or_else(page::default_folder);
+    if args.strict_completeness {
+        // The seed alone does not repeat this run.
+        selection = Selection::save(selection.input, &selection.name, &out, selection.planted)?;
+    }
+    Ok(SeedResult { failure: Some(report_failure(args, &selection, report, &out)), cases, pairs })
 }
 
 /// Writes the page of a failed run, prints its first violations, and returns its test case.
-fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report) -> Case {
-    let out = args.out.clone().unwrap_or_else(page::default_folder);
-    let page = failure::write_page(selection, &report, &out);
+fn report_failure(args: &SwarmArgs, selection: &Selection, mut report: Report, out: &Path) -> Case {
+    let page = failure::write_page(selection, &report, out);
 
     report.violations.truncate(VIOLATIONS_SHOWN_MAX);
     let lines = failure::lines(selection, &report, page);

@@ -25,6 +25,7 @@ mod reads;
 mod replicas;
 mod revocations;
 mod rights;
+mod settling;
 mod shelves;
 pub(crate) mod spaces;
 mod status;
@@ -45,6 +46,8 @@ use crate::scenario::{Fault, FaultKind};
 const LOST_DISK: &str = "a disk was lost";
 const LATE: &str = "the edit may be late";
 const LISTED: &str = "the edit is listed";
+/// A time after the end of every run.
+const EVER: Instant = Instant::from_micros(u64::MAX);
 
 /// Why a promise does not apply to a case, if there is such a reason.
 type Excuse = Option<&'static str>;
@@ -54,6 +57,7 @@ type Excuse = Option<&'static str>;
 #[serde(into = "&str")]
 pub(crate) enum Promise {
     InSync,
+    SettlesInTime,
     Kept,
     Once,
     Deleted,
@@ -84,6 +88,7 @@ pub(crate) enum Promise {
     Spaces,
     Status,
     Complete,
+    NoFalseAlarm,
     Trimmed,
     LargeValues,
     RemovedKey,
@@ -123,6 +128,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
         }
     }
 
+    settling::check(swarm, history, &mut verdicts);
     kept::check(swarm, history, &mut verdicts);
     once::check(history, &mut verdicts);
     deletes::check(swarm, history, &mut verdicts);
@@ -136,7 +142,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
-    revocations::check(swarm, history, &mut verdicts);
+    revocations::check(history, &mut verdicts);
     accounts::check(swarm, history, ended, &mut verdicts);
     large::check(history, &mut verdicts);
     keys::check(swarm, history, &mut verdicts);
@@ -157,6 +163,7 @@ impl Promise {
     const fn describe(self) -> (&'static str, Invariant) {
         match self {
             Self::InSync => ("in sync", Invariant::Convergence),
+            Self::SettlesInTime => ("settles in time", Invariant::Convergence),
             Self::Kept => ("kept or listed", Invariant::AcknowledgedKept),
             Self::Once => ("at most once", Invariant::NoPhantom),
             Self::Deleted => ("stays deleted", Invariant::DeletedStaysDeleted),
@@ -187,6 +194,7 @@ impl Promise {
             Self::Spaces => ("spaces", Invariant::Spaces),
             Self::Status => ("status", Invariant::ViewsAgree),
             Self::Complete => ("complete", Invariant::ViewsAgree),
+            Self::NoFalseAlarm => ("no false alarm", Invariant::ViewsAgree),
             Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
             Self::LargeValues => ("large values", Invariant::EditedAsAsked),
             Self::RemovedKey => ("removed key", Invariant::ScopeEntitlement),
@@ -242,20 +250,31 @@ impl Verdicts {
     }
 }
 
-/// Whether a machine can have had a reason to drop data: a trim or purge, a lost disk, or a lost right.
-fn may_drop_data(swarm: &Swarm, history: &History) -> bool {
-    swarm.trims() || !history.losses.is_empty() || swarm.users().any(|user| history.has_restricted(user))
+/// Whether the machine can have had a reason to drop data by `until`: a trim or purge, a lost disk, or a lost right.
+fn may_drop_data(swarm: &Swarm, history: &History, node: usize, until: Instant) -> bool {
+    // A leaf also drops what its cluster has lost.
+    let concerns_machine = |loss: &Loss| loss.node == node || (swarm.is_leaf(node) && !swarm.is_leaf(loss.node));
+    swarm.trims()
+        || history.losses.iter().any(|loss| concerns_machine(loss) && loss.until <= until)
+        || is_restricted_leaf(swarm, history, node, until)
 }
 
-/// Whether the machine is a leaf whose user has lost a right at some time.
-fn is_restricted_leaf(swarm: &Swarm, history: &History, node: usize) -> bool {
-    swarm.owner(node).is_some_and(|user| history.has_restricted(user))
+/// Whether the machine can have listed the write, and then lost that entry with its disk at or after `from`.
+fn may_have_lost_entry(swarm: &Swarm, history: &History, write: &Write, from: Instant) -> bool {
+    let node = write.step.node;
+    let can_list = swarm.trims() || swarm.is_leaf(node);
+    can_list && history.may_have_lost_list(write) && history.has_lost_disk_since(node, from)
+}
+
+/// Whether the machine is a leaf whose user has lost a right by `until`.
+fn is_restricted_leaf(swarm: &Swarm, history: &History, node: usize, until: Instant) -> bool {
+    swarm.owner(node).is_some_and(|user| history.has_restricted(user, until))
 }
 
 /// Whether a leaf's write can have vanished both from the leaf and from all servers that had received it.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
     // A leaf removes its copy of a sent edit when its user loses the right to it.
-    if !is_restricted_leaf(swarm, history, write.step.node) {
+    if !is_restricted_leaf(swarm, history, write.step.node, EVER) {
         return false;
     }
 

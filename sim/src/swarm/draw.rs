@@ -11,6 +11,7 @@
 pub(crate) mod absences;
 mod administration;
 mod bases;
+mod completeness;
 mod credentials;
 mod distance;
 mod documents;
@@ -149,6 +150,7 @@ fn mixed(seed: u64) -> Swarm {
     revocations::add(&mut swarm);
     administration::add(&mut swarm);
     faults::add_pauses(&mut swarm);
+    completeness::add(&mut swarm);
     newcomers::add(&mut swarm);
     large::add(&mut swarm);
     credentials::add(&mut swarm);

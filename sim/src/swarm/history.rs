@@ -50,7 +50,9 @@ pub(crate) struct History {
     pub(crate) rotation: keys::Rotation,
     pub(crate) views: Vec<MemberView>,
     pub(crate) claims: Vec<SyncClaim>,
-    pub(crate) all_clears: Vec<AllClear>,
+    pub(crate) completeness: Vec<CompletenessAnswer>,
+    /// The polls of the final audit in which a machine was not in sync.
+    pub(crate) lags: Vec<Lag>,
     pub(crate) trimmed: Vec<TrimCount>,
     /// The secrets, by number.
     pub(crate) secrets: BTreeMap<u32, Secret>,
@@ -178,14 +180,27 @@ pub(crate) struct SyncClaim {
     pub(crate) lookup: Lookup,
 }
 
-/// A server has said that it holds all that its cluster has written to the scope of the step's document.
+/// A server has said whether it holds all that its cluster has written to the scope of the step's document.
 #[derive(Debug)]
-pub(crate) struct AllClear {
+pub(crate) struct CompletenessAnswer {
     pub(crate) step: Step,
     /// When the client asked.
     pub(crate) at: Instant,
-    /// What the server has shown of that document afterwards.
-    pub(crate) lookup: Lookup,
+    /// The answer is that of a list, and not of the status.
+    pub(crate) is_list: bool,
+    pub(crate) is_complete: bool,
+    /// If it is complete: what the server has shown of that document afterwards.
+    pub(crate) lookup: Option<Lookup>,
+}
+
+/// A machine differs from the others, or has work left.
+#[derive(Debug)]
+pub(crate) struct Lag {
+    /// The number of the poll.
+    pub(crate) poll: usize,
+    pub(crate) at: Instant,
+    pub(crate) node: usize,
+    pub(crate) why: String,
 }
 
 /// The result of a step `history`.
@@ -375,13 +390,13 @@ impl History {
         changes.map(|change| &change.setting).find(|setting| setting.is_same_kind(kind))
     }
 
-    /// Whether a leaf of the user may have refused its own edits or removed documents, for lack of a right.
-    pub(crate) fn has_restricted(&self, user: usize) -> bool {
+    /// Whether a leaf of the user may have refused its own edits or removed documents by `until`, for lack of a right.
+    pub(crate) fn has_restricted(&self, user: usize, until: Instant) -> bool {
         if self.credentials.leaf_tokens.iter().any(|token| token.user == user) {
             return true;
         }
 
-        let mut changes = self.rights.iter().filter(|change| change.user == user);
+        let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
         changes
             .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. }))
     }
@@ -424,6 +439,13 @@ impl Write {
     /// Whether this is a `put` whose body shows the mark.
     pub(crate) fn puts_mark(&self, mark: u32) -> bool {
         self.body.as_ref().is_some_and(|body| marks::in_document(body).contains_key(&mark))
+    }
+}
+
+impl CompletenessAnswer {
+    /// Names the answer in the log and in a violation.
+    pub(crate) fn name(&self) -> String {
+        format!("the {} of {}", if self.is_list { "list" } else { "status" }, self.step.target().scope())
     }
 }
 

@@ -129,6 +129,9 @@ pub(crate) struct Settings {
     /// The collections of a program's own workloads.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) collections: Vec<String>,
+    /// Also checks the rules of completeness that servers do not follow yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) strict_completeness: bool,
     #[serde(rename = "mistake", skip_serializing_if = "is_default")]
     pub(crate) planted_bug: Option<PlantedBug>,
 }

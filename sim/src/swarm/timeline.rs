@@ -205,6 +205,11 @@ fn log_claims(lines: &mut Vec<Line>, history: &History) {
         let text = format!("n{} agreed at {agreed} with n{}: {}", step.node, lookup.node, describe_lookup(lookup));
         lines.push((lookup.answered, text));
     }
+    for answer in &history.completeness {
+        let state = if answer.is_complete { "complete" } else { "not complete" };
+        let shown = answer.lookup.as_ref().map(|lookup| format!(": {}", describe_lookup(lookup))).unwrap_or_default();
+        lines.push((answer.at, format!("n{} {} is {state}{shown}", answer.step.node, answer.name())));
+    }
 }
 
 fn log_feeds(lines: &mut Vec<Line>, history: &History) {

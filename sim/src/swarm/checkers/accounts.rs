@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use knot_engine::Instant;
 
-use super::administration::{has_any_server_lost_disk, may_be_undone};
+use super::administration::{may_be_undone, may_have_lost_earlier_records};
 use super::{Excuse, LOST_DISK, Promise, Verdicts};
 use crate::swarm::history::History;
 use crate::swarm::history::administration::{
@@ -133,7 +133,7 @@ impl AccountsAudit<'_> {
             Some("several servers have demoted administrators")
         } else if administration.calls_to(Verb::Demote).any(|call| call.answered.is_none()) {
             Some(UNKNOWN)
-        } else if has_any_server_lost_disk(self.swarm, self.history) {
+        } else if may_have_lost_earlier_records(self.swarm, self.history, demotion) {
             Some(LOST_DISK)
         } else {
             None

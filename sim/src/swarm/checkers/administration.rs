@@ -3,8 +3,6 @@
 //! An edit is *late* if it builds on history that the cluster has trimmed. Its server first takes the cluster's state,
 //! and then replays the edit or *lists* it as unplaced.
 
-use knot_engine::Instant;
-
 use super::{Excuse, LISTED, LOST_DISK};
 use crate::swarm::history::History;
 use crate::swarm::history::administration::Call;
@@ -34,6 +32,7 @@ pub(super) fn may_be_listed(swarm: &Swarm, history: &History, call: &Call) -> Ex
     is_listed.then_some(LISTED)
 }
 
-pub(super) fn has_any_server_lost_disk(swarm: &Swarm, history: &History) -> bool {
-    swarm.servers().any(|node| history.has_lost_disk_since(node, Instant::ZERO))
+/// Whether a server can have lost records that existed when the request was sent, and on which it relies.
+pub(super) fn may_have_lost_earlier_records(swarm: &Swarm, history: &History, call: &Call) -> bool {
+    history.losses.iter().any(|loss| !swarm.is_leaf(loss.node) && loss.since <= call.sent)
 }

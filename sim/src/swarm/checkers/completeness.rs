@@ -1,73 +1,241 @@
-//! A server that calls itself complete has the writes that were acknowledged while it was down, if its cluster could
-//! know of them.
+//! A server calls a scope complete only if it is, and does so when it is. Its status and its lists are judged alike.
+//!
+//! | The server | must | Checked |
+//! |---|---|---|
+//! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
+//! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
+//! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
+//! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
 //!
 //! The cluster could know of a write if its author was undisturbed around that time, and the other servers have been
 //! undisturbed since. They have then seen the author run without the absent server.
+//!
+//! The setting `strict_completeness` turns the strict rules on. Servers do not follow them yet.
+
+use std::time::Duration;
+
+use knot_engine::Instant;
 
 use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, reads};
-use crate::scenario::{Fault, FaultKind};
-use crate::swarm::history::{AllClear, History, Write};
+use crate::scenario::FaultKind;
+use crate::swarm::history::{CompletenessAnswer, History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
 
 /// Servers have found each other again this long after a fault.
-const RECOVERY_MS: u64 = 10_000;
-/// A write has reached the author's peers this long after it was sent.
-const SPREAD_MS: u64 = 3_000;
+const RECOVERY: Duration = Duration::from_secs(10);
+/// A write, or the news of it, has reached the author's peers this long after it was sent.
+const SPREAD: Duration = Duration::from_secs(3);
+/// The manual lets a complete server lack "the writes of the last few seconds".
+const LAG_MAX: Duration = Duration::from_secs(8);
+/// A server that stops has said goodbye after this time.
+const GOODBYE_WITHIN: Duration = Duration::from_millis(1_500);
+
+/// One occurrence of a fault that concerns servers.
+struct Disturbance<'a> {
+    kind: &'a FaultKind,
+    from: Instant,
+    until: Instant,
+}
+
+struct Judge<'a> {
+    swarm: &'a Swarm,
+    history: &'a History,
+    disturbances: Vec<Disturbance<'a>>,
+}
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
-    for all_clear in &history.all_clears {
-        let Ok(state) = &all_clear.lookup.state else { continue };
+    let judge = Judge { swarm, history, disturbances: disturbances(swarm) };
+    for answer in &history.completeness {
+        if answer.is_complete {
+            judge.check_all_clear(answer, verdicts);
+        }
 
-        for write in history.writes_to(&all_clear.step).filter(|write| was_missed(swarm, write, all_clear)) {
-            match excuse(swarm, history, write, all_clear) {
+        if judge.must_be_complete(answer) {
+            let what = format!("{} has a warning, although the server can lack nothing", answer.name());
+            verdicts.judge(Promise::NoFalseAlarm, answer.is_complete, None, answer.at, answer.step.node, &what);
+        }
+    }
+}
+
+fn disturbances(swarm: &Swarm) -> Vec<Disturbance<'_>> {
+    let mut all = Vec::new();
+    for fault in swarm.scenario.faults.iter().filter(|fault| !spares_servers(swarm, &fault.kind)) {
+        for begins_ms in fault.begins_at_ms() {
+            let ends_ms = fault.for_ms.map_or(u64::from(u32::MAX), |for_ms| begins_ms + for_ms);
+            all.push(Disturbance { kind: &fault.kind, from: at_ms(begins_ms), until: at_ms(ends_ms) });
+        }
+    }
+    all
+}
+
+fn spares_servers(swarm: &Swarm, kind: &FaultKind) -> bool {
+    let are_leaves = |nodes: &[usize]| !nodes.is_empty() && nodes.iter().all(|node| swarm.is_leaf(*node));
+    if let FaultKind::Partition { left, right, .. } = kind {
+        return are_leaves(left) || are_leaves(right);
+    }
+    are_leaves(&kind.nodes())
+}
+
+impl Judge<'_> {
+    fn check_all_clear(&self, answer: &CompletenessAnswer, verdicts: &mut Verdicts) {
+        let Self { swarm, history, .. } = self;
+        let Some(lookup) = &answer.lookup else { return };
+        let Ok(state) = &lookup.state else { return };
+
+        for write in history.writes_to(&answer.step) {
+            let author = write.step.node;
+            if author == answer.step.node || swarm.is_leaf(author) {
+                continue;
+            }
+
+            let excuse = if swarm.settings.strict_completeness && self.could_have_heard(write, answer) {
+                self.may_be_given_up(write, answer)
+            } else if self.was_missed(write, answer) {
+                self.may_be_given_up(write, answer).or_else(|| self.may_be_unknown(write, answer))
+            } else {
+                continue;
+            };
+            match excuse {
                 Some(why) if !state.shows(write.step.mark) => verdicts.excuse(Promise::Complete, why),
-                _ => reads::check_shown(swarm, history, Promise::Complete, write, &all_clear.lookup, verdicts),
+                _ => reads::check_shown(swarm, history, Promise::Complete, write, lookup, verdicts),
             }
         }
     }
-}
 
-/// Whether another server has taken the write while the server of the all-clear was down.
-fn was_missed(swarm: &Swarm, write: &Write, all_clear: &AllClear) -> bool {
-    let absent = all_clear.step.node;
-    if write.step.node == absent || swarm.is_leaf(write.step.node) {
-        return false;
+    /// Whether the server was down when the write was taken.
+    fn was_missed(&self, write: &Write, answer: &CompletenessAnswer) -> bool {
+        self.disturbances.iter().any(|outage| {
+            outage.stops() == Some(answer.step.node)
+                && outage.from <= write.sent
+                && write.acknowledged().is_some_and(|reply| reply.changed && reply.at + SPREAD < outage.until)
+                && outage.until <= answer.at
+        })
     }
 
-    swarm.scenario.faults.iter().any(|fault| {
-        let stops_server =
-            matches!(fault.kind, FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } if node == absent);
-        let Some(down_ms) = fault.for_ms else { return false };
-        let return_ms = fault.at_ms + down_ms;
-
-        stops_server
-            && at_ms(fault.at_ms) <= write.sent
-            && write.has_changed_before(at_ms(return_ms.saturating_sub(SPREAD_MS)))
-            && at_ms(return_ms) <= all_clear.at
-    })
-}
-
-fn excuse(swarm: &Swarm, history: &History, write: &Write, all_clear: &AllClear) -> Excuse {
-    if !history.losses.is_empty() {
-        return Some(LOST_DISK);
-    }
-    if history.force_leaves > 0 || swarm.has_step(|verb| verb == Verb::ForceLeave) {
-        return Some("an operator may have given the write up");
+    /// Whether the write is older than any lag, and the author's datagrams have reached the server at that time.
+    fn could_have_heard(&self, write: &Write, answer: &CompletenessAnswer) -> bool {
+        let Some(reply) = write.acknowledged().filter(|reply| reply.changed) else { return false };
+        let hinders = |fault: &Disturbance<'_>| {
+            (fault.hits(write.step.node) || fault.hits(answer.step.node))
+                && !fault.lets_datagrams_pass()
+                && fault.matters_in(write.sent, reply.at + SPREAD)
+        };
+        reply.at + LAG_MAX <= answer.at && !self.disturbances.iter().any(hinders)
     }
 
-    let author = write.step.node;
-    let acknowledged = write.acknowledged()?.at;
-    let may_still_matter = |fault: &&Fault| fault.ends_at_ms().is_none_or(|end| write.sent <= at_ms(end + RECOVERY_MS));
-    for fault in swarm.scenario.faults.iter().filter(may_still_matter) {
-        let nodes = fault.kind.nodes();
-        if nodes.contains(&author) && at_ms(fault.at_ms.saturating_sub(SPREAD_MS)) <= acknowledged {
-            return Some("the author had a fault at the time");
+    /// Why no server may be waiting for the write any more.
+    fn may_be_given_up(&self, write: &Write, answer: &CompletenessAnswer) -> Excuse {
+        let Self { swarm, history, .. } = self;
+        // An old disk vouches for writes that it has lost, and an empty one may not know their author.
+        if self.has_server_lost_disk(write.sent, answer.at) {
+            return Some(LOST_DISK);
         }
 
-        let is_bystander = |node: &usize| *node != author && *node != all_clear.step.node && !swarm.is_leaf(*node);
-        if (nodes.is_empty() || nodes.iter().any(is_bystander)) && at_ms(fault.at_ms) <= all_clear.at {
-            return Some("the other servers had a fault since");
+        if self.may_be_joining(write.sent) {
+            return Some("a server had yet to join");
+        }
+
+        let mut actions = history.operator_actions.iter().filter(|action| action.at <= answer.at);
+        let has_force_left = history.force_leaves > 0 || actions.any(|action| action.step.action == Verb::ForceLeave);
+        (has_force_left || swarm.settings.retires).then_some("an operator may have given the write up")
+    }
+
+    /// Whether a server that starts late may not know its cluster yet.
+    fn may_be_joining(&self, at: Instant) -> bool {
+        let mut late = self.swarm.servers().filter(|node| self.swarm.starts_late(*node));
+        late.any(|node| at <= at_ms(self.swarm.scenario.nodes[node].start_at_ms) + RECOVERY)
+    }
+
+    /// Whether a server has lost a disk in this interval, or is still recovering from that.
+    fn has_server_lost_disk(&self, from: Instant, until: Instant) -> bool {
+        let mut losses = self.history.losses.iter().filter(|loss| !self.swarm.is_leaf(loss.node));
+        losses.any(|loss| from <= loss.until + RECOVERY && loss.until <= until + SPREAD)
+    }
+
+    /// Why the other servers may know nothing of a write that the server has missed.
+    fn may_be_unknown(&self, write: &Write, answer: &CompletenessAnswer) -> Excuse {
+        let author = write.step.node;
+        let acknowledged = write.acknowledged()?.at;
+        let bystanders = || self.swarm.servers().filter(|node| *node != author && *node != answer.step.node);
+
+        for fault in &self.disturbances {
+            if fault.hits(author) && fault.matters_in(write.sent, acknowledged + SPREAD) {
+                return Some("the author had a fault at the time");
+            }
+            if bystanders().any(|node| fault.hits(node)) && fault.matters_in(write.sent, answer.at) {
+                return Some("the other servers had a fault since");
+            }
+        }
+        None
+    }
+
+    /// Whether the server has had every chance to fetch all writes, and to know that.
+    fn must_be_complete(&self, answer: &CompletenessAnswer) -> bool {
+        // The cluster waits for a replaced server until it is force-left, and slow timers outlast the recovery.
+        let has_lost_member = self.has_server_lost_disk(Instant::ZERO, answer.at);
+        if has_lost_member || !self.swarm.scenario.hasty || self.swarm.has_earlier_release() {
+            return false;
+        }
+        if self.may_be_joining(answer.at) {
+            return false;
+        }
+
+        let mut recent = self.disturbances.iter().filter(|fault| fault.matters_in(answer.at, answer.at + SPREAD));
+        match (recent.next(), recent.next()) {
+            (None, _) => true,
+            (Some(only), None) => self.has_said_goodbye(only, answer),
+            (Some(_), Some(_)) => false,
         }
     }
-    None
+
+    /// Whether this is the stop of another server, whose last writes the answering server has seen.
+    fn has_said_goodbye(&self, stop: &Disturbance<'_>, answer: &CompletenessAnswer) -> bool {
+        let &FaultKind::Stop { node, .. } = stop.kind else { return false };
+        // A server without a peer could not hear of the member's return.
+        let has_peer = self.swarm.servers().count() > 2;
+        // Beyond a full mesh, a server learns of the last writes from others.
+        let is_neighbour = self.swarm.servers().count() <= self.swarm.scenario.bounds.full_mesh;
+        let is_down = stop.from + SPREAD <= answer.at && answer.at + SPREAD <= stop.until;
+        if node == answer.step.node || !has_peer || !is_neighbour || !is_down || self.may_be_joining(stop.from) {
+            return false;
+        }
+
+        let mut others = self.disturbances.iter().filter(|other| !std::ptr::eq(*other, stop));
+        others.all(|other| {
+            let is_later_partition =
+                matches!(other.kind, FaultKind::Partition { .. }) && stop.from + GOODBYE_WITHIN <= other.from;
+            !other.matters_in(stop.from, answer.at) || (is_later_partition && self.swarm.settings.strict_completeness)
+        })
+    }
+}
+
+impl Disturbance<'_> {
+    /// Whether the fault, or the recovery from it, overlaps this interval.
+    fn matters_in(&self, from: Instant, until: Instant) -> bool {
+        self.from <= until && from <= self.until + RECOVERY
+    }
+
+    /// A fault that names no machine hits all.
+    fn hits(&self, node: usize) -> bool {
+        let nodes = self.kind.nodes();
+        nodes.is_empty() || nodes.contains(&node)
+    }
+
+    /// The server that the fault keeps down.
+    const fn stops(&self) -> Option<usize> {
+        if let FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } = self.kind { Some(*node) } else { None }
+    }
+
+    const fn lets_datagrams_pass(&self) -> bool {
+        matches!(
+            self.kind,
+            FaultKind::StreamsStall { .. }
+                | FaultKind::SlowReader { .. }
+                | FaultKind::Reset { .. }
+                | FaultKind::HalfOpen { .. }
+                | FaultKind::DiskFull { .. }
+                | FaultKind::SlowDisk { .. }
+                | FaultKind::Clock { .. }
+        )
+    }
 }

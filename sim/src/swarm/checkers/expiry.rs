@@ -107,7 +107,8 @@ fn was_created_by_client(history: &History, write: &Write) -> bool {
     history.writes_to(&write.step).filter(|earlier| earlier.sent <= write.sent).any(|earlier| {
         let Some(reply) = earlier.acknowledged() else { return false };
         // A bulk record with status 202 does not say whether an emptied server has created the document.
-        let may_hide_creation = reply.status == 202 && earlier.step.action == Verb::Bulk && !history.losses.is_empty();
+        let may_be_empty = history.has_lost_disk(earlier.step.node, Instant::ZERO, reply.at);
+        let may_hide_creation = reply.status == 202 && earlier.step.action == Verb::Bulk && may_be_empty;
         reply.created || may_hide_creation
     })
 }

@@ -7,15 +7,12 @@
 //! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *leases* expire
 //! unless a client renews them.
 
-use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
+use super::{EVER, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
 use crate::swarm::history::{FinalState, History, Write};
 use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
-    // If no machine drops data, every edit can be merged, and none may be listed.
-    let may_list = may_drop_data(swarm, history);
-
     for mut attempts in history.edits().into_values() {
         attempts.retain(|write| write.step.action.leaves_mark() && write.acknowledged().is_some());
         let Some(first) = attempts.first() else { continue };
@@ -28,7 +25,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.hold(Promise::Kept);
         } else if was_everywhere(swarm, history, first) {
             verdicts.breach(Promise::Kept, end.at, step.node, &format!("{} was on every server", name(first)));
-        } else if may_list && end.lists(step) {
+        } else if is_listed_for_a_cause(swarm, history, end, step) {
             verdicts.hold(Promise::Kept);
         } else if is_overwritten_by_retry(history, step) {
             verdicts.excuse(Promise::Kept, "a retried PUT lacked the edit");
@@ -39,6 +36,11 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.excuse(Promise::Kept, LOST_DISK);
         }
     }
+}
+
+/// A machine that drops no data can merge every edit, and may list none.
+fn is_listed_for_a_cause(swarm: &Swarm, history: &History, end: &FinalState, step: &Step) -> bool {
+    end.listed.iter().any(|entry| entry.has(step) && may_drop_data(swarm, history, entry.node, end.at))
 }
 
 /// Whether the promise applies to the write although documents expire.
@@ -74,7 +76,8 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let scenario = &swarm.scenario;
     let may_spread_loss =
         scenario.bounds.force_leave_after_ms.is_some() || scenario.faults.iter().any(|fault| fault.may_lose_data());
-    if (may_spread_loss && !history.losses.is_empty()) || history.has_restored_cluster_since(write.sent) {
+    let has_lost_disk = swarm.servers().any(|server| history.has_lost_disk_since(server, write.sent));
+    if (may_spread_loss && has_lost_disk) || history.has_restored_cluster_since(write.sent) {
         return false;
     }
 
@@ -109,7 +112,7 @@ fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> boo
     }
 
     // After a delete or a lost right, a leaf lists only its own edits. A retry without a change is none of them.
-    history.has_restricted(user) || elsewhere().any(|write| write.step.action == Verb::Delete)
+    history.has_restricted(user, EVER) || elsewhere().any(|write| write.step.action == Verb::Delete)
 }
 
 /// Whether a retried PUT can have removed the edit. A PUT names the whole document, so its retry on a server that is

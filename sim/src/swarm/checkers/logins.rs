@@ -12,6 +12,8 @@
 
 use std::collections::BTreeSet;
 
+use knot_engine::Instant;
+
 use super::{Excuse, LATE, LISTED, LOST_DISK, Promise, Verdicts};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::logins::{Attempt, FACTOR_KEY, RECOVERY_CODES, account, claims};
@@ -56,13 +58,13 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 impl<'a> Case<'a> {
     /// Checks that the server has refused the attempt if it knew a reason to.
     fn check_refusal(&self, verdicts: &mut Verdicts) {
-        let Attempt { step, answered: Some((_, 200 | 401 | 403)), .. } = self.attempt else { return };
+        let Attempt { step, answered: Some((answered, 200 | 401 | 403)), .. } = self.attempt else { return };
         let is_refused = !self.attempt.is_accepted();
 
         // The role of the user `STRICT` requires a factor from the start, so this case needs no witness.
         if step.action == Verb::LogIn && step.key == STRICT {
             // A new disk can receive the user before the role.
-            let excuse = self.history.losses.iter().any(|loss| loss.node == step.node).then_some(LOST_DISK);
+            let excuse = self.history.has_lost_disk(step.node, Instant::ZERO, *answered).then_some(LOST_DISK);
             self.judge(is_refused, excuse, "is accepted although a role requires a factor", verdicts);
         } else if let Some(Obstacle { witness, what }) = self.obstacle() {
             let what = format!("is accepted although the server knew of {what} at {}", witness.sent);

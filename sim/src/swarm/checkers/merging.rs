@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_have_lost_entry, name};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{DocumentState, FinalState, History, Write};
 use crate::swarm::scenario::{BOARDS, Swarm, Verb};
@@ -123,7 +123,10 @@ fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &W
 
     if end.lists_document(step) {
         verdicts.excuse(Promise::Removed, LISTED);
-    } else if history.may_have_lost_list(removal) || may_be_gone_from_leaf(swarm, history, removal) {
+    } else if history.has_author_lost(removal)
+        || may_have_lost_entry(swarm, history, removal, removal.sent)
+        || may_be_gone_from_leaf(swarm, history, removal)
+    {
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if may_be_put_back(swarm, history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");

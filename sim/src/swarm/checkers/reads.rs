@@ -12,7 +12,7 @@
 //! verdicts: the promise *holds*, it is *breached*, or a named cause *excuses* the failure. `token_of` is the index of
 //! the write whose causal token a request has sent.
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, name};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, may_have_lost_entry, name};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{History, Lookup, Read, Write, marks};
 use crate::swarm::scenario::{JOBS, LEDGERS, Step, Swarm, Verb};
@@ -99,11 +99,12 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
         return Some("a full disk has refused the edit's replay");
     }
 
-    // A loss after the lookup may have taken the entry that listed the edit.
-    if history.has_author_lost(write) || history.has_lost_disk(step.node, lookup.answered, end.at) {
+    // A loss after the lookup can only have taken the entry that listed the edit.
+    let is_lost = history.has_author_lost(write) && history.has_lost_disk(step.node, write.sent, lookup.answered);
+    if is_lost || may_have_lost_entry(swarm, history, write, lookup.answered) {
         return Some(LOST_DISK);
     }
-    if is_restricted_leaf(swarm, history, lookup.node) || is_restricted_leaf(swarm, history, step.node) {
+    if [lookup.node, step.node].iter().any(|node| is_restricted_leaf(swarm, history, *node, lookup.answered)) {
         return Some("the leaf's user has lost a right");
     }
     None

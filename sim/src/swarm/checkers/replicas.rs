@@ -9,9 +9,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, at_ms, name};
+use crate::scenario::FaultKind;
 use crate::swarm::history::{History, Lookup, Reply, Write};
 use crate::swarm::scenario::{LEASES, Step, Swarm};
+
+/// A server that is asked to stop has exited after this time.
+const STOPS_WITHIN_MS: u64 = 5_000;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.writes {
@@ -39,7 +43,8 @@ fn may_lose_mark(history: &History, step: &Step) -> bool {
 fn check_witnesses(swarm: &Swarm, history: &History, write: &Write, reply: &Reply, verdicts: &mut Verdicts) {
     let step = &write.step;
     let holding = count_servers(write, |lookup| holds(lookup, step));
-    let holding_or_silent = count_servers(write, |lookup| holds(lookup, step) || is_silent(lookup));
+    let may_hide_it = |lookup: &Lookup| is_silent(lookup) && !was_down(swarm, history, lookup.node, write, reply);
+    let holding_or_silent = count_servers(write, |lookup| holds(lookup, step) || may_hide_it(lookup));
 
     if holding >= reply.held_by || history.is_deleted(step) {
         verdicts.hold(Promise::HeldBy);
@@ -67,6 +72,19 @@ fn holds(lookup: &Lookup, step: &Step) -> bool {
 
 fn is_silent(lookup: &Lookup) -> bool {
     lookup.state.is_err() || lookup.listed.is_none()
+}
+
+/// Whether the server has been down from the edit's first attempt until the reply, so that it cannot have confirmed it.
+fn was_down(swarm: &Swarm, history: &History, server: usize, write: &Write, reply: &Reply) -> bool {
+    let first = history.writes_to(&write.step).find(|attempt| attempt.step.mark == write.step.mark).unwrap_or(write);
+    // A write without a change is held by the servers that had its document before.
+    reply.changed
+        && swarm.scenario.faults.iter().any(|fault| {
+            let stops =
+                matches!(fault.kind, FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } if node == server);
+            let Some(for_ms) = fault.for_ms else { return false };
+            stops && at_ms(fault.at_ms + STOPS_WITHIN_MS) <= first.sent && reply.at < at_ms(fault.at_ms + for_ms)
+        })
 }
 
 /// Counts the losses of other machines between the edit and its last witness. Each loss counts, because a server and

@@ -6,9 +6,9 @@
 use super::{Excuse, LOST_DISK, Promise, Verdicts};
 use crate::swarm::history::History;
 use crate::swarm::history::revocations::{Probe, RightChange};
-use crate::swarm::scenario::{Revocable, Swarm, Verb};
+use crate::swarm::scenario::{Revocable, Verb};
 
-pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
     for probe in &history.revocations.probes {
         let Probe { kind, node, at, is_allowed, .. } = *probe;
         if kind == Revocable::Guard {
@@ -17,12 +17,12 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             let what = format!("the right {} stays away although it was given again", kind.name());
             verdicts.judge(Promise::Revoked, is_allowed, None, at, node, &what);
         } else {
-            check_stays_revoked(swarm, history, probe, verdicts);
+            check_stays_revoked(history, probe, verdicts);
         }
     }
 }
 
-fn check_stays_revoked(swarm: &Swarm, history: &History, probe: &Probe, verdicts: &mut Verdicts) {
+fn check_stays_revoked(history: &History, probe: &Probe, verdicts: &mut Verdicts) {
     let changes = |verb: Verb| {
         let all = history.revocations.changes.iter();
         all.filter(move |change| change.step.action == verb && change.step.revocable() == Some(probe.kind))
@@ -36,14 +36,14 @@ fn check_stays_revoked(swarm: &Swarm, history: &History, probe: &Probe, verdicts
 
         let RightChange { step, sent, .. } = revocation;
         let what = format!("the right {}, which n{} has revoked at {sent}, is back", step.key, step.node);
-        let excuse = excuse(swarm, history, revocation, &grants);
+        let excuse = excuse(history, revocation, &grants);
         verdicts.judge(Promise::Revoked, !probe.is_allowed, excuse, probe.at, probe.node, &what);
     }
 }
 
-fn excuse(swarm: &Swarm, history: &History, revocation: &RightChange, grants: &[&RightChange]) -> Excuse {
-    let mut losses = history.losses.iter().filter(|loss| !swarm.is_leaf(loss.node) && revocation.sent <= loss.until);
-    if losses.any(|loss| loss.node == revocation.step.node) {
+fn excuse(history: &History, revocation: &RightChange, grants: &[&RightChange]) -> Excuse {
+    let stored = revocation.acknowledged.unwrap_or(revocation.sent);
+    if history.losses.iter().any(|loss| loss.overlaps(revocation.step.node, revocation.sent, stored)) {
         return Some(LOST_DISK);
     }
     grants.iter().any(|grant| grant.acknowledged.is_none()).then_some("an unanswered grant may have come later")

@@ -7,11 +7,13 @@
 
 mod oracle;
 
+use knot_engine::Instant;
+
 use self::oracle::{Access, Oracle, When};
-use super::{Promise, Verdicts};
+use super::{LOST_DISK, Promise, Verdicts, may_drop_data};
 use crate::swarm::history::secrets::{self, Location, Principal, Secret, Sighting};
 use crate::swarm::history::{FinalState, History};
-use crate::swarm::scenario::Swarm;
+use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for sighting in &history.sightings {
@@ -23,6 +25,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         check_complete(swarm, history, end, sighting, verdicts);
     }
     check_writers(swarm, history, end, verdicts);
+    check_notes_kept(swarm, history, end, verdicts);
 }
 
 /// Checks that a search has found only secrets that the user may read. It reports only the first leak, because one is
@@ -78,10 +81,10 @@ fn check_writers(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &
         let Some(secret) = history.secrets.get(number) else { continue };
         let Some(author) = secret.author else { continue };
 
-        // A leaf sends its write at some time after its response.
+        // A leaf sends its write at some time after its response, and before a server first shows it.
         let until = match secret.answered {
             Some((at, _)) if !matches!(author, Principal::Leaf { .. }) => at,
-            Some(_) | None => end.at,
+            Some(_) | None => first_shown(history, *number).unwrap_or(end.at),
         };
 
         let oracle = Oracle::new(swarm, history, When::Within { from: secret.since, until });
@@ -91,5 +94,32 @@ fn check_writers(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &
             let what = format!("{author} has written {} without the right", secret.name(*number));
             verdicts.breach(Promise::Writers, end.at, 0, &what);
         }
+    }
+}
+
+/// When a response of a server first had the secret.
+fn first_shown(history: &History, number: u32) -> Option<Instant> {
+    let responses = history.sightings.iter().filter(|sighting| sighting.location == Location::Response);
+    responses.filter(|sighting| sighting.secrets.contains(&number)).map(|sighting| sighting.until).min()
+}
+
+/// Checks that each acknowledged note is in the cluster, or is listed for a cause.
+fn check_notes_kept(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &mut Verdicts) {
+    for step in swarm.steps.iter().filter(|step| step.action == Verb::Note) {
+        let Some(secret) = history.secrets.get(&step.mark) else { continue };
+        let Some((answered, 200..300)) = secret.answered else { continue };
+
+        // A leaf forgets what it has sent once its user may no longer read it, so it cannot make up for a server's loss.
+        let may_be_lost = history.losses.iter().any(|loss| {
+            let may_be_only_copy = swarm.is_leaf(step.node) && !swarm.is_leaf(loss.node) && secret.since <= loss.until;
+            may_be_only_copy || loss.overlaps(step.node, secret.since, answered)
+        });
+        // A user's grants cover only some notes, so with grants a leaf always has a cause.
+        let mut entries = end.listed.iter().filter(|entry| entry.document.contains(&secrets::text(step.mark)));
+        let is_listed = entries.any(|entry| swarm.settings.grants || may_drop_data(swarm, history, entry.node, end.at));
+
+        let what = format!("{} is neither visible nor listed for a cause", secret.name(step.mark));
+        let is_kept = end.notes.contains(&step.mark) || is_listed;
+        verdicts.judge(Promise::Kept, is_kept, may_be_lost.then_some(LOST_DISK), end.at, step.node, &what);
     }
 }

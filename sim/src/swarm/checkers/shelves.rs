@@ -11,13 +11,17 @@
 //! what the machine held in between.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{LOST_DISK, Promise, Verdicts};
+use super::{LOST_DISK, Promise, Verdicts, at_ms};
 use crate::swarm::history::History;
 use crate::swarm::history::shelves::{BYTES_MAX, DELETABLE, DOCUMENTS_MAX, NUMBER_MAX, ShelfWrite, Shelves, TAGS_MAX};
-use crate::swarm::scenario::Swarm;
+use crate::swarm::scenario::{SET_UP_MS, Swarm};
+
+/// The lists before and after a write are this close to it.
+const LISTS_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.shelf_writes {
@@ -76,7 +80,9 @@ fn check_quota(history: &History, write: &ShelfWrite, verdicts: &mut Verdicts) {
 /// Records a wrong response, which only a lost disk of the same machine can still excuse.
 fn breach_unless_lost(history: &History, write: &ShelfWrite, promise: Promise, verdicts: &mut Verdicts) {
     let ShelfWrite { step, at, before, wanted, status, body, .. } = write;
-    if history.losses.iter().any(|loss| loss.node == step.node && loss.since <= *at) {
+    let mut losses = history.losses.iter().filter(|loss| loss.node == step.node && loss.until <= *at + LISTS_WITHIN);
+    // The disk may have changed between the lists, or may lack the schema and the quota of the setup.
+    if losses.any(|loss| *at <= loss.until + LISTS_WITHIN || loss.since < at_ms(SET_UP_MS)) {
         verdicts.excuse(promise, LOST_DISK);
     } else {
         let what = format!("{} = {wanted:?} gets {status} {body} beside {:?}", step.key, before.documents);

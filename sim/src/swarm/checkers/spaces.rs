@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::administration::{has_any_server_lost_disk, may_be_listed, may_be_undone};
+use super::administration::{may_be_listed, may_be_undone, may_have_lost_earlier_records};
 use super::{Excuse, LOST_DISK, Promise, Verdicts};
 use crate::harness::ContainerEvent;
 use crate::swarm::history::History;
@@ -55,7 +55,7 @@ fn check_starts(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.breach(Promise::Spaces, at, node, &format!("it started the space {space_id} without a request"));
         } else if let Some(event) = earlier_end(history, start) {
             // A server that has lost data may repeat an old start.
-            let has_lost_data = history.has_lost_disk(node, Instant::ZERO, at);
+            let has_lost_data = requests.iter().any(|call| history.has_lost_disk(node, call.sent, at));
             let excuse = has_lost_data.then_some(LOST_DISK);
             let what = format!("it started generation {generation} of the space {space_id} after {event}");
             verdicts.judge(Promise::Spaces, false, excuse, at, node, &what);
@@ -119,7 +119,7 @@ impl SpaceAudit<'_> {
 
         if view.audiences.len() != WEB_PORTS.len() {
             // The ports come from the template, which a lost disk can take.
-            let excuse = has_any_server_lost_disk(self.swarm, self.history).then_some(LOST_DISK);
+            let excuse = may_have_lost_earlier_records(self.swarm, self.history, self.creation).then_some(LOST_DISK);
             let what = format!("has {} web ports instead of {}", view.audiences.len(), WEB_PORTS.len());
             self.judge(false, excuse, &what, verdicts);
         }
@@ -138,11 +138,12 @@ impl SpaceAudit<'_> {
 
         let excuse = if !is_default {
             None
-        } else if has_any_server_lost_disk(self.swarm, self.history) {
+        } else if may_have_lost_earlier_records(self.swarm, self.history, self.creation) {
             // A lost disk can also take the owner, whose ports are then private.
             Some(LOST_DISK)
         } else {
-            may_be_listed(self.swarm, self.history, self.creation)
+            let undone = choices.iter().find_map(|choice| may_be_undone(self.swarm, self.history, choice));
+            undone.or_else(|| may_be_listed(self.swarm, self.history, self.creation))
         };
         self.judge(
             holds,

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use super::{Promise, Verdicts, reads};
-use crate::swarm::history::{History, SyncClaim, TrimCount};
+use super::{LOST_DISK, Promise, Verdicts, at_ms, reads};
+use crate::scenario::FaultKind;
+use crate::swarm::history::{History, Lookup, SyncClaim, TrimCount};
 use crate::swarm::scenario::Swarm;
 
 /// A healthy cluster trims a change within this time, which covers the retention and the rounds of stability.
@@ -26,16 +27,27 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 /// Checks that the peer shows each write that the machine had acknowledged before they agreed.
 fn check_claim(swarm: &Swarm, history: &History, claim: &SyncClaim, verdicts: &mut Verdicts) {
     let SyncClaim { step, agreed, lookup } = claim;
-    // The name of a replaced peer stands for two members.
-    if history.losses.iter().any(|loss| loss.node == lookup.node && loss.until <= lookup.answered) {
-        return;
-    }
+    let Ok(state) = &lookup.state else { return };
 
     for write in history.writes_to(step) {
-        if write.step.node == step.node && write.has_changed_before(*agreed) {
+        if write.step.node != step.node || !write.has_changed_before(*agreed) {
+            continue;
+        }
+
+        // The agreement may have been with an earlier disk of the peer, or with a copy of it.
+        let has_lost_disk = history.has_lost_disk(lookup.node, write.sent, lookup.answered);
+        if !state.shows(write.step.mark) && (has_lost_disk || is_copied(swarm, lookup)) {
+            verdicts.excuse(Promise::Status, LOST_DISK);
+        } else {
             reads::check_shown(swarm, history, Promise::Status, write, lookup, verdicts);
         }
     }
+}
+
+/// Whether the machine of the lookup has had a copy, or has run one.
+fn is_copied(swarm: &Swarm, lookup: &Lookup) -> bool {
+    let mut clones = swarm.scenario.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Clone { .. }));
+    clones.any(|fault| fault.kind.nodes().contains(&lookup.node) && at_ms(fault.at_ms) <= lookup.answered)
 }
 
 /// Checks that the server has trimmed nearly all old changes of the document.

@@ -14,14 +14,13 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, feed, logins, operator, reads, rights, secrets, text};
-use crate::harness::joined;
+use crate::harness::{joined, rows};
 use crate::scenario::Target;
 use crate::swarm::history::secrets::Setting;
-use crate::swarm::history::{DocumentState, FinalState, Lookup, NotInSync};
+use crate::swarm::history::{DocumentState, FinalState, Lag, Lookup, NotInSync};
 use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};
 
-/// The machines must agree within this time. It covers a leaf's longest backoff, and its wait before it concludes that
-/// the cluster has lost changes.
+/// The audit gives up after this time. A checker judges whether an earlier agreement has come in time.
 const SETTLES_WITHIN: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
 const FEED_TRIES: u32 = 5;
@@ -35,10 +34,16 @@ pub(super) async fn audit(client: &Client) -> Result<FinalState, NotInSync> {
     let deadline = client.now() + SETTLES_WITHIN;
     let mut previous: Option<Etags> = None;
     let mut repaired_at = client.now();
+    let mut poll = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        poll += 1;
         let repairs = repair(client, &mut repaired_at).await;
         let agreement = agreed(client, repaired_at).await;
+        // The operator's work gives the machines new work.
+        if let (Ok(()), Err(NotInSync { node, why })) = (&repairs, &agreement) {
+            client.history.lock().lags.push(Lag { poll, at: client.now(), node: *node, why: why.clone() });
+        }
 
         let problem = match repairs.and(agreement) {
             Ok(etags) if previous.as_ref() == Some(&etags) => match read_final_state(client, &etags, repaired_at).await
@@ -218,6 +223,7 @@ async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) 
     compare_deleted(client, etags).await?;
     compare_times(client).await?;
     Box::pin(logins::compare(client)).await?;
+    check_complete(client).await?;
 
     let at = client.now();
     let documents = read_documents(client, etags).await?;
@@ -240,6 +246,18 @@ async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) 
     let notes = etags.keys().filter(|target| NOTES.contains(&target.collection.as_str()));
     let notes = notes.flat_map(|note| secrets::in_key(&note.key)).collect();
     Ok(FinalState { at, documents, listed, conflicted, notes, token_reads })
+}
+
+/// Fails while a server doubts that it holds everything, although all servers hold the same.
+async fn check_complete(client: &Client) -> Result<(), NotInSync> {
+    for node in client.swarm.servers() {
+        // The first release has no such route.
+        let Ok(status) = client.get(node, "/api/cluster/sync").await else { continue };
+        if let Some(scope) = rows(&status["completeness"]).find(|scope| scope["state"] != "complete") {
+            return Err(NotInSync { node, why: format!("it holds what all others hold, but says {scope}") });
+        }
+    }
+    Ok(())
 }
 
 /// Reads each ledger, job, board and lease on one server. Fails if a lease has yet to expire.

@@ -19,6 +19,8 @@ use crate::swarm::history::secrets::{self, Audience, Location, Principal, Secret
 use crate::swarm::scenario::{Credential, NOTES, Step, Verb, View};
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(4);
+/// Some feeds stay open for so long that a change of rights must take effect on them.
+const STAYS_OPEN_FOR: Duration = Duration::from_secs(15);
 const MEMORY_TIMEOUT: Duration = Duration::from_millis(200);
 /// These routes show a leaf's directory and its document cache.
 const MEMORY: [&str; 6] = ["users", "groups", "templates", "templatevars", "documents/todos", "leaf/refused"];
@@ -61,7 +63,7 @@ pub(super) async fn peek(client: &Client, step: &Step) {
     let request = client.with_credential(step, Request::get(&path));
 
     let received = match step.view {
-        View::Feed => request.listen(&client.site, step.node, FOLLOWS_FOR).await.map(|heard| heard.text),
+        View::Feed => request.listen(&client.site, step.node, listens_for(client, step)).await.map(|heard| heard.text),
         View::All | View::Matching | View::Conflicts | View::One => {
             client.send(step.node, &request).await.ok().map(|body| body.to_string())
         }
@@ -71,6 +73,15 @@ pub(super) async fn peek(client: &Client, step: &Step) {
     let sighting =
         Sighting { principal, node: step.node, location: Location::Response, from, until: client.now(), secrets };
     client.history.lock().sightings.push(sighting);
+}
+
+/// How long a peek follows the feed. The step's time serves as a die.
+fn listens_for(client: &Client, step: &Step) -> Duration {
+    if !step.at_ms.is_multiple_of(3) {
+        return FOLLOWS_FOR;
+    }
+    let left = Duration::from_millis(client.swarm.scenario.quiet_at_ms.saturating_sub(step.at_ms));
+    left.clamp(FOLLOWS_FOR, STAYS_OPEN_FOR)
 }
 
 /// Searches the leaves regularly. It records a secret only the first time that it appears in a location of a leaf.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use knot_engine::Instant;
 use serde_json::{Value, json};
 
-use super::{Client, reads};
+use super::{Client, collection_path, reads};
 use crate::harness::{path, rows};
-use crate::swarm::history::{AllClear, SyncClaim, TrimCount};
+use crate::swarm::history::{CompletenessAnswer, SyncClaim, TrimCount};
 use crate::swarm::scenario::Step;
 
 /// Asks a machine when it last agreed with each peer, and reads the step's document on those peers.
@@ -26,21 +26,34 @@ pub(super) async fn compare(client: &Client, step: Step) {
         client.history.lock().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
     }
 
-    for scope in rows(&status["completeness"]).filter(|scope| scope["state"] == "complete") {
+    for scope in rows(&status["completeness"]) {
         let zone = scope["scope"].as_str().and_then(|scope| scope.strip_prefix("zone:")).map(str::to_owned);
-        test_all_clear(client, Step { zone, ..step.clone() }, sent).await;
+        let step = Step { zone, ..step.clone() };
+        let is_complete = scope["state"] == "complete";
+        record(client, CompletenessAnswer { step: step.clone(), at: sent, is_list: false, is_complete, lookup: None })
+            .await;
+        ask_list(client, step).await;
     }
 }
 
-/// Reads the step's document on a server that has called its scope complete.
-async fn test_all_clear(client: &Client, step: Step, at: Instant) {
-    if client.history.lock().writes_to(&step).next().is_none() {
-        return;
-    }
+/// Asks for a list of the step's collection, which has a flag unless the server is complete.
+async fn ask_list(client: &Client, step: Step) {
+    let at = client.now();
+    let path = format!("{}?values=false&limit=1", collection_path(step.zone.as_deref(), &step.collection));
+    let Ok(page) = client.get(step.node, &path).await else { return };
 
-    let target = step.target();
-    let lookup = reads::lookup(client, step.node, &target, &reads::request_for(&target)).await;
-    client.history.lock().all_clears.push(AllClear { step, at, lookup });
+    let is_complete = page["incomplete"] != true && page["unconfirmed"] != true;
+    record(client, CompletenessAnswer { step, at, is_list: true, is_complete, lookup: None }).await;
+}
+
+/// Records an answer. If the server calls itself complete, this first reads the step's document there.
+async fn record(client: &Client, mut answer: CompletenessAnswer) {
+    let has_writes = client.history.lock().writes_to(&answer.step).next().is_some();
+    if answer.is_complete && has_writes {
+        let target = answer.step.target();
+        answer.lookup = Some(reads::lookup(client, answer.step.node, &target, &reads::request_for(&target)).await);
+    }
+    client.history.lock().completeness.push(answer);
 }
 
 /// The machine's status, in the form of `/api/cluster/sync`. A connected leaf has one peer, which is its server.

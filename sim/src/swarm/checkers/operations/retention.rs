@@ -38,7 +38,8 @@ fn ends_with_delete(history: &History, referee: &Referee, target: &Target) -> bo
     let has_seen_all = writes.iter().all(|write| {
         write.operation.node == node && matches!(write.outcome, Outcome::Acknowledged { at, .. } if at < last.asked)
     });
-    has_seen_all && history.losses.iter().all(|loss| loss.node != node)
+    let first_asked = writes.first().map_or(last.asked, |write| write.asked);
+    has_seen_all && !history.has_lost_disk_since(node, first_asked)
 }
 
 /// A document as a server returned it.

@@ -4,6 +4,8 @@
 mod binary;
 
 mod campaign;
+#[cfg(feature = "l2")]
+mod chaos;
 mod cli;
 mod planted;
 #[cfg(feature = "l2")]

@@ -304,6 +304,54 @@ fn a_second_restore_replays_only_what_is_new() {
     assert_eq!(listed(&cluster), []);
 }
 
+/// When the returning server has received the other attempt of a request.
+#[derive(Clone, Copy, Debug)]
+enum OtherAttempt {
+    Never,
+    AfterTheRemoval,
+}
+
+#[test]
+fn a_late_removal_also_removes_what_an_unseen_attempt_has_inserted() {
+    let append = Edit::JsonPatch(json!([{"op": "add", "path": "/jobs/-", "value": 7}]));
+    for edit in [append, Edit::Put(json!({"jobs": [1, 7]}))] {
+        for received in [OtherAttempt::Never, OtherAttempt::AfterTheRemoval] {
+            let (mut cluster, queue) = (Cluster::new(4), named("queue"));
+            let attempt = |cluster: &mut Cluster, node: usize| {
+                let request = EditRequest::new(queue.clone(), edit.clone());
+                let options = EditOptions::default().with_key(IdempotencyKey::new(b"k"));
+                cluster.nodes[node].engine.edit_with(request, options, Wall(1), cluster.now);
+                cluster.run(1_000);
+            };
+            let share = |cluster: &mut Cluster, partitioned: &[usize], pair: [usize; 2]| {
+                cluster.heal();
+                cluster.partition(partitioned);
+                cluster.run(20_000);
+                let [one, other] = pair.map(|node| cluster.nodes[node].engine.summary(&queue).unwrap().etag);
+                assert_eq!(one, other);
+            };
+            cluster.patch(0, &queue, json!({"jobs": [1]}));
+            cluster.converge();
+
+            // Node 1 has its own attempt, which node 2 takes to the others. Node 3 has the retry.
+            cluster.partition(&[1, 2]);
+            attempt(&mut cluster, 1);
+            attempt(&mut cluster, 3);
+            share(&mut cluster, &[1], [0, 2]);
+            cluster.edit(1, &queue, Edit::JsonPatch(json!([{"op": "remove", "path": "/jobs/1"}]))).unwrap();
+            if matches!(received, OtherAttempt::AfterTheRemoval) {
+                share(&mut cluster, &[1, 3], [1, 3]);
+            }
+
+            let late: &[usize] = if matches!(received, OtherAttempt::Never) { &[1] } else { &[1, 3] };
+            leave_behind(&mut cluster, late, &queue);
+            cluster.converge();
+            assert_eq!(cluster.read(0, &queue), Ok(json!({"jobs": [1], "count": 49})), "{edit:?}, {received:?}");
+            assert_eq!(listed(&cluster), []);
+        }
+    }
+}
+
 #[test]
 fn a_second_restore_does_not_repeat_a_resolved_conflict() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));

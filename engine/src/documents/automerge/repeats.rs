@@ -33,6 +33,7 @@ use super::links::Original;
 use super::note::{Note, OpRole};
 use super::op::{Author, Id};
 use super::pool::Serial;
+use super::retries::Receipt;
 use super::state::DocumentState;
 use super::tree::TreeRef;
 use crate::documents::ChangeHeader;
@@ -80,6 +81,8 @@ struct KeyedChange {
     stamp: Arc<Stamp>,
     /// Its first operation, which also identifies the attempt.
     first: Id,
+    /// The request of its client, or of its original's client.
+    request: RequestHashes,
     /// When it was made, by its author's clock.
     wall: Wall,
     /// The number of its insertions into arrays that existed.
@@ -117,11 +120,10 @@ impl Repeats {
         // The receipt names a client's request. A replay is an attempt of every request whose edit it repeats.
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
-        if requests.peek().is_none() {
-            return;
-        }
+        let Some(&own_request) = requests.peek() else { return };
 
-        let attempt = Arc::new(KeyedChange::new(note, original, stamp, first, wall));
+        let request = original.map_or(own_request, |original| original.request.hashes());
+        let attempt = Arc::new(KeyedChange::new(note, original, request, stamp, first, wall));
         let mut concurrent_attempts = BTreeMap::new();
         for (key, edit) in requests {
             if edit == CORRECTION {
@@ -192,6 +194,12 @@ impl Repeats {
         others
     }
 
+    /// The request of the attempt that has written a value, if that attempt follows the snapshot.
+    pub(super) fn request_of(&self, value: Id) -> Option<Receipt> {
+        let (key, edit) = self.attempt_of(value)?.attempt.request;
+        Some(Receipt::from_hashes(key, edit))
+    }
+
     fn attempt_of(&self, operation: Id) -> Option<&DatedAttempt> {
         let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
         found.attempt.wrote(operation).then_some(found)
@@ -233,7 +241,14 @@ impl Repeat {
 }
 
 impl KeyedChange {
-    fn new(note: &Note, original: Option<Original>, stamp: &Arc<Stamp>, first: Id, wall: Wall) -> Self {
+    fn new(
+        note: &Note,
+        original: Option<Original>,
+        request: RequestHashes,
+        stamp: &Arc<Stamp>,
+        first: Id,
+        wall: Wall,
+    ) -> Self {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
 
@@ -243,7 +258,7 @@ impl KeyedChange {
         let is_difference = is_of_client && !note.pairs_elements();
 
         let original = original.map(|original| original.name);
-        Self { stamp: Arc::clone(stamp), first, wall, insertions: insertions.count(), original, is_difference }
+        Self { stamp: Arc::clone(stamp), first, request, wall, insertions: insertions.count(), original, is_difference }
     }
 
     /// The elements of two replays of one change unite, so only other attempts can insert one twice.

@@ -67,6 +67,8 @@ pub struct Branch {
     previous: Option<DocumentState>,
     seen_attempts: SeenAttempts,
     repetitions: Repetitions,
+    /// The changes that the client's first version lacks, until an edit needs the repetitions among them.
+    unsearched: Vec<Bytes>,
 }
 
 /// The replay of a branch's last change.
@@ -94,6 +96,8 @@ pub(crate) struct ClientVersion {
     log: Option<OldLog>,
     seen_attempts: SeenAttempts,
     repetitions: Repetitions,
+    /// The changes that the client's first version lacks, until an edit needs the repetitions among them.
+    unsearched: Vec<Bytes>,
 }
 
 impl KeyedEdit<'_> {
@@ -115,8 +119,10 @@ impl KeyedEdit<'_> {
 }
 
 impl ClientVersion {
-    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>, repetitions: Repetitions) -> Self {
-        Self { document, unseen, log: None, seen_attempts: SeenAttempts::default(), repetitions }
+    pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>) -> Self {
+        let seen_attempts = SeenAttempts::default();
+        let unsearched = unseen.clone();
+        Self { document, unseen, log: None, seen_attempts, repetitions: Repetitions::default(), unsearched }
     }
 
     pub(crate) fn exists(&mut self) -> bool {
@@ -155,13 +161,17 @@ impl ClientVersion {
             return Ok(None);
         };
 
-        let Self { document, log, seen_attempts, repetitions, .. } = self;
+        let Self { mut document, log, seen_attempts, mut repetitions, mut unsearched, .. } = self;
         let log = match log {
             Some(log) => log.with_last_change_of(&document),
             None => OldLog::new(&document, &is_of_branch),
         };
         let log = log.expect("the changes have just been applied");
-        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, repetitions }))
+
+        if log.changes().last().is_some_and(|change| !change.removed_elements(log.tree()).is_empty()) {
+            repetitions.search_log(&mut document, &std::mem::take(&mut unsearched));
+        }
+        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, repetitions, unsearched }))
     }
 }
 
@@ -176,15 +186,15 @@ impl Branch {
         self.log.changes().len()
     }
 
-    /// Estimates its memory in bytes: the document, and two more copies of its state.
+    /// Estimates its memory in bytes: the document, two more copies of its state, and the unsearched changes.
     pub(crate) fn weight(&self) -> usize {
-        self.document.weight() + 2 * self.log.state().weight()
+        self.document.weight() + 2 * self.log.state().weight() + self.unsearched.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// The version for the client's next edit, which must be no delete. The log has gained the `newer` changes.
     pub(crate) fn into_version(self, newer: Vec<Bytes>) -> ClientVersion {
-        let Self { document, log, seen_attempts, repetitions, .. } = self;
-        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, repetitions }
+        let Self { document, log, seen_attempts, repetitions, unsearched, .. } = self;
+        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, repetitions, unsearched }
     }
 
     /// Whether the last change creates the document.
@@ -243,9 +253,7 @@ impl Branch {
 
     /// The repetitions that matter to `change`. A second attempt may have arrived since the log was read.
     fn repetitions_in(&self, present: &DocumentState, change: &LateChange) -> Repetitions {
-        let old = self.log.tree();
-        let removes_element = change.overwritten.iter().any(|value| old.is_position(old.slot_of(*value)));
-        if !removes_element {
+        if change.removed_elements(self.log.tree()).is_empty() {
             return Repetitions::default();
         }
 
@@ -296,11 +304,13 @@ pub(crate) fn is_silent(chunk: &[u8]) -> bool {
 
 /// The request that a change has carried out when its client sent it. A returning server's replay has none.
 pub(in crate::documents::automerge) fn direct_request(chunk: &[u8]) -> Option<Receipt> {
-    let note = Note::from_change(&Encoded::read(chunk)?)?;
-    if note.replays.is_some_and(|record| !record.changes.is_empty()) {
-        return None;
-    }
-    note.receipt.or_else(|| branch_request(chunk))
+    Requests::read(chunk)?.direct()
+}
+
+/// Like [`direct_request`], unless the client has named a base.
+pub(super) fn unbased_request(chunk: &[u8]) -> Option<Receipt> {
+    let requests = Requests::read(chunk)?;
+    if requests.of_branch.is_some() { None } else { requests.direct() }
 }
 
 /// The delete whose key this change has recorded.
@@ -313,13 +323,36 @@ pub(in crate::documents::automerge) fn delete_after<'a>(
 }
 
 /// The request of a change whose client has named a base.
-pub(super) fn branch_request(chunk: &[u8]) -> Option<Receipt> {
-    let change = Encoded::read(chunk)?;
-    let original = Original::from_note(&Note::from_change(&change)?, change.first)?;
-    original.is_of_branch().then_some(original.request)
+fn branch_request(chunk: &[u8]) -> Option<Receipt> {
+    Requests::read(chunk)?.of_branch
 }
 
 /// Whether a change carries out a request that the client's version has from another change.
 fn is_seen_attempt(version: &DocumentState, chunk: &[u8]) -> bool {
     branch_request(chunk).is_some_and(|request| version.receipts.attempts_of(&request) > 0)
+}
+
+/// What the note of a change says about its request.
+struct Requests {
+    own: Option<Receipt>,
+    /// The request of the branch change that it replays.
+    of_branch: Option<Receipt>,
+    is_late_replay: bool,
+}
+
+impl Requests {
+    fn read(chunk: &[u8]) -> Option<Self> {
+        let change = Encoded::read(chunk)?;
+        let note = Note::from_change(&change)?;
+        let original = Original::from_note(&note, change.first).filter(|original| original.is_of_branch());
+        Some(Self {
+            own: note.receipt,
+            of_branch: original.map(|original| original.request),
+            is_late_replay: note.replays.is_some_and(|record| !record.changes.is_empty()),
+        })
+    }
+
+    fn direct(&self) -> Option<Receipt> {
+        if self.is_late_replay { None } else { self.own.or(self.of_branch) }
+    }
 }

@@ -372,6 +372,11 @@ impl LateChange {
         self.added.iter().copied().chain(self.increments.iter().map(|(counter, _)| *counter))
     }
 
+    /// The values of the array elements that it has removed or replaced.
+    pub(super) fn removed_elements(&self, old: TreeRef<'_>) -> Vec<Serial> {
+        self.overwritten.iter().copied().filter(|value| old.is_position(old.slot_of(*value))).collect()
+    }
+
     /// The number of its effects.
     pub(super) const fn work(&self) -> usize {
         self.added.len() + self.overwritten.len() + self.increments.len()

@@ -1,40 +1,57 @@
-//! Finds the array elements that a removal with a base must remove although its client has not seen them.
+//! Finds the array elements that a replayed removal must remove although its client has not seen them.
 //!
-//! Suppose that A and B each insert `x` for one retried PUT. A client has read only A's `x`, and removes it. If that
-//! removal is concurrent with B's `x`, a [correction](repeats) removes this *repetition* too. The replay of a
-//! [branch](super::branch) has seen both values, so a correction would take the remaining one for the client's choice.
-//! The replay therefore removes the repetition itself.
+//! Suppose that A and B each insert `x` for one retried request. A client has read only A's `x`, and removes it. If that
+//! removal is concurrent with B's `x`, a [correction](repeats) removes this *repetition* too. But the replay of a late
+//! change or of a [branch](super::branch) has seen both values, so a correction would take the remaining one for the
+//! client's choice. The replay therefore removes the repetition itself.
+//!
+//! | Both attempts are | What finds the repetition |
+//! |---|---|
+//! | in the log after the snapshot of the present document | [`Repetitions::add_those_of`] |
+//! | in the log that a branch was read from | [`Repetitions::search_log`] |
+//! | in the old log of a late change | [`in_old_log`] |
+//! | in no log together, because the cluster has trimmed the second | [`by_identity`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::branch::{branch_request, direct_request};
+use super::branch::unbased_request;
 use super::counterparts::Counterparts;
+use super::old_log::LateChange;
 use crate::documents::Document;
+use crate::documents::automerge::built::Built;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::pool::{Serial, Serials};
 use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::Flag;
-use crate::documents::automerge::{AutomergeDocument, repeats};
+use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
+use crate::documents::automerge::{AutomergeDocument, links, repeats};
 
 /// The [equivalents](repeats::equivalents) of each value that has any.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repetitions(BTreeMap<Id, BTreeSet<Id>>);
+pub(super) struct Repetitions(BTreeMap<Id, BTreeSet<Id>>);
 
 impl Repetitions {
-    /// Searches the merge of a version and the changes that it lacks. The present document does not suffice, because
-    /// its snapshot may cover both attempts.
-    pub(crate) fn in_log(version: &mut AutomergeDocument, unseen: &[Bytes]) -> Self {
+    pub(super) fn from_state(state: &DocumentState) -> Self {
         let mut repetitions = Self::default();
-        if has_second_attempt(version.built.state(), unseen) {
-            let mut merged = version.clone();
-            if merged.apply(unseen).is_ok() {
-                repetitions.add_those_of(merged.built.state());
-            }
-        }
+        repetitions.add_those_of(state);
         repetitions
+    }
+
+    /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present document
+    /// does not suffice, because its snapshot may cover both attempts.
+    pub(super) fn search_log(&mut self, version: &mut AutomergeDocument, unseen: &[Bytes]) {
+        if !has_second_attempt(version.built.state(), unseen) {
+            return;
+        }
+
+        let trunk = version.built.source().rebuilt(|header| !links::is_branch_actor(&header.actor.0));
+        let Ok((source, state)) = trunk else { return };
+        let mut merged = AutomergeDocument::from_built(Built::with_state(source, state));
+        if merged.apply(unseen).is_ok() {
+            self.add_those_of(merged.built.state());
+        }
     }
 
     pub(super) fn add_those_of(&mut self, state: &DocumentState) {
@@ -44,28 +61,94 @@ impl Repetitions {
         }
     }
 
-    /// The present values that repeat an old one. As in a correction, a repetition that somebody has edited stays.
-    pub(super) fn unseen_of(&self, value: Serial, found: &Counterparts<'_>) -> Serials {
-        let present = found.tree();
-        let is_unseen = |id: &&Id| found.old.state().history.applied_prefix(&id.author).last_op < id.counter;
-        let is_shown = |other: Serial| {
-            let is_in_shown_life = present.ancestors(other).any(|root| found.present.roots.shown.contains(&root));
-            is_in_shown_life && !present.has(other, Flag::Hidden)
-        };
-        let is_unedited = |other: Serial| Some(Shown::new(present, &[other]).shape()) == present.first_shape(other);
+    /// The present values that repeat an element which `change` removes or replaces. As in a correction, a repetition
+    /// that a client has edited stays.
+    pub(super) fn removed_by(&self, change: &LateChange, found: &mut Counterparts<'_>) -> BTreeSet<Serial> {
+        let mut repetitions = BTreeSet::new();
+        for value in change.removed_elements(found.old.tree()) {
+            repetitions.extend(self.outside_old_log(value, found));
+            if !links::is_branch_actor(&change.actor()) {
+                repetitions.extend(in_old_log(value, change, found));
+                repetitions.extend(by_identity(value, found));
+            }
+        }
 
-        let equivalents = self.0.get(&found.old.tree().id(value)).into_iter().flatten();
-        let unseen = equivalents.filter(is_unseen).filter_map(|id| present.find(*id));
-        unseen.filter(|other| is_shown(*other) && is_unedited(*other)).collect()
+        let present = found.tree();
+        let is_in_shown_life = |value| present.ancestors(value).any(|root| found.present.roots.shown.contains(&root));
+        repetitions.retain(|value| {
+            is_in_shown_life(*value) && !present.has(*value, Flag::Hidden) && is_unedited(present, *value)
+        });
+        repetitions
     }
+
+    /// The known equivalents of an old value that the old log lacks.
+    fn outside_old_log(&self, value: Serial, found: &Counterparts<'_>) -> Serials {
+        let equivalents = self.0.get(&found.old.tree().id(value)).into_iter().flatten();
+        let unseen = equivalents.filter(|id| is_outside_old_log(**id, found));
+        unseen.filter_map(|id| found.tree().find(*id)).collect()
+    }
+}
+
+/// The counterparts of the equivalents that the old log has, but that `change` had not seen. A late correction has
+/// removed them there, but a correction gets no replay.
+fn in_old_log(value: Serial, change: &LateChange, found: &mut Counterparts<'_>) -> Serials {
+    let log = found.old;
+    let mut counterparts = Serials::new();
+    for &equivalent in log.equivalents(value) {
+        if !log.state().history.sees(&change.stamp.clock, log.tree().id(equivalent)) {
+            counterparts.extend(found.values(equivalent));
+        }
+    }
+    counterparts
+}
+
+/// The equal values with the identity of an old one, if the receipts show an attempt of its request for each.
+fn by_identity(value: Serial, found: &mut Counterparts<'_>) -> Serials {
+    let log = found.old;
+    let old = log.tree();
+    let present = found.tree();
+    let Some(request) = log.state().repeats.request_of(old.id(value)) else { return Serials::new() };
+
+    // If the cluster has removed the element, an equal one is a later write.
+    let counterparts = found.values(value);
+    let known_attempts = log.state().receipts.attempts_of(&request).max(counterparts.len());
+    let unknown_attempts = found.present.receipts.attempts_of(&request).saturating_sub(known_attempts);
+    if counterparts.is_empty() || unknown_attempts == 0 {
+        return Serials::new();
+    }
+
+    // The other attempt can have gone into a rival array of the same field.
+    let slot = old.slot_of(value);
+    let mut slots: BTreeSet<Serial> = found.slots(slot).into_iter().collect();
+    for list in present.live_descending(&found.slots(old.slot_of(old.container(value)))) {
+        if matches!(present.datum(list), Datum::List(_)) {
+            slots.extend(present.tree.with_identity(list, old.identity(slot)));
+        }
+    }
+
+    let mut equal: Serials = slots.into_iter().flat_map(|slot| present.live_values(slot)).collect();
+    equal.retain(|other| {
+        present.first_shape(*other) == old.first_shape(value)
+            && is_outside_old_log(present.id(*other), found)
+            && !counterparts.contains(other)
+    });
+
+    // Otherwise another client has inserted the same element, which then stays.
+    if equal.len() <= unknown_attempts { equal } else { Serials::new() }
+}
+
+fn is_outside_old_log(id: Id, found: &Counterparts<'_>) -> bool {
+    found.old.state().history.applied_prefix(&id.author).last_op < id.counter
+}
+
+fn is_unedited(tree: TreeRef<'_>, value: Serial) -> bool {
+    Some(Shown::new(tree, &[value]).shape()) == tree.first_shape(value)
 }
 
 /// Whether one of the `unseen` changes carries out a request that the version or another of them has too. The replays of
 /// a branch do not count, since their elements unite.
 fn has_second_attempt(version: &DocumentState, unseen: &[Bytes]) -> bool {
-    let without_base = unseen.iter().filter(|chunk| branch_request(chunk).is_none());
-    let mut requests = without_base.filter_map(|chunk| direct_request(chunk));
-
+    let mut requests = unseen.iter().filter_map(|chunk| unbased_request(chunk));
     let mut earlier = BTreeSet::new();
     requests.any(|request| version.receipts.attempts_of(&request) > 0 || !earlier.insert(request.hashes()))
 }

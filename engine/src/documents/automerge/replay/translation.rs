@@ -75,12 +75,8 @@ impl<'a> Translation<'a> {
 
     /// Removes the [repetitions](super::repetitions) of the elements that the change removes or replaces.
     pub(super) fn remove_repetitions(&mut self, repetitions: &Repetitions) {
-        for &value in &self.change.overwritten {
-            for repetition in repetitions.unseen_of(value, &self.found) {
-                if !self.draft.overwrites(repetition) {
-                    self.draft.overwrite(repetition);
-                }
-            }
+        for repetition in repetitions.removed_by(self.change, &mut self.found) {
+            self.draft.overwrite(repetition);
         }
     }
 

@@ -24,7 +24,6 @@ use super::{Scan, ScannedLog, StoredDocument};
 use crate::api::{BaseVersion, EditError, Etag, VERSION_BYTES_MAX};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::replay::branch::{ClientVersion, KeyedEdit, carried_change, is_silent};
-use crate::documents::replay::repetitions::Repetitions;
 use crate::documents::{
     ACTOR_BYTES, Actor, Authored, AutomergeDocument, Branch, ChangeKind, Document, Edit, Editor, IdempotencyKey,
     Signature,
@@ -125,7 +124,7 @@ impl StoredDocument {
     ) -> Result<Option<Rebase>, EditError> {
         without_panic(|| {
             let BaseVersion::Etag(base) = base else {
-                let version = ClientVersion::new(AutomergeDocument::new(&self.id), Vec::new(), Repetitions::default());
+                let version = ClientVersion::new(AutomergeDocument::new(&self.id), Vec::new());
                 return Ok(Some(Rebase { trunk: Vec::new(), outcome: edit.apply_to(version, true), read_until: None }));
             };
             if let Some(rebase) = kept.and_then(|kept| self.continue_branch(scan, kept, edit)) {
@@ -186,15 +185,14 @@ impl StoredDocument {
         let Location { mut trunk, branch } = locate(scanned, &changes, base)?;
         trunk.retain(|head| head != scanned.log.genesis());
 
-        let (mut document, unseen) = if trunk.is_empty() {
+        let (document, unseen) = if trunk.is_empty() {
             (AutomergeDocument::new(&self.id), changes)
         } else {
             self.split_at(scan, scanned, &trunk)?
         };
         let unseen_chunks: Vec<Bytes> = unseen.iter().map(|change| change.chunk.clone()).collect();
-        let repetitions = Repetitions::in_log(&mut document, &unseen_chunks);
         let trial = document.trial(&branch).ok().filter(|trial| trial.refused.is_empty())?;
-        let version = ClientVersion::new(trial.document, unseen_chunks, repetitions);
+        let version = ClientVersion::new(trial.document, unseen_chunks);
 
         // A client that began without the document has seen nothing of what a snapshot hides.
         let has_hidden_writes = trunk.is_empty() && (scanned.snapshot.is_some() || scanned.stored.base.is_some());

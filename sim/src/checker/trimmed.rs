@@ -99,6 +99,8 @@ struct FinalDocument<'a> {
     fields: Vec<u32>,
     /// The changes that a later put or delete has seen, or that led to a value that the cluster also wrote.
     overwritten: BTreeSet<ChangeNo>,
+    /// The changes of its final state that no delete of that state has seen.
+    undeleted: BTreeSet<ChangeNo>,
     /// All its changes but the deletes.
     non_deletes: Vec<ChangeNo>,
     /// The changes in which a server replayed earlier edits.
@@ -119,6 +121,7 @@ impl<'a> FinalDocument<'a> {
         let mut overwritten_heads =
             edits.equivalent_changes(|hash| facts.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
 
+        let mut final_deletes = Vec::new();
         let mut non_deletes = Vec::new();
         let mut replays = Vec::new();
         for (number, change) in facts.tap.changes() {
@@ -132,6 +135,8 @@ impl<'a> FinalDocument<'a> {
             }
             if !change.is_delete {
                 non_deletes.push(number);
+            } else if present.contains(&number) {
+                final_deletes.push(change.hash);
             }
             if facts.tap.number_of_write(write.operation.id) != Some(number) {
                 replays.push(number);
@@ -141,6 +146,7 @@ impl<'a> FinalDocument<'a> {
         let id = target.id();
         Self {
             facts,
+            undeleted: &present - &facts.tap.ancestry(&final_deletes),
             present,
             fields: seen.value.iter().flat_map(written_fields).collect(),
             overwritten: facts.tap.ancestry(overwritten_heads),
@@ -169,10 +175,10 @@ impl<'a> FinalDocument<'a> {
             return true;
         }
 
-        // A delete has done its job if nothing that it deleted is left.
+        // A delete has done its job if nothing that it deleted is left, also if another delete has removed that.
         let change = tap.change(number);
         let ancestors = self.facts.tap.ancestry(&change.deps);
-        if change.is_delete && ancestors.is_disjoint(&self.present) {
+        if change.is_delete && ancestors.is_disjoint(&self.undeleted) {
             return true;
         }
         if self.is_redundant_creation(edits, number, &ancestors) {

@@ -22,7 +22,6 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("fetch_request_bytes", &[1, 200], "one request of a repair"),
     knob("hint_updates", &[1, 4], "the updates in one page of hints"),
     knob("piece_changes", &[1, 3], "the changes in the first read of a log"),
-    knob("base_part_bytes", &[200, 1000], "one part of a base"),
     knob("batches_in_flight", &[1, 2], "the batches that wait for the disk"),
     knob("bulk_creations", &[2, 4], "the creations that count as a bulk load"),
     knob("inline_bytes", &[0, 300], "the changes that the engine applies without a job"),
@@ -36,6 +35,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
 
 /// The knobs of the driver.
 pub(crate) const OF_SERVERS: &[Knob] = &[
+    knob("base_part_bytes", &[1000, 2000], "one part of a base; level 1 would miss the trims that no longer save a row"),
     knob("commit_group", &[1, 2], "the batches in one commit"),
     knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
     knob("bulk_frame_bytes", &[1, 200], "the size from which a frame waits for the end of a turn"),
@@ -69,7 +69,7 @@ pub(crate) const OF_STORES: &[Knob] = &[
 /// The knobs of leaves, and of the hubs that serve them.
 pub(crate) const OF_LEAVES: &[Knob] = &[
     knob("leaf_batch", &[1, 2], "the documents in one request"),
-    knob("leaf_window_bytes", &[1, 300, 1500], "the changes in one message"),
+    knob("leaf_window_bytes", &[600, 2000], "the changes in one message"),
     knob("leaf_listed", &[1, 2], "the documents in a bucket that the hub lists instead of splitting it"),
     knob("leaf_changed", &[0, 2], "the announced changes that a leaf queues, before it compares everything"),
     knob("leaf_edited", &[0, 2], "the own edits that a leaf queues, before it checks all documents"),

@@ -183,9 +183,14 @@ fn vary_fault(input: &mut Input, draw: &mut Draw) {
         0 => drop(scenario.faults.remove(index)),
         1 => scenario.faults[index] = new_fault(scenario, at_ms, for_ms * draw.between(2, 6), kind),
         _ => {
-            // The second occurrence meets the recovery from the first.
-            let again_ms = at_ms + for_ms + lasting_ms(draw) / 4;
-            scenario.faults.push(new_fault(scenario, again_ms, for_ms, kind));
+            // Each occurrence meets the recovery from the one before.
+            let mut again_ms = at_ms;
+            for _ in 0..*draw.pick(&[1, 1, 5]) {
+                again_ms += for_ms + lasting_ms(draw) / 4;
+                if again_ms < scenario.quiet_at_ms {
+                    scenario.faults.push(new_fault(scenario, again_ms, for_ms, kind.clone()));
+                }
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::sizes;
 use crate::draw::Draw;
 use crate::observation::coverage::Sighting;
+use crate::scenario::level::Level;
 use crate::scenario::{Action, Fault, FaultKind, FaultOptions, Scenario};
 use crate::search::input::Input;
 use crate::swarm::scenario::SET_UP_MS;
@@ -152,6 +153,11 @@ fn request_at(input: &mut Input, sighting: Sighting, draw: &mut Draw) {
             step.at_ms = sighting.at_ms;
         }
         swarm.steps.sort_by_key(|step| step.at_ms);
+        return;
+    }
+
+    // Only level 1 can judge a write that keeps a server in its own cluster.
+    if input.level() != Level::Engines && input.scenario().nodes[sighting.node].own_cluster {
         return;
     }
 

@@ -35,7 +35,11 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
 
 /// The knobs of the driver.
 pub(crate) const OF_SERVERS: &[Knob] = &[
-    knob("base_part_bytes", &[1000, 2000], "one part of a base; level 1 would miss the trims that no longer save a row"),
+    knob(
+        "base_part_bytes",
+        &[1000, 2000],
+        "one part of a base; level 1 would miss the trims that no longer save a row",
+    ),
     knob("commit_group", &[1, 2], "the batches in one commit"),
     knob("inputs_at_once", &[1, 2], "the inputs of one queue in one turn"),
     knob("bulk_frame_bytes", &[1, 200], "the size from which a frame waits for the end of a turn"),

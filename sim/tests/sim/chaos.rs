@@ -88,7 +88,9 @@ fn invalid_options_are_explained() {
 fn a_fault_waits_for_its_mark() {
     for (level, reached) in [("1", "pushed to nobody"), ("2", "commit written")] {
         let crashes = |mark: &str| {
-            let fault = format!("{{ at_ms = 1400, for_ms = 1000, kind = 'crash', node = 0, power = true, at_mark = '{mark}' }}");
+            let fault = format!(
+                "{{ at_ms = 1400, for_ms = 1000, kind = 'crash', node = 0, power = true, at_mark = '{mark}' }}"
+            );
             let partition = "{ at_ms = 0, for_ms = 2500, kind = 'partition', left = [0], right = [1] }";
             replay("at-mark", level, &format!("faults = [{fault}, {partition}]"))["counts"]["crashes"].clone()
         };
@@ -109,8 +111,12 @@ fn a_knob_changes_what_the_product_does() {
 #[test]
 fn the_listed_knobs_are_those_of_the_product() {
     let listed = json(&["list", "--knobs", "--json"], 0);
-    let listed: BTreeSet<String> =
-        listed.as_array().expect("a list").iter().map(|knob| knob["name"].as_str().expect("a name").to_owned()).collect();
+    let listed: BTreeSet<String> = listed
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|knob| knob["name"].as_str().expect("a name").to_owned())
+        .collect();
 
     let mut used = BTreeSet::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

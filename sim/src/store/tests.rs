@@ -18,6 +18,12 @@ fn drawn_runs_pass_and_repeat_from_their_files() {
 }
 
 #[test]
+fn a_crash_and_a_power_cut_do_not_tear_both_manifests() {
+    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/both-manifests-torn.toml"));
+    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
+}
+
+#[test]
 fn the_engine_can_read_the_records() {
     let write = single(RowKind::Record, 0, Some(0)).writes(&mut 6, &mut Draw::new(0, "noise")).remove(0);
     assert_eq!(Recovered::document_state(&write.key, &write.value.unwrap()), Some((7, false, 0)));

@@ -57,6 +57,8 @@ pub(super) struct Manifest {
     saves: u64,
     /// The copy that may be outdated or torn, and is therefore overwritten first.
     next_copy: usize,
+    /// The other copy may be only in the page cache, because the last process may have died before its sync.
+    is_other_unsynced: bool,
 }
 
 /// One intact copy, as it was read from its file.
@@ -71,7 +73,7 @@ impl Manifest {
     }
 
     pub(super) const fn unsaved(folder: Arc<dyn SegmentFolder>, contents: Contents) -> Self {
-        Self { folder, contents, saved: None, saves: 0, next_copy: 0 }
+        Self { folder, contents, saved: None, saves: 0, next_copy: 0, is_other_unsynced: false }
     }
 
     /// Reads the newer intact copy. Returns `None` if neither copy verifies.
@@ -85,14 +87,24 @@ impl Manifest {
             sometimes!("store manifest copy lost");
         }
 
+        // A save tears a copy only once the other is durable.
+        let is_other_unsynced = damaged.is_none();
+
         // After a failed sync, what was just read may exist only in the page cache. So it counts as unsaved.
-        Ok(Some(Self { folder, contents: newest.contents, saved: None, saves: newest.saves, next_copy: 1 - number }))
+        let ManifestCopy { saves, contents } = newest;
+        Ok(Some(Self { folder, contents, saved: None, saves, next_copy: 1 - number, is_other_unsynced }))
     }
 
     /// Writes both copies durably, unless they are current.
     pub(super) fn save(&mut self) -> Result<(), StorageError> {
         if self.saved.as_ref() == Some(&self.contents) {
             return Ok(());
+        }
+
+        // Otherwise one power cut could tear both copies.
+        if self.is_other_unsynced {
+            rewrite_copy(&*self.folder, COPY_NAMES[1 - self.next_copy])?;
+            self.is_other_unsynced = false;
         }
 
         self.saved = None;
@@ -132,6 +144,14 @@ fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<ManifestCo
         Some(found) if found != FORMAT_VERSION => Err(StorageError::Version { found, known: FORMAT_VERSION }),
         _ => Ok(decode(payload)),
     }
+}
+
+/// Makes a copy durable as it is. A sync alone would not do, because a failed one leaves the pages marked clean.
+fn rewrite_copy(folder: &dyn SegmentFolder, name: &str) -> Result<(), StorageError> {
+    let Some(file) = folder.open(name).map_err(open_error)? else { return Ok(()) };
+    let mut window = Window::new(&*file, SEED, u32::MAX)?;
+    let Some((payload, _)) = window.frame(0)? else { return Ok(()) };
+    write_copy(folder, name, &encode_frame(SEED, 0, payload))
 }
 
 fn write_copy(folder: &dyn SegmentFolder, name: &str, frame: &[u8]) -> Result<(), StorageError> {

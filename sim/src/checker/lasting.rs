@@ -109,8 +109,11 @@ impl Lasting {
 
     /// Whether the server has ever had the change, by itself or in a base.
     pub(super) fn has_reached(&self, facts: &Facts, server: NodeId, number: ChangeNo) -> bool {
+        self.is_in_base(server, number) || facts.machines.ever_had(&facts.tap, number).contains(&server)
+    }
+
+    pub(super) fn is_in_base(&self, server: NodeId, number: ChangeNo) -> bool {
         self.in_bases.get(&server).is_some_and(|changes| changes.contains(&number))
-            || facts.machines.ever_had(&facts.tap, number).contains(&server)
     }
 
     pub(super) fn is_purged(&self, number: ChangeNo) -> bool {

@@ -13,7 +13,10 @@ use crate::scenario::Target;
 /// A stored change must come from a client's write, or from the hostile member.
 pub(super) fn check_requested(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
     let change = cx.facts.tap.change(number);
-    let known = change.is_forged || change.write.is_some_and(|id| cx.facts.ledger.get(id).is_some());
+    // A replay that only records its originals takes the document's latest time, which is zero if all are earlier.
+    let is_undated_record = cx.facts.tap.trims && change.write.is_none();
+    let known =
+        change.is_forged || is_undated_record || change.write.is_some_and(|id| cx.facts.ledger.get(id).is_some());
     if !known {
         let hash = change.hash;
         cx.report(Invariant::NoPhantom, node, || format!("no client requested {hash}"));

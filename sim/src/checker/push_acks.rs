@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use knot_engine::wire::Frame;
 
-use super::{Context, Invariant};
+use super::{Context, Facts, Invariant};
+use crate::models::tap::ChangeNo;
 
 /// The changes of unacknowledged pushes, by sender, receiver and sequence number.
 #[derive(Debug, Default)]
@@ -24,9 +25,8 @@ impl PendingPushes {
             }
             Ok(Some(Frame::Held { seq })) => {
                 let changes = self.0.remove(&(to, from, seq)).unwrap_or_default();
-                let durable = &cx.facts.tap.nodes[from].durable;
                 let numbers = changes.iter().filter_map(|bytes| cx.facts.tap.number_of_bytes(bytes));
-                let early = numbers.filter(|number| !durable.contains(number)).count();
+                let early = numbers.filter(|number| !holds(cx.facts, from, *number)).count();
                 if early > 0 {
                     cx.report(Invariant::DurableBeforeAcknowledged, from, || {
                         format!("acknowledges to n{to} {early} changes that are not durable here")
@@ -36,4 +36,13 @@ impl PendingPushes {
             _ => {}
         }
     }
+}
+
+/// Whether the server may acknowledge a change. A push can arrive after the base or the purge that has replaced it.
+fn holds(facts: &Facts, node: usize, number: ChangeNo) -> bool {
+    if facts.tap.nodes[node].durable.contains(&number) {
+        return true;
+    }
+    let Some(trimmed) = &facts.trimmed else { return false };
+    trimmed.lasting.is_in_base(facts.machines.server_on(node), number) || trimmed.lasting.is_purged(number)
 }

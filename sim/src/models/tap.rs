@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use knot_engine::documents::{ChangeHeader, ChangeKind, Document, DocumentId};
-use knot_engine::{ChangeHash, NodeId, Table, Write};
+use knot_engine::{ChangeHash, NodeId, Table, Wall, Write};
 
 use crate::models::disk::{Batch, Image};
 use crate::models::workload;
@@ -32,7 +32,7 @@ pub(crate) struct ChangeInfo {
     pub(crate) author: Option<NodeId>,
     pub(crate) actor: Bytes,
     pub(crate) seq: u64,
-    /// The write id encoded in its timestamp.
+    /// The write id encoded in its timestamp. `None` if it is forged, or has the time zero.
     pub(crate) write: Option<u32>,
     /// Whether the simulator injected it for a hostile member.
     pub(crate) is_forged: bool,
@@ -165,7 +165,7 @@ impl Tap {
         self.by_hash.insert(header.hash, number);
 
         let is_forged = self.forged.contains(&header.hash);
-        let write = workload::write_of(header.wall).filter(|_| !is_forged);
+        let write = workload::write_of(header.wall).filter(|_| !is_forged && header.wall != Wall(0));
         if let Some(write) = write {
             self.by_write.entry(write).or_insert(number);
         }

@@ -10,7 +10,6 @@ use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
 /// All that decides a run, except for the bugs that are planted in the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "l2", expect(clippy::large_enum_variant, reason = "both variants hold a whole scenario"))]
 pub(crate) enum Input {
     /// A scenario without the table `[swarm]`.
     Plain { scenario: Scenario, tuning: Tuning, level: Level },

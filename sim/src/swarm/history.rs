@@ -20,6 +20,7 @@ pub(crate) mod secrets;
 pub(crate) mod shelves;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use knot_engine::Instant;
 use serde_json::Value;
@@ -399,6 +400,11 @@ impl History {
         let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
         changes
             .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. }))
+    }
+
+    /// Whether a fault has replaced or damaged the machine's copy of the step's document in this interval.
+    pub(crate) fn has_lost_document(&self, step: &Step, node: usize, period: impl RangeBounds<Instant>) -> bool {
+        self.losses_of(step).any(|loss| loss.node == node && period.contains(&loss.until))
     }
 
     /// Whether the machine's disk was replaced or damaged in this interval.

@@ -55,7 +55,7 @@ fn was_retried(history: &History, delete: &Write, mark: u32) -> bool {
 fn was_purged(history: &History, delete: &Write) -> bool {
     let step = &delete.step;
     let Some(reply) = &delete.reply else { return false };
-    if history.has_lost_disk_since(step.node, delete.sent) {
+    if history.has_lost_document(step, step.node, delete.sent..) {
         return false;
     }
 

@@ -100,7 +100,8 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
     }
 
     // A loss after the lookup can only have taken the entry that listed the edit.
-    let is_lost = history.has_author_lost(write) && history.has_lost_disk(step.node, write.sent, lookup.answered);
+    let is_lost =
+        history.has_author_lost(write) && history.has_lost_document(step, step.node, write.sent..=lookup.answered);
     if is_lost || may_have_lost_entry(swarm, history, write, lookup.answered) {
         return Some(LOST_DISK);
     }

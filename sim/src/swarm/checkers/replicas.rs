@@ -98,5 +98,5 @@ fn count_lost_disks(swarm: &Swarm, history: &History, write: &Write, reply: &Rep
     let since = if may_be_retry { first_attempt.sent } else { write.sent };
 
     let until = write.witnesses.iter().map(|lookup| lookup.answered).max().unwrap_or(reply.at);
-    history.losses.iter().filter(|loss| loss.node != step.node && (since..=until).contains(&loss.until)).count()
+    history.losses_of(step).filter(|loss| loss.node != step.node && (since..=until).contains(&loss.until)).count()
 }

@@ -35,7 +35,7 @@ fn check_claim(swarm: &Swarm, history: &History, claim: &SyncClaim, verdicts: &m
         }
 
         // The agreement may have been with an earlier disk of the peer, or with a copy of it.
-        let has_lost_disk = history.has_lost_disk(lookup.node, write.sent, lookup.answered);
+        let has_lost_disk = history.has_lost_document(&write.step, lookup.node, write.sent..=lookup.answered);
         if !state.shows(write.step.mark) && (has_lost_disk || is_copied(swarm, lookup)) {
             verdicts.excuse(Promise::Status, LOST_DISK);
         } else {

@@ -73,7 +73,8 @@ impl Rotation {
         let may_lack_old = soon.filter_map(|step| step.action.key_stage()).any(|stage| stage == KeyStage::Removed);
         let may_lack_new = *self.stages(node, now, now).start() == KeyStage::Old;
 
-        !(may_be_old && may_lack_old) && !(may_be_new && may_lack_new)
+        let may_reject = (may_be_old && may_lack_old) || (may_be_new && may_lack_new);
+        !may_reject
     }
 
     /// The faults that the changes amount to, for checkers that ask whether a server was disturbed.

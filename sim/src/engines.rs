@@ -414,8 +414,10 @@ impl<D: Document> World<D> {
         retention::record_late_join(&self.cluster, &mut self.referee);
         self.force_leave_absent();
 
-        // A fault's effect on streams outlasts the fault.
-        if self.cluster.streams.are_disturbed(STREAM_DELAY_MAX, self.cluster.now) {
+        // The effects of a fault on streams, and those of an eviction, outlast the fault.
+        if self.cluster.streams.are_disturbed(STREAM_DELAY_MAX, self.cluster.now)
+            || self.evictions.is_readmitting(&self.cluster)
+        {
             self.cluster.calm.interrupt(self.cluster.now);
         }
 

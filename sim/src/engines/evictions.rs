@@ -52,6 +52,14 @@ impl Evictions {
         self.readmitted.insert(id);
     }
 
+    /// Whether a server still holds an eviction that has ended, as it does while its disk is full.
+    pub(super) fn is_readmitting<D: Document>(&self, cluster: &Cluster<D>) -> bool {
+        let engines = || (0..cluster.nodes.len()).filter_map(|node| Some(&cluster.active(node)?.engine));
+        let is_held =
+            |id: &NodeId| engines().any(|engine| engine.evicted().contains(id) && engine.me().record.node != *id);
+        self.readmitted.iter().any(is_held)
+    }
+
     pub(super) fn readmissions(&self) -> BTreeSet<NodeId> {
         self.readmitted.clone()
     }

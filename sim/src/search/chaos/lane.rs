@@ -136,7 +136,11 @@ impl Lane {
     }
 
     fn draw_sample(&mut self) -> Sample {
-        self.source.draw(self.draw.between(0, SEED_MAX))
+        let mut sample = self.source.draw(self.draw.between(0, SEED_MAX));
+        if let Sample::Cluster(input) = &mut sample {
+            sizes::drop_documents(input, &mut self.draw);
+        }
+        sample
     }
 
     /// Lowers the sizes of a drawn scenario, and adds faults at marks that earlier runs have reached.
@@ -144,7 +148,6 @@ impl Lane {
         let drawn = self.most_unusual_draw(first);
         for _ in 0..TRIES {
             let mut input = drawn.clone();
-            sizes::drop_documents(&mut input, &mut self.draw);
             sizes::draw(&mut input, &mut self.draw);
             for _ in 0..self.draw.index(FRESH_STRIKES_MAX + 1) {
                 if let Some(aim) = self.guess_aim(&input) {

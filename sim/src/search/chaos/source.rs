@@ -114,6 +114,9 @@ pub(super) fn ingredients(input: &Input) -> BTreeSet<String> {
         let place = if swarm.is_leaf(step.node) { "leaf" } else { "server" };
         let what = if step.collection.is_empty() { step.action.name() } else { &step.collection };
         all.insert(format!("{what} on a {place}"));
+        if step.bytes > 0 {
+            all.insert("large value".to_owned());
+        }
     }
     all.extend(toml::Table::try_from(&swarm.settings).unwrap_or_default().into_iter().map(|(key, _)| key));
     all

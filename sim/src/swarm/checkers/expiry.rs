@@ -6,12 +6,13 @@
 //!
 //! Each workload has its own documents: *ledgers* only grow; *leases* expire unless a client renews them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use knot_engine::Instant;
 
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, name};
-use crate::scenario::FaultKind;
+use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{FinalState, History, MemberView, Read, Write};
 use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, Swarm, Verb};
 
@@ -156,11 +157,9 @@ fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) ->
     let is_near = |from: Instant, to: Instant| renewal.sent <= to + VIEW_MARGIN && from <= until + VIEW_MARGIN;
 
     // A server can fail and be back between two samples.
-    let is_away = swarm.scenario.faults.iter().any(|fault| {
-        makes_unreachable(swarm, &fault.kind, node)
-            && is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.scenario.quiet_at_ms)))
-    });
-    if is_away {
+    let is_close =
+        |fault: &&Fault| is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.scenario.quiet_at_ms)));
+    if make_unreachable(swarm, swarm.scenario.faults.iter().filter(is_close), node) {
         return false;
     }
 
@@ -173,17 +172,23 @@ fn may_delete_without(view: &MemberView, server: &str) -> bool {
     view.live.iter().all(|live| live != server) && view.live.len() >= view.failed
 }
 
-/// Whether the fault ends or pauses the server's process, or partitions it from at least half of the servers.
+/// Whether the faults end or pause the server's process, or together partition it from at least half of the servers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the views show the effect of all other faults")]
-fn makes_unreachable(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
-    match kind {
-        FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } | FaultKind::Pause { node } => *node == server,
-        FaultKind::Partition { left, right, .. } => [(left, right), (right, left)].iter().any(|(own, other)| {
-            let unreachable = swarm.servers().filter(|peer| other.contains(peer)).count();
-            own.contains(&server) && 2 * unreachable >= swarm.servers().count()
-        }),
-        _ => false,
+fn make_unreachable<'a>(swarm: &Swarm, faults: impl Iterator<Item = &'a Fault>, server: usize) -> bool {
+    let mut partitioned: BTreeSet<usize> = BTreeSet::new();
+    for fault in faults {
+        match &fault.kind {
+            FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } | FaultKind::Pause { node }
+                if *node == server =>
+            {
+                return true;
+            }
+            FaultKind::Partition { left, right, .. } if left.contains(&server) => partitioned.extend(right),
+            FaultKind::Partition { left, right, .. } if right.contains(&server) => partitioned.extend(left),
+            _ => {}
+        }
     }
+    2 * swarm.servers().filter(|peer| partitioned.contains(peer)).count() >= swarm.servers().count()
 }
 
 /// Checks that a read does not find a lease long after its deadline.

@@ -10,6 +10,8 @@ use std::ops::Range;
 use super::{Action, DocumentKind, GROWING, LARGE, LISTS, NodeSpec, Operation, Target, zone_mark, zones};
 use crate::draw::Draw;
 
+/// The collection of a bulk load.
+pub(crate) const BULK: &str = "bulk";
 /// Leaves time for the servers to join.
 pub(crate) const BEGIN_MS: u64 = 800;
 /// Documents in a small bulk load.
@@ -156,7 +158,7 @@ impl Generator<'_> {
         let gap_max_us = if large_count.is_some() { 400 } else { 2_000 };
 
         for index in 0..large_count.unwrap_or(small_count) {
-            let target = Target { zone: None, collection: "bulk".to_owned(), key: format!("b{index}") };
+            let target = Target { zone: None, collection: BULK.to_owned(), key: format!("b{index}") };
             self.push(at_us, node, target, Action::Put);
             at_us += self.draw.between(10, gap_max_us);
         }

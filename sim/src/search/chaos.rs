@@ -10,13 +10,14 @@
 //! |---|---|
 //! | [`source`] | the generators, and their shares of the time |
 //! | [`lane`] | one sequence of runs: what to run next, and what to keep |
-//! | [`sizes`], [`vary`] | change a scenario |
+//! | [`sizes`], [`requests`], [`vary`] | change a scenario |
 //! | [`folder`] | the kept runs between two campaigns |
 //!
 //! Every run is an ordinary scenario, so its file repeats it. `docs/decisions/search.md` gives the reasons.
 
 pub(crate) mod folder;
 mod lane;
+mod requests;
 mod sizes;
 pub(crate) mod source;
 mod vary;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::sizes;
 use super::source::{Sample, Source, ingredients};
 use super::vary::{self, Aim, Strike};
+use super::{requests, sizes};
 use crate::draw::Draw;
 use crate::observation::coverage::{Coverage, Feature, Sighting};
 use crate::search::input::Input;
@@ -138,7 +138,7 @@ impl Lane {
     fn draw_sample(&mut self) -> Sample {
         let mut sample = self.source.draw(self.draw.between(0, SEED_MAX));
         if let Sample::Cluster(input) = &mut sample {
-            sizes::drop_documents(input, &mut self.draw);
+            requests::reshape(input, &mut self.draw);
         }
         sample
     }

@@ -2,17 +2,14 @@
 //!
 //! FoundationDB calls this "buggify". Chances are per mille.
 
-use std::collections::BTreeMap;
-
 use crate::draw::Draw;
 use crate::scenario::knobs::{self, Knob};
 use crate::scenario::level::Level;
+use crate::scenario::operations::BULK;
 use crate::search::input::Input;
-use crate::swarm::scenario::{COLLECTIONS, Verb};
 
 /// The share of the knobs that a run lowers. One small size can hide the effect of another, so most runs have few.
 const LOWERED_PER_MILLE: [u64; 4] = [0, 150, 300, 600];
-const KEPT_DOCUMENTS_PER_MILLE: [u64; 4] = [250, 400, 600, 1_000];
 /// A member that is down is reaped within the run.
 const REAPED_AFTER_S: [u64; 2] = [2, 5];
 
@@ -28,8 +25,14 @@ pub(super) fn draw(input: &mut Input, draw: &mut Draw) {
         }
     }
 
-    let is_swarm = input.swarm().is_some();
+    let has_knobs = !lowered.is_empty();
+    let is_swarm = input.is_swarm();
     let scenario = input.scenario_mut();
+    if has_knobs {
+        // The knobs take the place of a bulk load, which they would slow down beyond the checkers' deadlines.
+        scenario.operations.retain(|operation| operation.target.collection != BULK);
+    }
+
     if draw.chance(per_mille) {
         scenario.bounds.retention_s = *draw.pick(&REAPED_AFTER_S);
     }
@@ -40,21 +43,6 @@ pub(super) fn draw(input: &mut Input, draw: &mut Draw) {
     if is_swarm && draw.chance(per_mille) {
         scenario.bounds.orphans = 2;
     }
-}
-
-/// Often drops all requests for a share of a swarm's documents.
-///
-/// Requests take most of the time of a run, and documents hardly affect each other. Fewer of them therefore buy more
-/// runs, each with other faults and settings.
-pub(super) fn drop_documents(input: &mut Input, draw: &mut Draw) {
-    let Some(swarm) = input.swarm_mut() else { return };
-    let per_mille = *draw.pick(&KEPT_DOCUMENTS_PER_MILLE);
-
-    let mut is_kept = BTreeMap::new();
-    swarm.steps.retain(|step| {
-        let is_independent = COLLECTIONS.contains(&step.collection.as_str()) && step.action != Verb::Follow;
-        !is_independent || *is_kept.entry(step.target()).or_insert_with(|| draw.chance(per_mille))
-    });
 }
 
 fn relevant_knobs(input: &Input) -> Vec<Knob> {

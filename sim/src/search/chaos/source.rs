@@ -55,13 +55,13 @@ impl Source {
     pub(super) const fn weight(self) -> u32 {
         match self {
             Self::Swarm => 30,
-            Self::Trimming | Self::Leaves => 10,
-            Self::Store | Self::Tiny | Self::Grants => 8,
-            Self::Away => 7,
-            Self::Engines => 6,
-            Self::Automerge | Self::Expiry => 5,
-            Self::Retries => 4,
-            Self::Servers => 3,
+            Self::Trimming => 14,
+            Self::Tiny | Self::Leaves => 10,
+            Self::Store | Self::Grants => 7,
+            Self::Away => 6,
+            Self::Engines | Self::Automerge | Self::Expiry => 4,
+            Self::Retries => 3,
+            Self::Servers => 2,
         }
     }
 

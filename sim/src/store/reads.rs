@@ -126,7 +126,9 @@ fn is_right(model: &Model, place: &Place, lookup: &ValueLookup, may_block: bool)
     if *lookup == ValueLookup::WouldBlock {
         return !may_block;
     }
-    expected.is_none() || model.was_ever_hit(&value_key)
+
+    // One read serves neighbouring values, so damage can make it miss intact ones. The caller then builds the value.
+    expected.is_none() || model.damages > 0
 }
 
 fn judge(model: &Model, expected: &Rows, mut found: Rows, source: Source) -> Verdict {

@@ -255,7 +255,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
 #[test]
 fn the_layers_of_the_domain_import_in_one_direction() {
     const LAYERS: [&str; 6] = [
-        "defects durations excerpt unicode",
+        "defects durations excerpt marks unicode",
         "clock records audit elapsed",
         "accounts",
         "collections documents",

@@ -414,7 +414,7 @@ mod tests {
             "quiet_at_ms = 90000
             sealed = true
             knobs = { push_bytes = 300, listed_child = 1 }
-            bounds = { versions = 2, full_mesh = 4 }
+            bounds = { orphans = 2, full_mesh = 4 }
             nodes = [{ name = 'n', zone = 'gb', count = 5 }]
             faults = [
               { at_ms = 9000, for_ms = 5000, kind = 'crash', node = 3, power = true },

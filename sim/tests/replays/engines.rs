@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use knot_engine::{Fault, Faults};
+use knot_engine::{Fault, Faults, PromiseFault};
 use knot_sim::campaign::{run_scenario, run_seed};
 use knot_sim::checker::Invariant;
 use knot_sim::scenario::{Scenario, Shape};
@@ -117,14 +117,14 @@ fn trims_repairs_and_all_clears_are_judged_when_they_happen() {
     "#;
 
     for (rest, bug, expected) in [
-        (TRIM, Fault::TrimmedEarly, "which the member n2 lacks"),
-        (REPAIR, Fault::WindowTruncated, "has ended without"),
-        (ALL_CLEAR, Fault::AbsentServerVouches, "complete, but lacks"),
+        (TRIM, Faults::from(Fault::TrimmedEarly), "which the member n2 lacks"),
+        (REPAIR, Fault::WindowTruncated.into(), "has ended without"),
+        (ALL_CLEAR, PromiseFault::AbsentServerVouches.into(), "complete, but lacks"),
     ] {
         let scenario = Scenario::from_toml(&format!("{CLUSTER}{rest}")).expect("it is a scenario");
-        assert!(run_scenario(scenario.clone(), Faults::default(), None).violations.is_empty(), "{bug}");
+        assert!(run_scenario(scenario.clone(), Faults::default(), None).violations.is_empty(), "{expected}");
 
-        let violations = run_scenario(scenario, Faults::from(bug), None).violations;
-        assert!(violations.iter().any(|violation| violation.detail.contains(expected)), "{bug}: {violations:?}");
+        let violations = run_scenario(scenario, bug, None).violations;
+        assert!(violations.iter().any(|violation| violation.detail.contains(expected)), "{expected}: {violations:?}");
     }
 }

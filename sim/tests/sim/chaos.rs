@@ -41,7 +41,7 @@ fn a_failure_leaves_a_small_scenario_a_page_and_a_test_case() {
     assert!(text.lines().last().is_some_and(|verdict| verdict.starts_with("FAILED")), "{text}");
 
     let [whole, small] = ["", "-small"].map(|suffix| out.join(format!("tiny-sent-before-durable{suffix}.toml")));
-    assert!(read(&small).len() * 4 < read(&whole).len(), "{}", read(&small));
+    assert_eq!(read(&small).matches("action = ").count(), 1, "{}", read(&small));
     for file in [&whole, &small] {
         printed(&[&["replay", path(file)], &plant[..]].concat(), 1);
         printed(&["replay", path(file)], 0);
@@ -105,7 +105,8 @@ fn a_knob_changes_what_the_product_does() {
         let slow_disk = "disk = { commit_min_us = 400000, commit_max_us = 400000 }\n";
         replay("knob", "1", &format!("{slow_disk}{knobs}"))["counts"]["frames"].as_u64().expect("a count")
     };
-    assert!(frames("knobs = { push_bytes = 1 }") > frames(""));
+    // Writes that wait for the disk share a batch, and so a push.
+    assert!(frames("knobs = { batches_in_flight = 1 }") < frames(""));
 }
 
 #[test]

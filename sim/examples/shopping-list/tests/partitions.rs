@@ -82,7 +82,7 @@ fn single_array_loses_concurrent_additions() {
     assert!(failure.contains("Minimal reproduction with "), "{failure}");
     let page = failure.lines().map(str::trim).find(|line| line.ends_with(".html")).expect("the path of its page");
     let page = std::fs::read_to_string(page).expect("a page");
-    assert!(page.contains("[[nodes]]"), "the scenario is there");
+    assert!(page.contains("nodes = ["), "the scenario is there");
     assert!(page.contains("is not on the list") && page.contains(r#"Add(\""#), "what clients asked for is there too");
     println!("{failure}");
 }

@@ -21,8 +21,10 @@ const VARIED_SLOW_PER_MILLE: u64 = 300;
 const CANDIDATES: usize = 4;
 /// A lane aims at the least struck of this many random marks.
 const MARKS_COMPARED: usize = 3;
+/// The share of the aims that go to the code of leaves, in a source that reaches it.
+const LEAVES_PER_MILLE: u64 = 600;
 /// The most faults at marks in a fresh scenario, and how long each waits for its mark.
-const FRESH_STRIKES_MAX: usize = 4;
+const FRESH_STRIKES_MAX: usize = 6;
 const PATIENCE_MS: u64 = 3_000;
 /// How often a lane tries to make a valid scenario, before it takes the generator's.
 const TRIES: usize = 8;
@@ -59,7 +61,8 @@ struct MarkRecord {
     runs: u64,
     /// The faults that were aimed at it.
     strikes: u64,
-    /// It was last seen on a leaf.
+    /// The machine that it was last seen on, and whether that was a leaf.
+    node: usize,
     is_of_leaf: bool,
 }
 
@@ -115,7 +118,8 @@ impl Lane {
         for (mark, sample) in &sightings {
             let record = self.marks.entry(mark).or_default();
             record.runs += 1;
-            record.is_of_leaf = input.swarm().is_some_and(|swarm| swarm.is_leaf(sample[0].node));
+            record.node = sample[0].node;
+            record.is_of_leaf = input.swarm().is_some_and(|swarm| swarm.is_leaf(record.node));
         }
 
         let known = self.features.len();
@@ -188,7 +192,7 @@ impl Lane {
     /// Aims at a scenario that has not run yet, so the time and the machine are a guess.
     fn guess_aim(&mut self, input: &Input) -> Option<Aim> {
         let mark = self.choose_mark()?;
-        let is_of_leaf = self.marks[mark].is_of_leaf;
+        let MarkRecord { node: usual, is_of_leaf, .. } = self.marks[mark];
         let is_leaf = |node: usize| input.swarm().is_some_and(|swarm| swarm.is_leaf(node));
         let nodes: Vec<usize> = (0..input.scenario().nodes.len()).filter(|node| is_leaf(*node) == is_of_leaf).collect();
         let period_ms = vary::fault_period_ms(input);
@@ -197,7 +201,9 @@ impl Lane {
         }
 
         let at_ms = self.draw.between(period_ms.start, period_ms.end);
-        let sighting = Sighting { node: *self.draw.pick(&nodes), at_ms, hit: 1 };
+        // Machines keep their roles from run to run: leaves mostly sync with the same server, for example.
+        let node = if nodes.contains(&usual) { usual } else { *self.draw.pick(&nodes) };
+        let sighting = Sighting { node, at_ms, hit: 1 };
         Some(Aim { mark, sighting, strike: *self.draw.pick(&Strike::WEIGHTED) })
     }
 
@@ -224,7 +230,12 @@ impl Lane {
 
     /// Chooses a mark that few runs reach, or at which few faults were aimed.
     fn choose_mark(&mut self) -> Option<&'static str> {
-        let seen: Vec<&'static str> = self.marks.keys().copied().collect();
+        let mut seen: Vec<&'static str> = self.marks.keys().copied().collect();
+        // Faster sources cover the engine and the store, but none of them has leaves.
+        let concerns_leaves = |name: &&str| knot_domain::marks::MARKS.iter().any(|mark| mark.name == *name);
+        if seen.iter().any(concerns_leaves) && self.draw.chance(LEAVES_PER_MILLE) {
+            seen.retain(concerns_leaves);
+        }
         if seen.is_empty() {
             return None;
         }

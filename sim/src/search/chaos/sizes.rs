@@ -52,6 +52,8 @@ fn relevant_knobs(input: &Input) -> Vec<Knob> {
     }
     if input.swarm().is_some_and(|swarm| swarm.has_leaves()) {
         relevant.extend(knobs::OF_LEAVES);
+        // A leaf would need longer for the many parts of a base than the retention leaves it until the next trim.
+        relevant.retain(|knob| knob.name != "base_part_bytes");
     }
     relevant
 }

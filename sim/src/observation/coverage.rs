@@ -3,6 +3,8 @@
 //! A *feature* is a mark, two marks that follow each other on one machine, or a mark on a machine during or after a
 //! kind of fault. The levels report to the thread's recorder, and that costs almost nothing while there is none.
 
+#![cfg_attr(not(feature = "l2"), expect(dead_code, reason = "only chaos records, and it needs level 2"))]
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 

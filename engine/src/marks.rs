@@ -207,6 +207,41 @@ marks! {
 #[doc(hidden)]
 pub const RECOVERY: &[Mark] = MARKS.split_at(place("late change replayed") as usize).1;
 
+/// The marks of expiry and retention. Only the [`Listener`] sees them, so a search can aim at them, and the plain
+/// campaigns of the engine need not reach them.
+#[doc(hidden)]
+pub const UPKEEP: &[Mark] = &[
+    // Expiry
+    Mark { name: "expiry check begun", why: "a renewal can arrive during the check" },
+    Mark { name: "expiry check answered", why: "a renewal can follow a replica's answer" },
+    Mark { name: "expiry check failed", why: "a replica that has not answered is asked again" },
+    Mark { name: "expiry without quorum", why: "a minority deletes nothing" },
+    Mark { name: "expiry delete begun", why: "a renewal can overtake the delete" },
+    Mark { name: "overdue edit held", why: "edits do not postpone a delete" },
+    // Retention
+    Mark { name: "round entered", why: "a round can be lost before it is stored" },
+    Mark { name: "member retired", why: "the rounds stop waiting for a member" },
+    Mark { name: "trim begun", why: "changes can arrive during a trim" },
+    Mark { name: "trim committed", why: "a base and the removal of its changes are one write" },
+    Mark { name: "tombstone purged", why: "purged actors are durable no later than the removal" },
+    Mark { name: "purge learned", why: "a peer's purge is stored" },
+    Mark { name: "purged document found", why: "a returning node drops or lists what the cluster has purged" },
+    Mark { name: "old tombstone edited", why: "a new document can race the purge of its predecessor" },
+    // Newcomers and returns
+    Mark { name: "first fetch begun", why: "a restart does not end the first sync" },
+    Mark { name: "first sync ended", why: "a server stores its members before it is done" },
+    Mark { name: "late edits set aside", why: "an old log is moved, and never just deleted" },
+    Mark { name: "replay concluded", why: "an entry goes only together with its replay" },
+];
+
+/// Reports a mark of [`UPKEEP`], optionally under a condition.
+macro_rules! upkeep {
+    ($($arguments:tt)+) => {
+        $crate::sometimes_in!($crate::marks::UPKEEP, $($arguments)+)
+    };
+}
+pub(crate) use upkeep;
+
 /// Counts a coverage mark, optionally under a condition. An unlisted name fails to compile.
 #[macro_export]
 macro_rules! sometimes {

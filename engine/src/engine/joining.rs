@@ -37,6 +37,7 @@ use super::repair::{CatchUp, Repair};
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::identity::{Address, NodeId};
+use crate::marks::upkeep;
 use crate::membership::{Membership, Record, SEEDS_MAX, Status};
 use crate::replication::{Newcomer, Replica};
 use crate::time::Instant;
@@ -190,6 +191,7 @@ impl Joining {
         self.enter(cx, JoinPhase::Waiting);
 
         if self.is_first_sync_done(cx, &peers) {
+            upkeep!("first sync ended");
             self.phase = JoinPhase::Done;
             // Save the members first. After a restart without them, this node would begin another first sync.
             cx.replica.save_members(&cx.membership.persistent(), cx.membership.departures());
@@ -222,6 +224,7 @@ impl Joining {
             self.fetched_position = cx.replica.index().sequence();
         }
         if was_fetching != is_fetching {
+            upkeep!("first fetch begun", is_fetching);
             // After a restart, the stored members tell this node which servers it still waits for.
             cx.replica.save_members(&cx.membership.persistent(), cx.membership.departures());
             cx.replica.set_fetching(is_fetching);

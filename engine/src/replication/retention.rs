@@ -57,6 +57,7 @@ use super::store::records::{Corrupt, DocKey, decode};
 use super::store::{LocalAuthor, Store};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
+use crate::marks::upkeep;
 use crate::retention::{HistoryStatus, Retention};
 use crate::storage::Table;
 use crate::time::Instant;
@@ -317,6 +318,7 @@ impl<D: Document> Retained<D> {
         let Some(state) = self.scopes.get_mut(scope) else { return };
         let has_retired_member = state.rounds.set_members(members, store.sequence());
         if has_retired_member {
+            upkeep!("member retired");
             // A retired member may keep running and purge documents. That purges the actors which it has seen, so later
             // edits use new ones.
             store.renew_actors();
@@ -360,6 +362,7 @@ impl<D: Document> Retained<D> {
                 if let Some(state) = self.scopes.get_mut(&scope)
                     && state.rounds.advance(position, clock_ms, store.faults())
                 {
+                    upkeep!("round entered");
                     self.plan_sweep(store, &scope);
                 }
             }

@@ -4,7 +4,7 @@ use knot_engine::marks::{self, Mark};
 
 /// Every mark: those of the engine, and with level 2 those of the driver, the store and the leaves.
 pub(crate) fn all() -> impl Iterator<Item = &'static Mark> {
-    marks::MARKS.iter().chain(of_servers())
+    marks::MARKS.iter().chain(marks::UPKEEP).chain(of_servers())
 }
 
 /// The marks that only whole servers have.

@@ -33,6 +33,7 @@ use super::kept::OpenKept;
 use crate::documents::replay::{Outcome, Replay, ReplayProgress};
 use crate::documents::{Document, DocumentId, Lineage};
 use crate::faults::planted;
+use crate::marks::upkeep;
 use crate::replication::open::queue::Waiter;
 use crate::replication::open::rewrite::Clearance;
 use crate::replication::store::Store;
@@ -115,6 +116,7 @@ impl UnplacedEdits {
         rows: Vec<Bytes>,
     ) -> Clearance {
         planted!(cx.store.faults(), UnplacedDropped, return Clearance::Covered);
+        upkeep!("late edits set aside");
         let number = cx.retained.next_report_number();
         let mut writes = Vec::new();
         if let Some(log) = &mut edits.extension.log {
@@ -347,6 +349,7 @@ impl UnplacedEdits {
         outcome: Outcome,
     ) {
         let Some((value, present)) = cx.open.value(&key).zip(cx.open.lineage(&key)) else { return };
+        upkeep!("replay concluded");
         if outcome.has_written {
             cx.store.outbox.notify(Notice::Repeated { document: entry.document.clone() });
         }

@@ -30,6 +30,7 @@ use super::{Retained, ScopeState};
 use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::marks::upkeep;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Waiter;
 use crate::replication::open::rewrite::Clearance;
@@ -111,6 +112,7 @@ impl<D: Document> Retained<D> {
             return open.push_waiter(key, &id, Waiter::Purge(sequence));
         }
 
+        upkeep!("tombstone purged");
         actors.extend(with_ends(&replayed.unwrap_or_default()));
         planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
         self.purge_actors(store, id.scope(), actors, Some(key));
@@ -174,6 +176,7 @@ impl<D: Document> Retained<D> {
             }
         }
 
+        upkeep!("purge learned", !added.is_empty() && !documents.is_empty());
         let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
         self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));
         added
@@ -233,6 +236,7 @@ impl<D: Document> Retained<D> {
         let log = document.log()?;
         let record = document.record()?;
         let state = self.scopes.get(record.id.scope())?;
+        upkeep!("purged document found");
         if !self.may_drop_whole(store, state, &key, log, record) {
             let purged = log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect();
             return Some(Dropped::NeedsRebuild(purged));
@@ -316,6 +320,7 @@ impl<D: Document> Retained<D> {
             && record.deleted
             && record.sequence <= self.timeline.older_than(retention.of(document.id().collection()) / 2)
         {
+            upkeep!("old tombstone edited");
             return Some(actors.unused());
         }
         Some(used.unwrap_or_else(|| actors.unused()))

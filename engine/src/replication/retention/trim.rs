@@ -29,6 +29,7 @@ use super::Retained;
 use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log, Trial};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
+use crate::marks::upkeep;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
@@ -189,6 +190,7 @@ impl<D: Document> Retained<D> {
         let Some(marks) = self.marks.get_mut(&key) else { return };
         marks.tried = target;
         marks.attempts += 1;
+        upkeep!("trim begun");
 
         let trimmer = Trimmer {
             genesis: store.genesis(&record.id),
@@ -283,6 +285,7 @@ impl<D: Document> Retained<D> {
         let is_valid = trim.lowest_appended_op > last_replaced_op;
         match store.index().record(&key) {
             Some(record) if is_valid && record.quarantined == 0 => {
+                upkeep!("trim committed");
                 open.replace_with_base(store, key, record, &base, image)
             }
             Some(_) | None => self.abandon_trim(),

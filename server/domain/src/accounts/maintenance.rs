@@ -1,5 +1,5 @@
 //! Periodic maintenance: resolves user name conflicts, removes [unused](super::authentication::uses) tokens, hides
-//! [`hashes`] and runs [`expiry`].
+//! [`hashes`], keeps the revocations of [`listed`] versions and runs [`expiry`].
 //!
 //! The live server with the lowest id does the work. The writes are idempotent, so partitions are harmless.
 //!
@@ -9,6 +9,7 @@
 mod ages;
 mod expiry;
 pub(crate) mod hashes;
+mod listed;
 mod retired;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use serde_json::json;
 
 use self::expiry::{Expiry, Lifetimes};
 use self::hashes::HashSweep;
+use self::listed::ListedVersions;
 use super::authentication::uses::{NextChecks, TokenUses};
 use super::collections::{SHARES, USERS};
 use super::directory::Directory;
@@ -100,9 +102,13 @@ impl Maintenance {
         let mut token_checks = NextChecks::default();
         let mut expiry =
             Expiry::new(self.store.records(), &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
+        let mut listed = ListedVersions::new(&self.store);
 
         for round in 0_u64.. {
             rounds.tick().await;
+            if let Err(error) = listed.keep_revocations().await {
+                tracing::debug!(%error, "cannot repeat the revocations of an unplaced edit; will retry");
+            }
             match self.maintain(round, &mut token_checks, &mut expiry, &mut hashes).await {
                 Ok(()) => {}
                 Err(AccountError::Stopped) => return,

@@ -155,6 +155,29 @@ pub(crate) fn deciding<'a>(
     patch
 }
 
+/// The merge patch that adds the decisions of `other`, a version of the record that cannot be merged, as concurrent ones.
+pub(crate) fn with_decisions_of(collection: &str, stored: &Value, other: &Value) -> Value {
+    let known = Decisions::new(stored);
+    let mut patch = json!({});
+    for (name, decisions) in Decisions::new(other).iter() {
+        let mut new = decisions.to_vec();
+        new.retain(|decision| known.about(name).iter().all(|own| own.id != decision.id));
+        for decision in &new {
+            combine(&mut patch, decision.patch(name));
+        }
+
+        // A single decision has no effect on the field, so the field is narrowed too.
+        if let Some(right) = Right::new(collection, name) {
+            let present = right.read(stored);
+            let narrowest = new.iter().fold(present.clone(), |value, decision| right.narrower(value, decision.value));
+            if narrowest != present {
+                combine(&mut patch, right.patch(stored, &narrowest));
+            }
+        }
+    }
+    patch
+}
+
 /// Reads a global record for [`write()`], and waits until the directory is at least as new.
 pub(crate) async fn read(store: &RecordStore, collection: &str, key: Option<&str>) -> Result<Value, RecordError> {
     let Some(key) = key else { return Ok(json!({})) };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const FIELD: &str = "decisions";
 const COUNTER_DIGITS: usize = 8;
@@ -54,6 +54,13 @@ impl<'a> Decisions<'a> {
     /// The rights that have several decisions.
     pub(super) fn concurrent(&self) -> impl Iterator<Item = (&'a str, &[Decision<'a>])> {
         self.iter().filter(|(_, decisions)| decisions.len() > 1)
+    }
+}
+
+impl Decision<'_> {
+    /// The merge patch that stores this decision about `right`.
+    pub(super) fn patch(&self, right: &str) -> Value {
+        json!({FIELD: {format!("{} {right}", self.id): self.value}})
     }
 }
 
@@ -108,8 +115,6 @@ pub(crate) fn without_decisions(mut record: Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -157,7 +157,7 @@ impl Right {
     }
 
     /// The widest value that is no wider than either.
-    fn narrower(&self, one: Value, other: &Value) -> Value {
+    pub(super) fn narrower(&self, one: Value, other: &Value) -> Value {
         let numbers = [number(&one), number(other)];
         match self.rule {
             Rule::Unblocked | Rule::Element => json!(one == true && *other == true),

@@ -16,10 +16,8 @@ mod documents {
 #[expect(dead_code, reason = "the target `engine` uses the rest")]
 mod replication {
     mod all_returns;
-    mod cluster;
     mod large_repair;
     mod large_replays;
     mod late;
-    mod link;
     mod returns;
 }

@@ -216,7 +216,7 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
     const LAYERS: [&str; 5] = [
         "draw scenario library",
         "primitives models observation checker compat results",
-        "engines harness swarm servers store processes search",
+        "engines harness swarm servers store references processes search",
         "analysis application",
         "cli main lib",
     ];

@@ -5,6 +5,9 @@
 
 #![deny(missing_docs)]
 
+#[doc(hidden)]
+#[expect(clippy::unwrap_used, reason = "a panic fails the test or the run")]
+pub mod cluster;
 pub mod components;
 pub mod disk;
 pub mod draw;
@@ -13,6 +16,9 @@ pub mod forge;
 pub mod laws;
 pub mod node;
 pub mod replica;
+#[doc(hidden)]
+#[expect(clippy::unwrap_used, reason = "a panic fails the test or the run")]
+pub mod returns;
 pub mod rules;
 
 use knot_engine::documents::{DocumentId, Scope};

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use knot_engine::documents::{Edit, Scope, Ttl};
 use knot_engine::{EditOptions, EditRequest, Wall};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::{Disk, id};
 use serde_json::json;
-
-use super::cluster::Cluster;
 
 const RETIRE_AFTER_MS: u64 = 60_000;
 /// Enough to declare a member failed.

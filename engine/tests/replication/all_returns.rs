@@ -1,9 +1,10 @@
 //! The longer [histories of returns](super::returns). They belong to the target `full`.
 
 use knot_engine::marks;
+use knot_testkit::returns::Return;
+use knot_testkit::returns::bases::Route;
 
-use super::returns::bases::{self, Route};
-use super::returns::{Return, assert_all_merge};
+use super::returns::{assert_all_merge, bases};
 
 #[test]
 fn all_histories_of_three_edits_merge_alike_if_servers_return_in_turn() {

@@ -6,11 +6,10 @@ use knot_engine::Table;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::membership::Status;
 use knot_measure::sampled;
+use knot_testkit::cluster::Cluster;
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id};
 use serde_json::json;
-
-use super::cluster::Cluster;
 
 /// Enough to declare a member failed, and to end the wait after a restart.
 const DETECTION_MS: u64 = 70_000;

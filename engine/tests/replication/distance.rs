@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditOptions, EditRequest, Limits, Wall};
+use knot_testkit::cluster::{Cluster, Link};
 use knot_testkit::{Disk, id};
 use serde_json::json;
-
-use super::cluster::Cluster;
-use super::link::Link;
 
 /// The kinds of frames, from `docs/protocol.md`.
 const PUSHES: [u8; 2] = [2, 10];

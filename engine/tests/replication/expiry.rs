@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
 use knot_engine::{EditError, EditOptions, EditRequest, Edited, Event, ReadError, Table, Wall};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
 use super::returning::replacement_from;
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use knot_engine::documents::{Edit, Scope};
 use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{EditError, ReadError, Table};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::{Disk, id};
 use serde_json::json;
 
-use super::cluster::Cluster;
 use super::returning::replacement_from;
 
 /// Removes a row from the disk of node 0, and returns its key.

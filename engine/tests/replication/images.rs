@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
 use knot_engine::{EditRequest, Limits, Table};
+use knot_testkit::cluster::{Cluster, EXPIRY_MS};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, EXPIRY_MS};
 use super::history::version;
 
 fn ann() -> DocumentId {

@@ -2,9 +2,9 @@
 
 use knot_engine::Limits;
 use knot_testkit::Disk;
+use knot_testkit::cluster::Cluster;
 use serde_json::json;
 
-use super::cluster::Cluster;
 use super::late::named;
 
 #[test]

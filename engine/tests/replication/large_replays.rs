@@ -1,9 +1,9 @@
 //! Replays that exceed what a document remembers or a change holds. They belong to the target `full`.
 
 use knot_engine::documents::IDEMPOTENCY_KEYS_KEPT;
+use knot_testkit::cluster::Cluster;
 use serde_json::json;
 
-use super::cluster::Cluster;
 use super::late::{LATE, add, assert_visits, count, leave_behind, listed, named, with_late_node};
 
 #[test]

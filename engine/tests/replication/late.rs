@@ -2,10 +2,9 @@
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope};
 use knot_engine::{EditOptions, EditRequest, Event, Wall};
+use knot_testkit::cluster::{Cluster, EXPIRY_MS};
 use knot_testkit::id;
 use serde_json::json;
-
-use super::cluster::{Cluster, EXPIRY_MS};
 
 pub(super) const LATE: usize = 2;
 

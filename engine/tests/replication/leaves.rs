@@ -4,10 +4,10 @@ use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, Edit};
 use knot_engine::transfer::Transfer;
 use knot_engine::{Query, ReadError};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::disk::{Disk, scan};
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
 use super::late::named;
 
 const SERVER: usize = 0;

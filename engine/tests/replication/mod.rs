@@ -3,7 +3,6 @@
 mod absences;
 mod acknowledgements;
 mod circuits;
-mod cluster;
 mod completeness;
 mod damaged;
 mod defaults;
@@ -17,7 +16,6 @@ mod images;
 mod large;
 mod late;
 mod leaves;
-mod link;
 mod range;
 mod repeats;
 mod replays;

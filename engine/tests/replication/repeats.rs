@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope};
 use knot_engine::{EditOptions, EditRequest, Wall};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::id;
 use serde_json::{Value, json};
-
-use super::cluster::Cluster;
 
 fn board() -> DocumentId {
     id(Scope::Global, "board")

@@ -5,12 +5,13 @@ use knot_engine::Table;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_measure::sampled;
 use knot_testkit::Disk;
+use knot_testkit::cluster::Cluster;
+use knot_testkit::returns::Return;
 use serde_json::json;
 
-use super::cluster::Cluster;
 use super::late::{LATE, assert_visits, count, leave_behind, listed, page, with_late_node};
 use super::returning::replacement_from;
-use super::returns::{Return, assert_all_merge};
+use super::returns::assert_all_merge;
 
 /// Starts [`LATE`] on this disk, and lets it meet only `peer`.
 fn meet(cluster: &mut Cluster, disk: Disk, peer: usize) {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{Event, ReadError, Table, UnplacedReason};
+use knot_testkit::cluster::{Cluster, EXPIRY_MS, VERSIONS};
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
-
-use super::cluster::{Cluster, EXPIRY_MS, VERSIONS};
 
 fn named(key: &str) -> DocumentId {
     id(Scope::Global, key)

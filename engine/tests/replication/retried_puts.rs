@@ -3,9 +3,9 @@
 
 use knot_engine::documents::{Edit, IdempotencyKey};
 use knot_engine::{EditOptions, EditRequest, Event, Wall};
+use knot_testkit::cluster::Cluster;
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
 use super::late::{LATE, leave_behind, page};
 
 /// An edit with its idempotency key.

@@ -6,12 +6,12 @@ use knot_engine::{
     EditOptions, EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall,
 };
 use knot_measure::sampled;
+use knot_testkit::cluster::{Cluster, EXPIRY_MS, number};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, node};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, EXPIRY_MS, number};
 use super::late::{add, leave_behind, listed, named};
 
 /// Adds 1 to `/n`, always with the same key.

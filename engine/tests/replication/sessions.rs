@@ -6,9 +6,8 @@ use std::time::Duration;
 use knot_engine::membership::Closed;
 use knot_engine::wire::Frame;
 use knot_engine::{Address, Boot, Instant, Limits, PeerIdentity, SessionEvent, SessionId};
+use knot_testkit::cluster::Cluster;
 use knot_testkit::{Disk, TestNode};
-
-use super::cluster::Cluster;
 
 /// Two nodes, each with the other's identity. The lower id comes first.
 fn pair() -> [(TestNode, PeerIdentity); 2] {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey};
 use knot_engine::{EditOptions, EditRequest, Etag, Event, Wall};
+use knot_testkit::cluster::Cluster;
+use knot_testkit::returns::bases::{write, write_on_kept};
 use serde_json::{Value, json};
 
-use super::bases::{write, write_on_kept};
-use crate::replication::cluster::Cluster;
 use crate::replication::late::named;
 
 const DAY: Duration = Duration::from_secs(86_400);

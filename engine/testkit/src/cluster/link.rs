@@ -12,16 +12,16 @@ const PARTIAL_EVERY: Duration = Duration::from_millis(250);
 /// A node, its session, and a frame. Without a frame, only a part of one has arrived.
 pub(super) type Arrival = (usize, SessionId, Option<Bytes>);
 
-#[derive(Default)]
-pub(super) struct Link {
+#[derive(Debug, Default)]
+pub struct Link {
     /// One way.
-    pub(super) delay: Duration,
+    pub delay: Duration,
     /// Shared by all streams in one direction.
-    pub(super) bytes_per_second: Option<u32>,
+    pub bytes_per_second: Option<u32>,
     /// Frames from the first node to the second are lost, as on a stream that has stalled.
-    pub(super) stalled: BTreeSet<(usize, usize)>,
+    pub stalled: BTreeSet<(usize, usize)>,
     /// The sender, the receiver, the kind and the length of each frame that has crossed.
-    pub(super) carried: Vec<(usize, usize, u8, usize)>,
+    pub carried: Vec<(usize, usize, u8, usize)>,
     free_at: [Instant; 2],
     on_the_way: BTreeMap<(Instant, usize), Arrival>,
 }
@@ -58,7 +58,7 @@ impl Link {
     }
 
     /// The frames of these kinds, and their bytes.
-    pub(super) fn count(&self, kinds: &[u8]) -> (usize, usize) {
+    pub fn count(&self, kinds: &[u8]) -> (usize, usize) {
         let of_kinds = self.carried.iter().filter(|(_, _, kind, _)| kinds.contains(kind));
         of_kinds.fold((0, 0), |(frames, bytes), (.., length)| (frames + 1, bytes + length))
     }

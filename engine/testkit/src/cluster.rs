@@ -1,5 +1,7 @@
 //! Several engines with a retention, on disks in memory and a network that by default has no delay.
 
+mod link;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,57 +12,59 @@ use knot_engine::{
     Address, EditError, EditOptions, EditRequest, Edited, Engine, Event, Faults, Instant, Limits, Output, ReadError,
     Recovered, Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
-use knot_testkit::disk::{Disk, apply, scan};
-use knot_testkit::node;
 use serde_json::Value;
 
-use super::link::Link;
+pub use self::link::Link;
+use crate::disk::{Disk, apply, scan};
+use crate::node;
 
-pub(super) const VERSIONS: u32 = 4;
+pub const VERSIONS: u32 = 4;
 /// Long enough for everything that was written before to expire.
-pub(super) const EXPIRY_MS: u64 = 8_000;
+pub const EXPIRY_MS: u64 = 8_000;
 const HISTORY: Duration = Duration::from_secs(2);
 const ANSWER_MS_MAX: u64 = 3_100;
 const STEPS_MAX: usize = 1_000_000;
 
-pub(super) struct Node {
-    pub(super) engine: Engine<AutomergeDocument>,
-    pub(super) disk: Disk,
-    pub(super) events: Vec<Event>,
-    pub(super) load_bytes_max: usize,
+#[expect(missing_debug_implementations, reason = "a whole disk is too large to print")]
+pub struct Node {
+    pub engine: Engine<AutomergeDocument>,
+    pub disk: Disk,
+    pub events: Vec<Event>,
+    pub load_bytes_max: usize,
 }
 
-pub(super) struct Cluster {
-    pub(super) nodes: Vec<Node>,
-    pub(super) now: Instant,
-    pub(super) retention: Retention,
-    pub(super) limits: Limits,
+#[expect(missing_debug_implementations, reason = "a whole disk is too large to print")]
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+    pub now: Instant,
+    pub retention: Retention,
+    pub limits: Limits,
     /// Replaces the largest size of a full mesh.
-    pub(super) full_mesh: Option<usize>,
+    pub full_mesh: Option<usize>,
     /// Replaces the time after which a failed member is reaped.
-    pub(super) failed_retention: Option<Duration>,
+    pub failed_retention: Option<Duration>,
     /// These nodes start in another zone than "au".
-    pub(super) abroad: BTreeSet<usize>,
+    pub abroad: BTreeSet<usize>,
     /// The timers of this node do not fire. Partition it too, so that no message reaches it.
-    pub(super) suspended: Option<usize>,
+    pub suspended: Option<usize>,
     /// The disks of these nodes refuse every commit.
-    pub(super) full: BTreeSet<usize>,
+    pub full: BTreeSet<usize>,
     /// Delays and counts the frames between the two zones.
-    pub(super) link: Option<Link>,
+    pub link: Option<Link>,
     /// The group of each partitioned node. It reaches only that group.
     partitioned: BTreeMap<usize, usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
     numbers: u64,
     /// While present, frames wait here for [`Cluster::deliver_held`].
-    pub(super) held: Option<Vec<(usize, SessionId, Bytes)>>,
+    pub held: Option<Vec<(usize, SessionId, Bytes)>>,
 }
 
 impl Cluster {
-    pub(super) fn new(nodes: usize) -> Self {
+    pub fn new(nodes: usize) -> Self {
         Self::keeping(nodes, HISTORY)
     }
 
-    pub(super) fn keeping(nodes: usize, history: Duration) -> Self {
+    pub fn keeping(nodes: usize, history: Duration) -> Self {
         let mut retention = Retention::new(history);
         retention.versions = VERSIONS;
         let limits = Limits { window_bytes: 4 << 10, ..Limits::default() };
@@ -87,12 +91,12 @@ impl Cluster {
     }
 
     /// Starts a new node, or restarts one, with this disk. The disk may lack records.
-    pub(super) fn start(&mut self, node: usize, disk: Disk) {
+    pub fn start(&mut self, node: usize, disk: Disk) {
         self.start_watching(node, disk, &mut |_| {});
     }
 
     /// Like [`Cluster::start`], and calls `watch` after each step until the engines come to rest.
-    pub(super) fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
+    pub fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
         let zone = if self.abroad.contains(&node) { "gb" } else { "au" };
         let mut config = node::config(number(node), zone, self.limits.clone());
         config.membership.full_mesh = self.full_mesh.unwrap_or(config.membership.full_mesh);
@@ -113,24 +117,24 @@ impl Cluster {
         self.settle_watching(watch);
     }
 
-    pub(super) fn restart(&mut self, node: usize) {
+    pub fn restart(&mut self, node: usize) {
         self.start(node, self.nodes[node].disk.clone());
     }
 
     /// Partitions these nodes from the rest. An empty list heals.
-    pub(super) fn partition(&mut self, nodes: &[usize]) {
+    pub fn partition(&mut self, nodes: &[usize]) {
         self.split(&[nodes]);
     }
 
     /// Partitions each of these groups from all other nodes.
-    pub(super) fn split(&mut self, groups: &[&[usize]]) {
+    pub fn split(&mut self, groups: &[&[usize]]) {
         let members = groups.iter().enumerate().flat_map(|(group, nodes)| nodes.iter().map(move |node| (*node, group)));
         let partitioned: BTreeMap<usize, usize> = members.collect();
         self.close_streams(|one, other| partitioned.get(&one) != partitioned.get(&other));
         self.partitioned = partitioned;
     }
 
-    pub(super) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.partition(&[]);
         let all: Vec<Address> = (0..self.nodes.len()).map(address).collect();
         self.nodes.iter_mut().for_each(|node| node.engine.join(all.clone(), self.now));
@@ -138,7 +142,7 @@ impl Cluster {
 
     /// Heals, waits and asserts equal roots.
     #[track_caller]
-    pub(super) fn converge(&mut self) {
+    pub fn converge(&mut self) {
         self.heal();
         self.run(60_000);
         for node in &self.nodes {
@@ -146,22 +150,22 @@ impl Cluster {
         }
     }
 
-    pub(super) fn force_leave(&mut self, by: usize, node: usize) {
+    pub fn force_leave(&mut self, by: usize, node: usize) {
         let id = self.nodes[node].engine.me().record.node;
         self.nodes[by].engine.force_leave(&id, true, self.now).unwrap();
     }
 
-    pub(super) fn run(&mut self, milliseconds: u64) {
+    pub fn run(&mut self, milliseconds: u64) {
         self.run_until(milliseconds, |_| false);
     }
 
     /// Stops early if `is_done` holds between two timeouts.
-    pub(super) fn run_until(&mut self, milliseconds: u64, is_done: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, milliseconds: u64, is_done: impl Fn(&Self) -> bool) {
         self.run_steps(milliseconds, is_done, &mut |_| {});
     }
 
     /// Calls `watch` after each step.
-    pub(super) fn run_watching(&mut self, milliseconds: u64, watch: &mut dyn FnMut(&Self)) {
+    pub fn run_watching(&mut self, milliseconds: u64, watch: &mut dyn FnMut(&Self)) {
         self.run_steps(milliseconds, |_| false, watch);
     }
 
@@ -189,7 +193,7 @@ impl Cluster {
         panic!("time does not advance");
     }
 
-    pub(super) fn edit(&mut self, node: usize, id: &DocumentId, edit: Edit) -> Result<Edited, EditError> {
+    pub fn edit(&mut self, node: usize, id: &DocumentId, edit: Edit) -> Result<Edited, EditError> {
         self.nodes[node].engine.edit_with(
             EditRequest::new(id.clone(), edit),
             EditOptions::default(),
@@ -200,16 +204,16 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(super) fn patch(&mut self, node: usize, id: &DocumentId, patch: Value) {
+    pub fn patch(&mut self, node: usize, id: &DocumentId, patch: Value) {
         self.edit(node, id, Edit::MergePatch(patch)).unwrap();
     }
 
     /// Sets the field `count` to each number below `changes`.
-    pub(super) fn count_to(&mut self, node: usize, id: &DocumentId, changes: u32) {
+    pub fn count_to(&mut self, node: usize, id: &DocumentId, changes: u32) {
         (0..changes).for_each(|count| self.patch(node, id, serde_json::json!({ "count": count })));
     }
 
-    pub(super) fn read(&mut self, node: usize, id: &DocumentId) -> Result<Value, ReadError> {
+    pub fn read(&mut self, node: usize, id: &DocumentId) -> Result<Value, ReadError> {
         self.nodes[node].engine.read(id, false, self.now);
         self.answer(
             node,
@@ -218,20 +222,20 @@ impl Cluster {
     }
 
     /// The values of all conflicts, winners included.
-    pub(super) fn contested(&mut self, node: usize, id: &DocumentId) -> Vec<Value> {
+    pub fn contested(&mut self, node: usize, id: &DocumentId) -> Vec<Value> {
         self.nodes[node].engine.read(id, true, self.now);
         let view = self.answer(node, |event| if let Event::Read(_, view) = event { Some(view) } else { None });
         view.into_iter().flat_map(|view| view.conflicts).flat_map(|it| it.values).map(|side| side.value).collect()
     }
 
     #[track_caller]
-    pub(super) fn assert_all_read(&mut self, id: &DocumentId, expected: &Result<Value, ReadError>) {
+    pub fn assert_all_read(&mut self, id: &DocumentId, expected: &Result<Value, ReadError>) {
         for node in 0..self.nodes.len() {
             assert_eq!(self.read(node, id), *expected, "node {node}");
         }
     }
 
-    pub(super) fn answer<T>(&mut self, node: usize, pick: impl Fn(Event) -> Option<T>) -> T {
+    pub fn answer<T>(&mut self, node: usize, pick: impl Fn(Event) -> Option<T>) -> T {
         self.nodes[node].events.clear();
         self.settle();
         // A request waits for a pending replay.
@@ -245,14 +249,14 @@ impl Cluster {
     }
 
     /// Moves every held frame one hop.
-    pub(super) fn deliver_held(&mut self) {
+    pub fn deliver_held(&mut self) {
         for (to, session, frame) in self.held.replace(Vec::new()).unwrap_or_default() {
             self.nodes[to].engine.handle_session(session, SessionEvent::Frame(frame), self.now);
         }
         self.run(0);
     }
 
-    pub(super) fn rows(&self, node: usize, table: Table) -> usize {
+    pub fn rows(&self, node: usize, table: Table) -> usize {
         self.nodes[node].disk.keys().filter(|(of, _)| *of == table).count()
     }
 
@@ -357,7 +361,7 @@ impl Cluster {
     }
 }
 
-pub(super) fn number(index: usize) -> u8 {
+pub fn number(index: usize) -> u8 {
     u8::try_from(index + 1).unwrap()
 }
 

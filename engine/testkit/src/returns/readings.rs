@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 
 use super::Return;
 use super::histories::{CLUSTER, History, Verb};
-use crate::replication::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// The edits that choose a position in the array.
 const PLACING: [Verb; 7] =
     [Verb::Append, Verb::AppendOnce, Verb::PutList, Verb::PutOnce, Verb::Insert, Verb::MoveFirst, Verb::ReplaceFirst];
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Reading {
+pub struct Reading {
     /// Null if the document does not exist.
     value: Value,
     conflicts: Vec<Conflict>,
@@ -28,7 +28,7 @@ pub(super) struct Reading {
 
 impl Reading {
     /// Asserts that all nodes read the same.
-    pub(super) fn new(cluster: &mut Cluster, id: &DocumentId) -> Self {
+    pub fn new(cluster: &mut Cluster, id: &DocumentId) -> Self {
         let [first, others @ ..] = [0, 1, 2].map(|node| read(cluster, node, id));
         assert!(others.iter().all(|other| *other == first), "{id}: {first:?} and {others:?}");
 
@@ -44,7 +44,7 @@ impl Reading {
     }
 
     /// Returns the law that this reading breaks.
-    pub(super) fn check(&self, merged: &Self, history: &History, kind: Return) -> Result<(), &'static str> {
+    pub fn check(&self, merged: &Self, history: &History, kind: Return) -> Result<(), &'static str> {
         let may_purge = kind != Return::Soon;
         let has_expired = !history.nodes_with(&[Verb::Expire]).is_empty();
         let deleters = history.nodes_with(&[Verb::Delete]);
@@ -107,9 +107,25 @@ impl Reading {
         self.check_values(merged, history)
     }
 
+    /// Checks that the attempts of one request count once. This needs no other reading.
+    pub(super) fn check_once(&self, history: &History) -> Result<(), &'static str> {
+        // Both kinds of request insert the element `once`.
+        let requests =
+            [Verb::AppendOnce, Verb::PutOnce].iter().filter(|verb| !history.nodes_with(&[**verb]).is_empty());
+        let elements = self.value["list"].as_array().into_iter().flatten();
+        ensure(
+            elements.filter(|element| element["id"] == "once").count() <= requests.count(),
+            "a retry inserts twice",
+        )?;
+
+        // The other increments add up to less than the retried one.
+        let added = self.value["n"].as_u64().unwrap_or_default() % 100;
+        ensure(added < 2 * 32, "a retry counts twice")
+    }
+
     /// Like [`Reading::check`], after writes with a base. Each is replayed before its side's next edit is known, so the
     /// conflict of a removed value can stay although that edit would have resolved it.
-    pub(super) fn check_based(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
+    pub fn check_based(&self, merged: &Self, history: &History) -> Result<(), &'static str> {
         let mut reading = self.clone();
         if history.may_resolve_own_conflict() && self.conflicts.len() > merged.conflicts.len() {
             reading.conflicts.retain(|own| merged.conflicts.iter().any(|other| other.pointer == own.pointer));

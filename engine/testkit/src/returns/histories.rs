@@ -11,11 +11,13 @@ use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Ttl};
 use knot_engine::{EditOptions, EditRequest};
 use serde_json::{Value, json};
 
-pub(super) const CLUSTER: usize = 0;
+use crate::draw::Draw;
+
+pub const CLUSTER: usize = 0;
 const NODES: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verb {
+pub enum Verb {
     Set,
     Unset,
     SetInside,
@@ -41,9 +43,9 @@ pub(super) enum Verb {
 
 /// Each edit with the node that accepts it.
 #[derive(Clone, Debug)]
-pub(super) struct History(Vec<(usize, Verb)>);
+pub struct History(Vec<(usize, Verb)>);
 
-pub(super) fn start() -> Value {
+pub fn start() -> Value {
     json!({"field": "old", "object": {"x": "old"}, "n": 100, "list": [{"id": "a"}, {"id": "b"}]})
 }
 
@@ -136,17 +138,33 @@ impl Verb {
 }
 
 impl History {
-    pub(super) fn new(edits: &[(usize, Verb)]) -> Self {
+    pub fn new(edits: &[(usize, Verb)]) -> Self {
         Self(edits.to_vec())
     }
 
-    pub(super) fn all(edits: u32) -> impl Iterator<Item = Self> {
+    pub fn all(edits: u32) -> impl Iterator<Item = Self> {
         let choices = NODES * Verb::ALL.len();
         let nth = move |number: usize| {
             let digits = (0..edits).map(|place| number / choices.pow(place) % choices);
             Self(digits.map(|digit| (digit % NODES, Verb::ALL[digit / NODES])).collect())
         };
         (0..choices.pow(edits)).map(nth).filter(Self::is_distinct)
+    }
+
+    /// A random one of [`History::all`].
+    pub(super) fn draw(draw: &mut Draw, edits: usize) -> Self {
+        loop {
+            // Edits of the array have the most kinds, and the most rules.
+            let field = draw.pick(&Verb::ALL).field();
+            let mut verbs = Verb::ALL.to_vec();
+            verbs.retain(|verb| verb.field() == field || (verb.field().is_none() && draw.chance(400)));
+
+            let mut history = Self((0..edits).map(|_| (draw.index(NODES), *draw.pick(&verbs))).collect());
+            history.0.sort_by_key(|(node, _)| *node != CLUSTER);
+            if history.is_distinct() {
+                return history;
+            }
+        }
     }
 
     /// Leaves out what another history covers: the cluster's edits come first, because nobody sees them, and edits of
@@ -159,7 +177,7 @@ impl History {
             && fields.len() <= 1
     }
 
-    pub(super) fn requests(&self, id: &DocumentId, steps: Range<usize>) -> Vec<(usize, EditRequest, EditOptions)> {
+    pub fn requests(&self, id: &DocumentId, steps: Range<usize>) -> Vec<(usize, EditRequest, EditOptions)> {
         let mut requests = Vec::new();
         for step in steps {
             let (node, verb) = self.0[step];
@@ -171,34 +189,34 @@ impl History {
         requests
     }
 
-    pub(super) const fn len(&self) -> usize {
+    pub const fn len(&self) -> usize {
         self.0.len()
     }
 
     /// The node of each edit.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = usize> {
+    pub fn nodes(&self) -> impl Iterator<Item = usize> {
         self.0.iter().map(|(node, _)| *node)
     }
 
     /// The step of the first edit by a server that is away.
-    pub(super) fn first_late(&self) -> usize {
+    pub fn first_late(&self) -> usize {
         self.nodes().take_while(|node| *node == CLUSTER).count()
     }
 
     /// The field that it edits. No history has two.
-    pub(super) fn field(&self) -> Option<&'static str> {
+    pub fn field(&self) -> Option<&'static str> {
         self.0.iter().find_map(|(_, verb)| verb.field())
     }
 
     /// The field that a server has edited while it was away, before it deleted the document.
-    pub(super) fn field_edited_before_late_delete(&self) -> Option<&'static str> {
+    pub fn field_edited_before_late_delete(&self) -> Option<&'static str> {
         let late = &self.0[self.first_late()..];
         let delete = late.iter().rposition(|(_, verb)| *verb == Verb::Delete)?;
         late[..delete].iter().find_map(|(_, verb)| verb.field())
     }
 
     /// Whether an away side edits twice, while another side removes a value that can hold edits.
-    pub(super) fn may_resolve_own_conflict(&self) -> bool {
+    pub fn may_resolve_own_conflict(&self) -> bool {
         use Verb::{Recreate, RemoveFirst, RemoveObject, ReplaceFirst, ReplaceList, ReplaceObject, Reset};
         let removers =
             self.nodes_with(&[Recreate, RemoveFirst, RemoveObject, ReplaceFirst, ReplaceList, ReplaceObject, Reset]);
@@ -207,18 +225,18 @@ impl History {
     }
 
     /// Whether it uses each of these verbs, and no other.
-    pub(super) fn has_exactly(&self, verbs: &[Verb]) -> bool {
+    pub fn has_exactly(&self, verbs: &[Verb]) -> bool {
         let is_used = |verb: &Verb| self.0.iter().any(|(_, used)| used == verb);
         self.0.iter().all(|(_, verb)| verbs.contains(verb)) && verbs.iter().all(is_used)
     }
 
     /// The nodes with one of these edits.
-    pub(super) fn nodes_with(&self, verbs: &[Verb]) -> BTreeSet<usize> {
+    pub fn nodes_with(&self, verbs: &[Verb]) -> BTreeSet<usize> {
         self.0.iter().filter(|(_, verb)| verbs.contains(verb)).map(|(node, _)| *node).collect()
     }
 
     /// The marks that no later edit can have seen, and so none can have overwritten.
-    pub(super) fn last_marks(&self, are_together: bool) -> impl Iterator<Item = (usize, String)> {
+    pub fn last_marks(&self, are_together: bool) -> impl Iterator<Item = (usize, String)> {
         let side = move |node: usize| if are_together { node.min(1) } else { node };
         let last_of = move |wanted: usize| self.0.iter().rposition(|(node, _)| side(*node) == wanted);
         (0..NODES).filter_map(last_of).map(|step| (self.0[step].0, mark(step)))

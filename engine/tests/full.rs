@@ -13,7 +13,6 @@ mod documents {
     mod rewrites;
 }
 
-#[expect(dead_code, reason = "the target `engine` uses the rest")]
 mod replication {
     mod all_returns;
     mod large_repair;

@@ -189,7 +189,7 @@ impl History {
         requests
     }
 
-    pub const fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.0.len()
     }
 

@@ -13,6 +13,8 @@ mod matrix;
 #[cfg(feature = "l2")]
 mod netcheck;
 mod output;
+#[cfg(feature = "l2")]
+mod part;
 mod plan;
 #[cfg(feature = "l2")]
 mod presets;
@@ -23,8 +25,6 @@ mod scale;
 mod scenario;
 mod selection;
 mod shrink;
-#[cfg(feature = "l2")]
-mod store;
 #[cfg(feature = "l2")]
 mod swarm;
 mod trace;

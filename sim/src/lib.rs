@@ -50,6 +50,8 @@ mod observation;
 mod primitives;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 mod processes;
+#[cfg(feature = "l2")]
+mod references;
 mod results;
 pub mod scenario;
 mod search;

@@ -19,6 +19,7 @@ use super::selection::{Selection, quoted};
 use super::{CliError, Exit, failure, shrink};
 use crate::analysis::page;
 use crate::primitives::jobs::{each, into_inner, lock};
+use crate::references::ReferenceCheck;
 use crate::scenario::bugs::Bugs;
 use crate::search::campaign::FAILURES_MAX;
 use crate::search::chaos::folder::KeptRuns;
@@ -172,6 +173,7 @@ impl Listener for Reporter<'_> {
         let saved = match &failure.sample {
             Sample::Cluster(input) => self.save(input, &name(failure)).map(|saved| saved.command_line("replay")),
             Sample::Store(scenario) => self.save_store(scenario, &name(failure)),
+            Sample::Reference(check) => self.save_reference(*check, &name(failure)),
         };
         let saved = saved.unwrap_or_else(|error| error.to_string());
         self.progress.print_above(&format!("{}: {}\n  {saved}", failure.source.name(), failure.violation));
@@ -200,6 +202,10 @@ impl Reporter<'_> {
         match &failure.sample {
             Sample::Cluster(input) => self.explain_cluster(input, &name(failure), shrinking),
             Sample::Store(scenario) => self.explain_store(scenario, &name(failure)),
+            Sample::Reference(check) => {
+                let replay = self.save_reference(*check, &name(failure))?;
+                Ok(format!("{} FAILED\n  {}\n  replay: {replay}", name(failure), failure.violation.detail))
+            }
         }
     }
 
@@ -239,10 +245,18 @@ impl Reporter<'_> {
         Selection::save(input.clone(), name, self.out, self.chaos.planted.in_engine)
     }
 
-    /// Returns the command that replays the file.
     fn save_store(&self, scenario: &StoreScenario, name: &str) -> Result<String, CliError> {
+        self.save_text(&scenario.to_toml()?, name)
+    }
+
+    fn save_reference(&self, check: ReferenceCheck, name: &str) -> Result<String, CliError> {
+        self.save_text(&check.to_toml()?, name)
+    }
+
+    /// Returns the command that replays the file.
+    fn save_text(&self, text: &str, name: &str) -> Result<String, CliError> {
         let path = Selection::path(name, self.out);
-        write_file(&path, &scenario.to_toml()?)?;
+        write_file(&path, text)?;
         Ok(format!("knot-sim replay {}", quoted(&path.to_string_lossy())))
     }
 }

@@ -67,11 +67,11 @@ struct ClusterState<'a> {
 
 pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
     #[cfg(feature = "l2")]
-    if let Some(scenario) = args.run.pick_store()? {
+    if let Some(run) = args.run.pick_part()? {
         if args.until.is_some() || args.trace || args.page.is_some() || args.json {
-            return Err(CliError::Usage("a run of the store has only a log; use --log".to_owned()));
+            return Err(CliError::Usage("a run without a cluster has only a log; use --log".to_owned()));
         }
-        return super::store::replay(&scenario, args.log);
+        return run.replay(args.log);
     }
 
     let selection = args.run.pick()?;

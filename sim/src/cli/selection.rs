@@ -10,6 +10,8 @@ use knot_engine::Faults;
 
 use super::CliError;
 use super::arguments::{LevelArgs, ShapeArgs, bugs_by_name};
+#[cfg(feature = "l2")]
+use super::part::PartRun;
 use crate::library::{about, named};
 use crate::observation::watch::Watch;
 use crate::results::report::Report;
@@ -59,23 +61,20 @@ impl SelectionArgs {
         self.pick_with(bugs.in_engine)?.with_swarm_bug(bugs.in_swarm)
     }
 
-    /// Loads the file that the arguments name, if it has a table `[store]`. It leaves a pipe unread for [`Self::pick`].
+    /// Loads the file that the arguments name, if it has no cluster. It leaves a pipe unread for [`Self::pick`].
     #[cfg(feature = "l2")]
-    pub(super) fn pick_store(&self) -> Result<Option<crate::store::StoreScenario>, CliError> {
+    pub(super) fn pick_part(&self) -> Result<Option<PartRun>, CliError> {
         let Some(what) = self.what.as_deref().filter(|what| Path::new(what).is_file()) else { return Ok(None) };
         if what.parse::<u64>().is_ok() {
             return Ok(None);
         }
 
         let invalid = |source| CliError::BadScenario { what: what.to_owned(), source };
-        let Some(mut scenario) = crate::store::StoreScenario::from_toml(&read_text(what)?).map_err(invalid)? else {
-            return Ok(None);
-        };
+        let Some(run) = PartRun::from_toml(&read_text(what)?).map_err(invalid)? else { return Ok(None) };
         if self.plant.is_some() || self.swarm {
-            return Err(CliError::Usage("a run of the store takes neither --plant nor --swarm".to_owned()));
+            return Err(CliError::Usage("a run without a cluster takes neither --plant nor --swarm".to_owned()));
         }
-        scenario.seed = self.seed.unwrap_or(scenario.seed);
-        Ok(Some(scenario))
+        Ok(Some(if let Some(seed) = self.seed { run.with_seed(seed) } else { run }))
     }
 
     fn pick_with(&self, planted: Faults) -> Result<Selection, CliError> {

@@ -32,11 +32,11 @@ pub(super) struct ShrinkArgs {
 
 pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
     #[cfg(feature = "l2")]
-    if let Some(scenario) = args.run.pick_store()? {
+    if let Some(run) = args.run.pick_part()? {
         if args.page.is_some() {
-            return Err(CliError::Usage("a run of the store has no page; remove --page".to_owned()));
+            return Err(CliError::Usage("a run without a cluster has no page; remove --page".to_owned()));
         }
-        return super::store::shrink(scenario, args.replays);
+        return run.shrink(args.replays);
     }
 
     let selection = args.run.pick()?;

@@ -70,6 +70,11 @@ impl Request {
         Self { method, path: path.to_owned(), body: body.to_string(), ..Self::default() }
     }
 
+    /// A request whose body has one value on each line.
+    pub(crate) fn json_lines(method: &'static str, path: &str, lines: &[Value]) -> Self {
+        Self { body: lines.iter().map(|line| line.to_string() + "\n").collect(), ..Self::empty(method, path) }
+    }
+
     /// Replaces the admin token with this token or session.
     pub(crate) fn by(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }

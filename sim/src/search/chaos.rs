@@ -11,10 +11,12 @@
 //! | [`source`] | the generators, and their shares of the time |
 //! | [`lane`] | one sequence of runs: what to run next, and what to keep |
 //! | [`sizes`], [`requests`], [`vary`] | change a scenario |
+//! | [`cases`] | scenarios for the promises that a campaign has not tested yet |
 //! | [`folder`] | the kept runs between two campaigns |
 //!
 //! Every run is an ordinary scenario, so its file repeats it. `docs/decisions/search.md` gives the reasons.
 
+mod cases;
 pub(crate) mod folder;
 mod lane;
 mod requests;
@@ -26,13 +28,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use knot_engine::marks;
 use serde::Serialize;
 
-use self::lane::{Lane, Origin};
+use self::lane::{Lane, Lesson, Origin};
 use self::source::{Sample, Source};
 use crate::checker::{Invariant, Violation};
+use crate::draw::Draw;
 use crate::observation::coverage::{self, Feature};
 use crate::primitives::jobs::{into_inner, lock};
+use crate::references::ReferenceCheck;
 use crate::results::report::Report;
 use crate::scenario::bugs::Bugs;
 use crate::search::campaign::CpuClock;
@@ -43,8 +48,8 @@ use crate::swarm::checkers::{Cases, Promise};
 
 /// A campaign also stops after this many failed runs, however few kinds of failure they show.
 const FAILED_RUNS_MAX: u64 = 100;
-/// How many runs the swarm may take in all to have a case of every promise.
-const RUNS_FOR_PROMISES_MAX: u64 = 200;
+/// How many runs a campaign may add at its end to have a case of every promise.
+const RUNS_FOR_PROMISES_MAX: u64 = 60;
 
 /// What to search, and for how long.
 #[derive(Debug)]
@@ -123,6 +128,9 @@ impl Chaos {
         });
 
         let State { idle, mut findings, .. } = into_inner(state);
+        if self.needs_every_promise {
+            self.add_missing_cases(&mut findings, listener);
+        }
         for (lane, _) in idle {
             findings.kept.entry(lane.source).or_default().extend(lane.into_kept());
         }
@@ -168,41 +176,56 @@ impl Chaos {
             return None;
         }
 
-        let is_wanted = |source: Source| elapsed < self.lasting || self.is_still_needed(source, findings);
+        let is_wanted = |source: Source| elapsed < self.lasting || findings.tallies[&source].runs == 0;
         let wanted = state.idle.iter().enumerate().filter(|(_, (lane, _))| is_wanted(lane.source));
         let lag = |source: Source, spent: Duration| spent * state.lanes[&source] / source.weight();
         let (index, _) = wanted.min_by_key(|(_, (lane, spent))| lag(lane.source, *spent))?;
         Some(state.idle.remove(index))
     }
 
-    /// Whether a source must go on although the time is up: each runs once, and the swarm may owe cases.
-    fn is_still_needed(&self, source: Source, findings: &Findings) -> bool {
-        let runs = findings.tallies[&source].runs;
-        let owes_cases = self.needs_every_promise && source == Source::Swarm && !findings.unchecked().is_empty();
-        runs == 0 || (owes_cases && runs < RUNS_FOR_PROMISES_MAX)
+    /// Runs scenarios that are made for the promises without a case, until there is none or a run fails.
+    fn add_missing_cases(&self, findings: &mut Findings, listener: &dyn Listener) {
+        let mut draw = Draw::new(self.seed, "chaos cases");
+        for _ in 0..RUNS_FOR_PROMISES_MAX {
+            let missing = findings.unchecked();
+            if missing.is_empty() || !findings.failures.is_empty() {
+                return;
+            }
+
+            let clock = CpuClock::start();
+            let (source, input) = cases::scenario_for(&missing, &mut draw);
+            let (run, _) = self.run_cluster(&input, Origin::Drawn);
+            if let Some(failure) = findings.add(source, run, clock.elapsed()) {
+                listener.on_failure(failure);
+            }
+        }
     }
 
     fn run_next(&self, lane: &mut Lane) -> Run {
         match lane.next() {
-            (Sample::Cluster(input), origin) => self.run_cluster(lane, *input, origin),
+            (Sample::Cluster(input), origin) => {
+                let (run, lesson) = self.run_cluster(&input, origin);
+                if run.violation.is_none() {
+                    lane.learn(*input, lesson);
+                }
+                run
+            }
             (Sample::Store(scenario), origin) => run_store(scenario, origin),
+            (Sample::Reference(check), origin) => run_reference(check, origin),
         }
     }
 
-    fn run_cluster(&self, lane: &mut Lane, input: Input, origin: Origin) -> Run {
+    fn run_cluster(&self, input: &Input, origin: Origin) -> (Run, Lesson) {
         let mut planted = Box::new(input.clone());
         if let (Some(swarm), Some(bug)) = (planted.swarm_mut(), self.planted.in_swarm) {
             swarm.settings.planted_bug = Some(bug);
         }
-        let ((report, cases), coverage) = coverage::record(vary::fault_period_ms(&input), || self.judge(&planted));
+        let ((report, cases), coverage) = coverage::record(vary::fault_period_ms(input), || self.judge(&planted));
 
         let marks = coverage.features.iter().filter_map(Feature::mark).collect();
         let violation = report.violations.into_iter().next();
-        if violation.is_none() {
-            let cost = report.counts.events + report.counts.frames + report.counts.datagrams;
-            lane.learn(input, coverage, cost);
-        }
-        Run { sample: Sample::Cluster(planted), origin, violation, cases, marks }
+        let cost = report.counts.events + report.counts.frames + report.counts.datagrams;
+        (Run { sample: Sample::Cluster(planted), origin, violation, cases, marks }, Lesson { coverage, cost })
     }
 
     /// Runs a scenario. Only a swarm has cases of promises.
@@ -224,6 +247,17 @@ fn run_store(scenario: StoreScenario, origin: Origin) -> Run {
         detail: format!("[store] {what}"),
     });
     Run { sample: Sample::Store(scenario), origin, violation, cases: BTreeMap::new(), marks: outcome.marks }
+}
+
+fn run_reference(check: ReferenceCheck, origin: Origin) -> Run {
+    let violation = check.run().err().map(|what| Violation {
+        invariant: Invariant::ReplayEqual,
+        at_us: 0,
+        node: 0,
+        detail: format!("[reference] {what}"),
+    });
+    let marks = marks::take().iter().map(|(mark, _)| mark).collect();
+    Run { sample: Sample::Reference(check), origin, violation, cases: BTreeMap::new(), marks }
 }
 
 /// One finished run.

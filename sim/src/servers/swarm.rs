@@ -30,6 +30,7 @@ use crate::scenario::{Scenario, Tuning};
 use crate::swarm::clients::{self, DynWorkload};
 pub use crate::swarm::clients::{Cluster, Response, Workload};
 use crate::swarm::history::History;
+use crate::swarm::history::members::MemberChange;
 use crate::swarm::outcome::Outcome;
 use crate::swarm::scenario::{Settings, Swarm};
 use crate::swarm::{checkers, draw};
@@ -69,7 +70,9 @@ fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>)
     });
     GrantDefect::choose(None);
 
-    let history = history.lock();
+    let mut history = history.lock();
+    let changes = log_lines.iter().filter_map(|(at, line)| MemberChange::from_line(*at, line, &swarm.scenario.nodes));
+    history.member_changes = changes.collect();
     Outcome::new(&swarm, &history, report, log_lines)
 }
 

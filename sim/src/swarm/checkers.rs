@@ -5,8 +5,10 @@
 //!
 //! The documents called *shelves* have a schema and a quota.
 
+mod access;
 mod accounts;
 mod administration;
+mod applied;
 mod clocks;
 mod completeness;
 mod credentials;
@@ -23,12 +25,14 @@ pub(crate) mod operations;
 mod queries;
 mod reads;
 mod replicas;
+mod retirement;
 mod revocations;
 mod rights;
 mod settling;
 mod shelves;
 pub(crate) mod spaces;
 mod status;
+mod visible;
 mod windows;
 
 use std::collections::BTreeMap;
@@ -38,12 +42,13 @@ use knot_engine::Instant;
 use serde::Serialize;
 
 use super::history::{History, NotInSync, WorkloadResult, Write};
-use super::scenario::Swarm;
+use super::scenario::{JOBS, LEASES, LEDGERS, Swarm, Verb};
 use crate::checker::{Invariant, Violation};
 use crate::harness::{Loss, at_ms};
 use crate::scenario::{Fault, FaultKind};
 
 const LOST_DISK: &str = "a disk was lost";
+const LOST_RIGHT: &str = "the leaf's user has lost a right";
 const LATE: &str = "the edit may be late";
 const LISTED: &str = "the edit is listed";
 /// A time after the end of every run.
@@ -60,6 +65,7 @@ pub(crate) enum Promise {
     SettlesInTime,
     Kept,
     Once,
+    Applied,
     Deleted,
     Removed,
     OneValue,
@@ -67,6 +73,7 @@ pub(crate) enum Promise {
     Limits,
     HeldBy,
     OwnWrites,
+    StaysVisible,
     TokenShows,
     TokenArrives,
     NeverEarly,
@@ -84,12 +91,15 @@ pub(crate) enum Promise {
     Factors,
     SignOn,
     Revoked,
+    NoMoreAccess,
+    NoLessAccess,
     Accounts,
     Spaces,
     Status,
     Complete,
     NoFalseAlarm,
     Trimmed,
+    Retirement,
     LargeValues,
     RemovedKey,
     ValidUntilExpiry,
@@ -131,9 +141,11 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     settling::check(swarm, history, &mut verdicts);
     kept::check(swarm, history, &mut verdicts);
     once::check(history, &mut verdicts);
+    applied::check(history, &mut verdicts);
     deletes::check(swarm, history, &mut verdicts);
     replicas::check(swarm, history, &mut verdicts);
     reads::check(swarm, history, &mut verdicts);
+    visible::check(swarm, history, &mut verdicts);
     expiry::check(swarm, history, &mut verdicts);
     queries::check(history, &mut verdicts);
     feeds::check(swarm, history, &mut verdicts);
@@ -143,12 +155,14 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     shelves::check(swarm, history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
     revocations::check(history, &mut verdicts);
+    access::check(swarm, history, &mut verdicts);
     accounts::check(swarm, history, ended, &mut verdicts);
     large::check(history, &mut verdicts);
     keys::check(swarm, history, &mut verdicts);
     credentials::check(swarm, history, &mut verdicts);
     spaces::check(swarm, history, ended, &mut verdicts);
     status::check(swarm, history, &mut verdicts);
+    retirement::check(swarm, history, &mut verdicts);
     completeness::check(swarm, history, &mut verdicts);
     verdicts
 }
@@ -159,6 +173,40 @@ impl Promise {
         Self::value_variants().iter().copied().filter(|promise| *promise != Self::Own)
     }
 
+    /// Whether the scenario has the requests that a case needs. Its faults can still prevent one.
+    pub(crate) fn may_have_case(self, swarm: &Swarm) -> bool {
+        let has = |verb: Verb| swarm.has_step(|other| other == verb);
+        let uses = |collection: &str| swarm.steps.iter().any(|step| step.collection == collection);
+        match self {
+            Self::InSync | Self::SettlesInTime | Self::Kept | Self::Once | Self::OneValue | Self::Own => true,
+            Self::Deleted => has(Verb::Delete),
+            Self::Removed | Self::Conflicts => has(Verb::Remove),
+            Self::Limits => swarm.settings.nodes_max.is_some() && (has(Verb::Remove) || has(Verb::Extend)),
+            Self::HeldBy => swarm.steps.iter().any(|step| step.w > 0),
+            Self::OwnWrites | Self::TokenArrives | Self::StaysVisible => uses(LEDGERS),
+            Self::TokenShows => swarm.steps.iter().any(|step| step.after.is_some() && step.collection == LEDGERS),
+            Self::NeverEarly | Self::ExpiresInTime | Self::DeadlineKept => has(Verb::Renew),
+            Self::Totals => has(Verb::Increment),
+            Self::Queries => has(Verb::Query),
+            Self::Feeds => has(Verb::Follow),
+            Self::Expiries => has(Verb::Follow) && uses(LEASES),
+            Self::Readers | Self::Writers | Self::Granted => has(Verb::Note),
+            Self::Schemas | Self::Quotas => has(Verb::Stock),
+            Self::Factors | Self::SignOn => has(Verb::SignOn),
+            Self::Revoked => has(Verb::Revoke),
+            Self::NoMoreAccess | Self::NoLessAccess => has(Verb::Access),
+            Self::Accounts => has(Verb::CreateUser),
+            Self::Spaces => swarm.has_spaces(),
+            Self::Status | Self::Complete | Self::NoFalseAlarm => has(Verb::Status),
+            Self::Trimmed => swarm.trims() && has(Verb::History),
+            Self::Retirement => swarm.settings.retires && swarm.scenario.bounds.force_leave_after_ms.is_none(),
+            Self::LargeValues => swarm.steps.iter().any(|step| step.bytes > 0),
+            Self::RemovedKey => has(Verb::Probe),
+            Self::ValidUntilExpiry | Self::ValidNoLonger => has(Verb::Present),
+            Self::Applied => swarm.settings.applies && swarm.has_leaves() && has(Verb::Withdraw),
+        }
+    }
+
     /// The promise's name, and the invariant under which a report lists its violations.
     const fn describe(self) -> (&'static str, Invariant) {
         match self {
@@ -166,6 +214,7 @@ impl Promise {
             Self::SettlesInTime => ("settles in time", Invariant::Convergence),
             Self::Kept => ("kept or listed", Invariant::AcknowledgedKept),
             Self::Once => ("at most once", Invariant::NoPhantom),
+            Self::Applied => ("applied", Invariant::AcknowledgedKept),
             Self::Deleted => ("stays deleted", Invariant::DeletedStaysDeleted),
             Self::Removed => ("stays removed", Invariant::EditedAsAsked),
             Self::OneValue => ("one value", Invariant::ReplayEqual),
@@ -173,6 +222,7 @@ impl Promise {
             Self::Limits => ("limits", Invariant::EditedAsAsked),
             Self::HeldBy => ("held by", Invariant::DurableBeforeAcknowledged),
             Self::OwnWrites => ("own writes", Invariant::ReadsOwnWrites),
+            Self::StaysVisible => ("stays visible", Invariant::ReadsOwnWrites),
             Self::TokenShows => ("token shows", Invariant::CausalReads),
             Self::TokenArrives => ("token arrives", Invariant::Answered),
             Self::NeverEarly => ("never early", Invariant::EditedAsAsked),
@@ -190,12 +240,15 @@ impl Promise {
             Self::Factors => ("factors", Invariant::ScopeEntitlement),
             Self::SignOn => ("sign-on", Invariant::ScopeEntitlement),
             Self::Revoked => ("stays revoked", Invariant::Accounts),
+            Self::NoMoreAccess => ("no more access", Invariant::ScopeEntitlement),
+            Self::NoLessAccess => ("no less access", Invariant::Accounts),
             Self::Accounts => ("accounts", Invariant::Accounts),
             Self::Spaces => ("spaces", Invariant::Spaces),
             Self::Status => ("status", Invariant::ViewsAgree),
             Self::Complete => ("complete", Invariant::ViewsAgree),
             Self::NoFalseAlarm => ("no false alarm", Invariant::ViewsAgree),
             Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
+            Self::Retirement => ("retirement", Invariant::ViewsAgree),
             Self::LargeValues => ("large values", Invariant::EditedAsAsked),
             Self::RemovedKey => ("removed key", Invariant::ScopeEntitlement),
             Self::ValidUntilExpiry => ("valid until expiry", Invariant::Accounts),
@@ -250,6 +303,16 @@ impl Verdicts {
     }
 }
 
+/// Whether the cluster can have gone on without waiting for one of its servers.
+fn has_outsider(swarm: &Swarm, history: &History) -> bool {
+    history.force_leaves > 0
+        || swarm.settings.retires
+        || !history.losses.is_empty()
+        || history.operator_actions.iter().any(|action| action.step.action == Verb::ForceLeave)
+        || swarm.servers().any(|server| swarm.starts_late(server))
+        || swarm.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }))
+}
+
 /// Whether the machine can have had a reason to drop data by `until`: a trim or purge, a lost disk, or a lost right.
 fn may_drop_data(swarm: &Swarm, history: &History, node: usize, until: Instant) -> bool {
     // A leaf also drops what its cluster has lost.
@@ -273,8 +336,10 @@ fn is_restricted_leaf(swarm: &Swarm, history: &History, node: usize, until: Inst
 
 /// Whether a leaf's write can have vanished both from the leaf and from all servers that had received it.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
-    // A leaf removes its copy of a sent edit when its user loses the right to it.
-    if !is_restricted_leaf(swarm, history, write.step.node, EVER) {
+    // A leaf removes its copy of a sent edit when it drops the collection, or its user loses the right to it.
+    let is_deselected = write.step.collection == JOBS && has_dropped_jobs(history, write.step.node);
+    let is_restricted = is_restricted_leaf(swarm, history, write.step.node, EVER);
+    if !is_deselected && (!is_restricted || is_rescued_by_leaf(swarm, history, write)) {
         return false;
     }
 
@@ -285,6 +350,21 @@ fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> boo
     }
 
     history.showing(&write.step).all(|lookup| lookup.is_on_leaf || history.has_lost_disk_since(lookup.node, write.sent))
+}
+
+fn has_dropped_jobs(history: &History, leaf: usize) -> bool {
+    history.operator_actions.iter().any(|action| action.step.action == Verb::Deselect && action.step.node == leaf)
+}
+
+/// Whether the only loss is one restore of the cluster, and the leaf's user had all rights from the write until then.
+/// The leaf then learns that the cluster lacks its changes, and lists its documents before it removes them.
+fn is_rescued_by_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    let mut restores = history.operator_actions.iter().filter(|action| action.step.action == Verb::RestoreCluster);
+    let (Some(restore), Some(user)) = (restores.next(), swarm.owner(write.step.node)) else { return false };
+
+    // A trim can hide what the cluster lacks.
+    let is_only_loss = history.losses.len() == swarm.servers().count() && !swarm.trims();
+    is_only_loss && write.sent < restore.at && !history.has_restricted_between(user, write.sent, restore.at)
 }
 
 /// Whether the fault partitions the write's machine from the machine of the loss, from the write until the loss.

@@ -8,8 +8,10 @@
 //! Each workload has its own documents: *notes* hold secrets that rights protect; *shelves* have a schema and a quota.
 //! The step `stock` writes to a shelf. The step `brief` writes a secret into a group's template.
 
+mod access;
 mod accounts;
 mod administration;
+mod apply;
 mod audit;
 mod credentials;
 mod feed;
@@ -68,6 +70,8 @@ struct Client {
     /// The session of the user who has a quota.
     quota_session: Shared<String>,
     offline: Shared<offline::OfflineStore>,
+    /// The leaves that do not sync jobs at the moment.
+    partial_leaves: Shared<BTreeSet<usize>>,
 }
 
 /// The collections and views whose feeds have a reader at the moment.
@@ -89,6 +93,7 @@ pub(crate) async fn run(
         users: Shared::default(),
         quota_session: Shared::default(),
         offline: Shared::default(),
+        partial_leaves: Shared::default(),
     };
     let scenario = Arc::new(client.swarm.scenario_to_run().expanded());
 
@@ -125,17 +130,20 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
         };
 
         let end = audit::audit(client).await;
-        if end.is_ok() {
+        if let Ok(end) = &end {
             Box::pin(administration::audit(client)).await;
             Box::pin(logins::sign_on_at_end(client)).await;
             Box::pin(revocations::audit(client)).await;
+            Box::pin(access::audit(client)).await;
             own::check_all(client, workloads, &mut results).await;
+            Box::pin(apply::apply_listed(client, end)).await;
         }
         (end, results)
     };
     let (end, results) = tokio::select! {
         biased;
         never = secrets::watch_leaves(client) => match never {},
+        never = access::watch_agreements(client) => match never {},
         done = work => done,
     };
 
@@ -202,6 +210,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
         Verb::Stock => shelves::stock(&client, step).await,
         Verb::Peek => secrets::peek(&client, &step).await,
+        Verb::Access => Box::pin(access::act(&client, step)).await,
         Verb::Probe => Box::pin(keys::probe(&client, id, &step)).await,
         verb if verb.key_stage().is_some() => keys::change(&client, &step).await,
         _ if step.collection == CREDENTIALS => Box::pin(credentials::act(&client, id, step)).await,

@@ -9,6 +9,7 @@
 //! rights protect; *shelves* have a schema and a quota.
 
 pub(crate) mod absences;
+mod access;
 mod administration;
 mod bases;
 mod completeness;
@@ -16,6 +17,7 @@ mod credentials;
 mod distance;
 mod documents;
 mod faults;
+mod incidents;
 mod keys;
 mod large;
 mod leases;
@@ -55,12 +57,24 @@ pub(crate) enum Preset {
     Expiry,
     /// Clients retry edits with idempotency keys across partitions.
     Retries,
+    /// Rights change across partitions, and each credential keeps trying them.
+    Access,
+    /// A small cluster with few requests, whose faults and restores overlap in any order.
+    Incidents,
 }
 
 impl Preset {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Mixed, Self::Leaves, Self::Grants, Self::Away, Self::Expiry, Self::Retries];
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Mixed,
+        Self::Leaves,
+        Self::Grants,
+        Self::Away,
+        Self::Expiry,
+        Self::Retries,
+        Self::Access,
+        Self::Incidents,
+    ];
 
     pub(crate) fn draw(self, seed: u64) -> Swarm {
         let mut swarm = match self {
@@ -70,6 +84,8 @@ impl Preset {
             Self::Away => presets::away(seed),
             Self::Expiry => presets::expiry(seed),
             Self::Retries => presets::retries(seed),
+            Self::Access => presets::access(seed),
+            Self::Incidents => incidents::draw(seed),
         };
 
         vary_engine_paths(&mut swarm.settings, seed);
@@ -155,6 +171,9 @@ fn mixed(seed: u64) -> Swarm {
     large::add(&mut swarm);
     credentials::add(&mut swarm);
     keys::add(&mut swarm);
+    if Draw::new(seed, "swarm has access").chance(120) {
+        access::add(&mut swarm);
+    }
     swarm
 }
 

@@ -87,6 +87,7 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
         ("logins", !history.logins.attempts.is_empty()),
         ("revocations", swarm.has_step(|verb| verb == Verb::Revoke)),
         ("accounts", swarm.has_step(|verb| verb == Verb::CreateUser)),
+        ("access", swarm.has_step(|verb| verb == Verb::Access)),
         ("late start", swarm.servers().any(|node| swarm.starts_late(node))),
         ("rotation", !history.rotation.changes.is_empty()),
         ("credentials", !history.credentials.uses.is_empty()),
@@ -104,7 +105,7 @@ fn run_features(swarm: &Swarm, history: &History) -> BTreeSet<&'static str> {
 const fn operation_feature(verb: Verb) -> Option<&'static str> {
     match verb {
         Verb::RestoreServer | Verb::RestoreCluster => Some("backup"),
-        Verb::Replace => Some("replacement"),
+        Verb::Replace | Verb::Leave => Some("replacement"),
         Verb::RestoreDisk => Some("old disk"),
         Verb::ForceLeave => Some("force-leave"),
         _ => None,

@@ -8,12 +8,14 @@
 //! Each workload has its own documents: *boards* get concurrent edits of an array and a title; *notes* hold secrets
 //! that rights protect; *shelves* have a schema and a quota.
 
+pub(crate) mod access;
 pub(crate) mod administration;
 pub(crate) mod credentials;
 pub(crate) mod keys;
 pub(crate) mod large;
 pub(crate) mod logins;
 pub(crate) mod marks;
+pub(crate) mod members;
 pub(crate) mod operations;
 pub(crate) mod revocations;
 pub(crate) mod secrets;
@@ -47,9 +49,12 @@ pub(crate) struct History {
     pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
     pub(crate) logins: logins::Logins,
     pub(crate) revocations: revocations::Revocations,
+    pub(crate) access: access::Access,
     pub(crate) credentials: credentials::Credentials,
     pub(crate) rotation: keys::Rotation,
     pub(crate) views: Vec<MemberView>,
+    /// In time order. Only level 2 reads the logs.
+    pub(crate) member_changes: Vec<members::MemberChange>,
     pub(crate) claims: Vec<SyncClaim>,
     pub(crate) completeness: Vec<CompletenessAnswer>,
     /// The polls of the final audit in which a machine was not in sync.
@@ -71,6 +76,7 @@ pub(crate) struct History {
     pub(crate) archive: Option<Archive>,
     pub(crate) losses: Vec<Loss>,
     pub(crate) own: Vec<WorkloadResult>,
+    pub(crate) applications: Vec<Application>,
     /// The result of the final audit. It is `None` if the run ended early, or its scenario is plain.
     pub(crate) end: Option<Result<FinalState, NotInSync>>,
 }
@@ -119,6 +125,8 @@ pub(crate) struct Read {
     /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
     pub(crate) lookup: Lookup,
+    /// A leaf has answered 404, has then reported no problem, and has answered 404 again.
+    pub(crate) is_denied_twice: bool,
 }
 
 /// A GET of one document, and then the machine's unplaced or refused edits of it.
@@ -150,15 +158,27 @@ pub(crate) struct DocumentState {
 }
 
 /// An unplaced edit of a server, or a refused change of a leaf.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ListedEdit {
     pub(crate) node: usize,
     /// The document's name, as [`DocumentId`](knot_engine::documents::DocumentId) prints it.
     pub(crate) document: String,
+    pub(crate) number: u64,
     /// The server has yet to replay it.
     pub(crate) is_pending: bool,
+    /// It holds a version of the whole document, which replaces the current one when it is applied.
+    pub(crate) is_whole: bool,
     /// The value that the entry shows, or null for a delete.
     pub(crate) value: Value,
+}
+
+/// The operator has applied a listed edit.
+#[derive(Debug)]
+pub(crate) struct Application {
+    pub(crate) entry: ListedEdit,
+    pub(crate) before: DocumentState,
+    /// The document and its listed edits on the same machine, a moment later.
+    pub(crate) after: Lookup,
 }
 
 /// A query for an element of a document's array, between two reads of that document.
@@ -345,7 +365,9 @@ impl History {
     /// Whether faults can have taken the write from its machine, from as many others as the reply counted, and from
     /// each server that has shown it.
     pub(crate) fn may_be_lost(&self, write: &Write) -> bool {
-        if !self.has_author_lost(write) {
+        // A server that leaves hands its writes over first.
+        let leaves = self.operator_actions.iter().filter(|action| action.step.action == Verb::Leave);
+        if !self.has_author_lost(write) || leaves.count() == self.losses.len() {
             return false;
         }
 
@@ -393,13 +415,34 @@ impl History {
 
     /// Whether a leaf of the user may have refused its own edits or removed documents by `until`, for lack of a right.
     pub(crate) fn has_restricted(&self, user: usize, until: Instant) -> bool {
+        self.has_restricted_between(user, Instant::ZERO, until)
+    }
+
+    /// Whether a leaf of the user may have lost the right to read by `until`.
+    pub(crate) fn has_hidden_documents(&self, user: usize, until: Instant) -> bool {
+        let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
+        changes
+            .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { reads: false, .. }))
+            || self.credentials.leaf_tokens.iter().any(|token| token.user == user)
+    }
+
+    /// Like [`History::has_restricted`], but without the rights that all servers had returned by `from`.
+    pub(crate) fn has_restricted_between(&self, user: usize, from: Instant, until: Instant) -> bool {
         if self.credentials.leaf_tokens.iter().any(|token| token.user == user) {
             return true;
         }
 
-        let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
-        changes
-            .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. }))
+        let changes = || self.rights.iter().filter(|change| change.user == user && change.sent <= until);
+        let is_over = |restriction: &RightsChange| {
+            let mut later = changes().filter(|change| restriction.ended.is_some_and(|ended| ended <= change.sent));
+            later.any(|change| {
+                change.setting.is_same_kind(&restriction.setting) && change.known.is_some_and(|at| at < from)
+            })
+        };
+        changes().any(|change| {
+            matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. })
+                && !is_over(change)
+        })
     }
 
     /// Whether a fault has replaced or damaged the machine's copy of the step's document in this interval.

@@ -6,6 +6,7 @@
 //!
 //! Every step stands alone, so a shrunk scenario can lack any of them.
 
+pub(crate) mod access;
 mod check;
 mod newcomers;
 mod revocable;
@@ -64,6 +65,8 @@ pub(crate) const SESSION_S: u64 = 5;
 /// The name of the user whose role requires a second factor.
 pub(crate) const STRICT: &str = "strict";
 
+/// The setting `retire_after`, with [`Settings::retires`].
+pub(crate) const RETIRE_AFTER_S: u64 = 1;
 /// A time to live that outlasts the run.
 pub(crate) const LONG_TTL_S: u64 = 3_600;
 /// The limit on every other time to live, so that it ends while the cluster settles.
@@ -129,6 +132,9 @@ pub(crate) struct Settings {
     /// The collections of a program's own workloads.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) collections: Vec<String>,
+    /// After the final state, the operator applies each listed edit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) applies: bool,
     /// Also checks the rules of completeness that servers do not follow yet.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) strict_completeness: bool,
@@ -304,7 +310,7 @@ impl Swarm {
     pub(crate) fn replaces(&self, node: usize) -> bool {
         let lost = FaultKind::DiskLost { node };
         let is_replacement =
-            |step: &Step| step.node == node && matches!(step.action, Verb::Replace | Verb::RestoreServer);
+            |step: &Step| step.node == node && matches!(step.action, Verb::Replace | Verb::RestoreServer | Verb::Leave);
         self.scenario.faults.iter().any(|fault| fault.kind == lost)
             || self.steps.iter().any(is_replacement)
             || self.has_step(|verb| verb == Verb::RestoreCluster)

@@ -6,6 +6,7 @@ use knot_engine::Instant;
 use serde_json::Value;
 
 use super::checkers;
+use super::history::access::Call;
 use super::history::credentials::CredentialUse;
 use super::history::keys::{KeyChange, Probe};
 use super::history::logins::Attempt;
@@ -32,6 +33,7 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     log_operator(&mut lines, history);
     lines.extend(history.logins.attempts.iter().map(login_line));
     lines.extend(history.revocations.changes.iter().map(right_line));
+    lines.extend(history.access.calls.iter().map(access_line));
     log_administration(&mut lines, history);
     log_rotation(&mut lines, history);
     log_credentials(&mut lines, history);
@@ -270,6 +272,14 @@ fn login_line(Attempt { step, sent, answered, body, memberships, .. }: &Attempt)
 fn right_line(RightChange { step, sent, acknowledged, .. }: &RightChange) -> Line {
     let outcome = acknowledged.map_or("no result".to_owned(), |at| format!("done at {at}"));
     (*sent, format!("n{} {} {} of {}: {outcome}", step.node, step.action.name(), step.mark, step.key))
+}
+
+fn access_line(call: &Call) -> Line {
+    let outcome = match &call.response {
+        Some(response) => format!("{} at {} {:?}", response.status, response.at, response.keys),
+        None => "no result".to_owned(),
+    };
+    (call.sent, format!("{}: {outcome}", call.name()))
 }
 
 fn describe_reply(write: &Write) -> String {

@@ -78,6 +78,18 @@ fn a_campaign_continues_from_the_kept_runs_and_leaves_other_files_alone() {
 }
 
 #[test]
+fn the_file_of_a_reference_model_replays_but_does_not_shrink() {
+    let folder = folder("reference");
+    let file = folder.join("reference.toml");
+    for model in ["components", "laws", "returns", "bases"] {
+        std::fs::write(&file, format!("reference = {{ model = '{model}', seed = 7 }}")).expect("written");
+        assert_eq!(printed(&["replay", path(&file)], 0).trim_end(), "PASSED     seed 7");
+    }
+    assert!(usage_error(&["shrink", path(&file)]).contains("cannot be shrunk"));
+    std::fs::remove_dir_all(folder).expect("removed");
+}
+
+#[test]
 fn invalid_options_are_explained() {
     assert!(usage_error(&["chaos", "--only", "tiny", "--require-cases"]).contains("needs the swarm"));
     assert!(usage_error(&["chaos", "--only", "level3"]).contains("possible values"));

@@ -86,6 +86,8 @@ fn vary_absences(scenario: &mut Scenario) {
         // The author writes to its zone, and goes down before the absent server returns.
         let zone = scenario.nodes[author].zone.clone();
         scenario.nodes[absent].zone.clone_from(&zone);
+        let has_servers = |zone: &String| scenario.nodes.iter().any(|node| node.zone == *zone);
+        scenario.network.links.retain(|link| link.between.iter().all(has_servers));
         scenario.operations.retain(|operation| operation.node != absent || operation.target.zone.is_none());
         let writer = client("orders", 2, 300, &[Action::Merge]);
         scenario.clients.push(ClientSpec { nodes: vec![author], zone: Some(zone), ..writer });

@@ -31,8 +31,7 @@ impl KeptRuns {
         let mut inputs = Vec::new();
         let mut skipped = Vec::new();
         for path in self.files()? {
-            let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
-            match text.and_then(|text| self.parse(&text)) {
+            match self.load(&path) {
                 Ok(input) => inputs.push(input),
                 Err(why) => skipped.push(format!("{}: {why}", path.display())),
             }
@@ -40,7 +39,8 @@ impl KeptRuns {
         Ok((inputs, skipped))
     }
 
-    /// Writes these scenarios, and then removes those of earlier campaigns. Files that a user has named stay.
+    /// Writes these scenarios, and then removes those of earlier campaigns. Files that a user has named stay, and
+    /// so do those that it cannot read.
     pub(crate) fn replace(&self, inputs: &[Input]) -> io::Result<()> {
         let mut written = BTreeSet::new();
         for input in inputs {
@@ -51,13 +51,16 @@ impl KeptRuns {
         }
 
         for path in self.files()?.difference(&written).filter(|path| has_generated_name(path)) {
-            std::fs::remove_file(path)?;
+            if self.load(path).is_ok() {
+                std::fs::remove_file(path)?;
+            }
         }
         Ok(())
     }
 
-    fn parse(&self, text: &str) -> Result<Input, String> {
-        let input = Input::from_toml(text, self.source.level()).map_err(|error| error.to_string())?;
+    fn load(&self, path: &Path) -> Result<Input, String> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let input = Input::from_toml(&text, self.source.level()).map_err(|error| error.to_string())?;
         input.check()?;
         Ok(input)
     }

@@ -5,31 +5,36 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use knot_engine::marks::{self, Mark};
+
 use super::source::{Sample, Source, ingredients};
 use super::vary::{self, Aim, Strike};
 use super::{requests, sizes};
 use crate::draw::Draw;
 use crate::observation::coverage::{Coverage, Feature, Sighting};
+use crate::scenario::level::Level;
 use crate::search::input::Input;
 
 /// The runs that a lane keeps for variation.
 const KEPT_MAX: usize = 64;
-/// The share of variations among the runs. A variation repeats much of its parent, which costs more in a slow source.
+/// The share of variations among the runs. A variation repeats much of its parent, which costs more at level 2.
 const VARIED_PER_MILLE: u64 = 550;
-const VARIED_SLOW_PER_MILLE: u64 = 300;
+const VARIED_SERVERS_PER_MILLE: u64 = 300;
 /// A slow source draws this many scenarios for one run, and takes the most unusual.
 const CANDIDATES: usize = 4;
 /// A lane aims at the least struck of this many random marks.
 const MARKS_COMPARED: usize = 3;
-/// The share of the aims that go to the code of leaves, in a source that reaches it.
-const LEAVES_PER_MILLE: u64 = 600;
+/// Each aim goes to one of these tables, or for an empty one to any mark. Fast sources cover most of the engine and the
+/// store, but none of them has leaves or expiry.
+const FAVOURED: [&[Mark]; 3] = [knot_domain::marks::MARKS, marks::UPKEEP, &[]];
 /// The most faults at marks in a fresh scenario, and how long each waits for its mark.
 const FRESH_STRIKES_MAX: usize = 6;
+const FRESH_STRIKES_SMALL_MAX: usize = 2;
 const PATIENCE_MS: u64 = 3_000;
 /// How often a lane tries to make a valid scenario, before it takes the generator's.
 const TRIES: usize = 8;
 /// TOML has no larger integers.
-const SEED_MAX: u64 = i64::MAX.unsigned_abs();
+pub(super) const SEED_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// How a lane has come by a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +59,13 @@ pub(super) struct Lane {
     resumed: Vec<Input>,
 }
 
+/// What a lane can learn from a run.
+pub(super) struct Lesson {
+    pub(super) coverage: Coverage,
+    /// How much the run has simulated. Unlike processor time, that is the same on every machine.
+    pub(super) cost: u64,
+}
+
 /// What a lane knows of a mark that it has seen.
 #[derive(Default)]
 struct MarkRecord {
@@ -70,7 +82,6 @@ struct MarkRecord {
 struct Kept {
     input: Input,
     sightings: BTreeMap<&'static str, Vec<Sighting>>,
-    /// How much it has simulated. Unlike processor time, that is the same on every machine.
     cost: u64,
 }
 
@@ -98,23 +109,24 @@ impl Lane {
             return (Sample::Cluster(Box::new(input)), Origin::Resumed);
         }
 
-        let varied_per_mille = if self.source.is_slow() { VARIED_SLOW_PER_MILLE } else { VARIED_PER_MILLE };
+        let varied_per_mille =
+            if self.source.level() == Level::Servers { VARIED_SERVERS_PER_MILLE } else { VARIED_PER_MILLE };
         if self.draw.chance(varied_per_mille)
             && let Some(input) = (0..TRIES).find_map(|_| self.variation())
         {
             return (Sample::Cluster(Box::new(input)), Origin::Varied);
         }
 
-        // The store's generator draws its own knobs and marks, and is fast enough to need no guidance.
+        // Runs without a cluster are fast enough to need no guidance. The store's generator draws its own marks.
         match self.draw_sample() {
             Sample::Cluster(first) => (Sample::Cluster(Box::new(self.fresh(*first))), Origin::Drawn),
-            store @ Sample::Store(_) => (store, Origin::Drawn),
+            part @ (Sample::Store(_) | Sample::Reference(_)) => (part, Origin::Drawn),
         }
     }
 
     /// Takes note of a run that has passed, and keeps it if it has reached something new.
-    pub(super) fn learn(&mut self, input: Input, coverage: Coverage, cost: u64) {
-        let Coverage { features, sightings } = coverage;
+    pub(super) fn learn(&mut self, input: Input, lesson: Lesson) {
+        let Lesson { coverage: Coverage { features, sightings }, cost } = lesson;
         for (mark, sample) in &sightings {
             let record = self.marks.entry(mark).or_default();
             record.runs += 1;
@@ -141,7 +153,9 @@ impl Lane {
 
     fn draw_sample(&mut self) -> Sample {
         let mut sample = self.source.draw(self.draw.between(0, SEED_MAX));
-        if let Sample::Cluster(input) = &mut sample {
+        if let Sample::Cluster(input) = &mut sample
+            && !self.source.is_small()
+        {
             requests::reshape(input, &mut self.draw);
         }
         sample
@@ -150,10 +164,11 @@ impl Lane {
     /// Lowers the sizes of a drawn scenario, and adds faults at marks that earlier runs have reached.
     fn fresh(&mut self, first: Input) -> Input {
         let drawn = self.most_unusual_draw(first);
+        let strikes_max = if self.source.is_small() { FRESH_STRIKES_SMALL_MAX } else { FRESH_STRIKES_MAX };
         for _ in 0..TRIES {
             let mut input = drawn.clone();
             sizes::draw(&mut input, &mut self.draw);
-            for _ in 0..self.draw.index(FRESH_STRIKES_MAX + 1) {
+            for _ in 0..self.draw.index(strikes_max + 1) {
                 if let Some(aim) = self.guess_aim(&input) {
                     vary::strike(&mut input, aim, PATIENCE_MS, &mut self.draw);
                 }
@@ -162,6 +177,8 @@ impl Lane {
                 return input;
             }
         }
+
+        drawn.check().expect("generators draw valid scenarios");
         drawn
     }
 
@@ -203,8 +220,7 @@ impl Lane {
         let at_ms = self.draw.between(period_ms.start, period_ms.end);
         // Machines keep their roles from run to run: leaves mostly sync with the same server, for example.
         let node = if nodes.contains(&usual) { usual } else { *self.draw.pick(&nodes) };
-        let sighting = Sighting { node, at_ms, hit: 1 };
-        Some(Aim { mark, sighting, strike: *self.draw.pick(&Strike::WEIGHTED) })
+        Some(self.aim(mark, Sighting { node, at_ms, hit: 1 }))
     }
 
     /// Varies a kept run at one of the marks that have had the least attention.
@@ -212,17 +228,19 @@ impl Lane {
         let mark = self.choose_mark()?;
         let parents: Vec<&Kept> = self.kept.iter().filter(|kept| kept.sightings.contains_key(mark)).collect();
         if parents.is_empty() {
+            // Without the attention, this mark would be chosen again and again.
+            self.marks.get_mut(mark)?.strikes += 1;
             return None;
         }
 
         let [one, other] = [*self.draw.pick(&parents), *self.draw.pick(&parents)];
         let parent = if one.cost <= other.cost { one } else { other };
         let sighting = *self.draw.pick(&parent.sightings[mark]);
-        let aim = Aim { mark, sighting, strike: *self.draw.pick(&Strike::WEIGHTED) };
+        let original = parent.input.clone();
 
-        let mut input = parent.input.clone();
-        vary::vary(&mut input, aim, &mut self.draw);
-        if input == parent.input || input.check().is_err() {
+        let mut input = original.clone();
+        vary::vary(&mut input, self.aim(mark, sighting), &mut self.draw);
+        if input == original || input.check().is_err() {
             return None;
         }
         Some(input)
@@ -231,19 +249,22 @@ impl Lane {
     /// Chooses a mark that few runs reach, or at which few faults were aimed.
     fn choose_mark(&mut self) -> Option<&'static str> {
         let mut seen: Vec<&'static str> = self.marks.keys().copied().collect();
-        // Faster sources cover the engine and the store, but none of them has leaves.
-        let concerns_leaves = |name: &&str| knot_domain::marks::MARKS.iter().any(|mark| mark.name == *name);
-        if seen.iter().any(concerns_leaves) && self.draw.chance(LEAVES_PER_MILLE) {
-            seen.retain(concerns_leaves);
+        let favoured = *self.draw.pick(&FAVOURED);
+        let is_favoured = |name: &&str| favoured.iter().any(|mark| mark.name == *name);
+        if seen.iter().any(is_favoured) {
+            seen.retain(is_favoured);
         }
         if seen.is_empty() {
             return None;
         }
 
         let compared: Vec<&'static str> = (0..MARKS_COMPARED).map(|_| *self.draw.pick(&seen)).collect();
-        let mark = compared.into_iter().min_by_key(|mark| self.marks[mark].attention())?;
-        self.marks.get_mut(mark)?.strikes += 1;
-        Some(mark)
+        compared.into_iter().min_by_key(|mark| self.marks[mark].attention())
+    }
+
+    fn aim(&mut self, mark: &'static str, sighting: Sighting) -> Aim {
+        self.marks.entry(mark).or_default().strikes += 1;
+        Aim { mark, sighting, strike: *self.draw.pick(&Strike::WEIGHTED) }
     }
 
     /// Drops the kept run whose marks are the easiest to find in the others.

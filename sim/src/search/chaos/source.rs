@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::ValueEnum;
 
+use crate::references::{ReferenceCheck, ReferenceModel};
 use crate::scenario::level::Level;
 use crate::scenario::{DocumentKind, Length, Profile, Shape};
 use crate::search::input::Input;
@@ -15,6 +16,12 @@ use crate::swarm::draw::Preset;
 pub(crate) enum Source {
     /// The store alone, on a simulated disk.
     Store,
+    /// Membership, sessions, push and repair, each against a reference model.
+    Components,
+    /// Merges against the reference model of their laws.
+    Laws,
+    /// Replays after a trim, and writes with a base, against plain merges.
+    Returns,
     /// Level 1: a few seconds of faults.
     Tiny,
     /// Level 1: up to 20 servers, and runs of up to minutes.
@@ -37,6 +44,10 @@ pub(crate) enum Source {
     Expiry,
     /// The swarm's preset.
     Retries,
+    /// Level 2: rights change across partitions, and each credential keeps trying them.
+    Access,
+    /// Level 2: a small cluster with few requests, whose faults and restores overlap.
+    Incidents,
 }
 
 /// The input of one run of a campaign.
@@ -44,6 +55,7 @@ pub(crate) enum Source {
 pub(crate) enum Sample {
     Cluster(Box<Input>),
     Store(StoreScenario),
+    Reference(ReferenceCheck),
 }
 
 impl Source {
@@ -54,28 +66,37 @@ impl Source {
     /// Its share of the processor time, relative to the others.
     pub(super) const fn weight(self) -> u32 {
         match self {
-            Self::Swarm => 30,
-            Self::Trimming => 14,
-            Self::Tiny | Self::Leaves => 10,
-            Self::Store | Self::Grants => 7,
-            Self::Away => 6,
-            Self::Engines | Self::Automerge | Self::Expiry => 4,
-            Self::Retries => 3,
-            Self::Servers => 2,
+            Self::Incidents => 24,
+            Self::Swarm => 16,
+            Self::Access => 10,
+            Self::Trimming => 9,
+            Self::Tiny | Self::Store => 7,
+            Self::Returns => 6,
+            Self::Leaves | Self::Grants | Self::Expiry | Self::Away => 3,
+            Self::Engines | Self::Components | Self::Laws | Self::Retries => 2,
+            Self::Automerge | Self::Servers => 1,
         }
     }
 
     /// Whether a run takes about a second or more, so that a short campaign has only a few.
     pub(super) const fn is_slow(self) -> bool {
-        !matches!(self, Self::Store | Self::Tiny | Self::Engines | Self::Automerge | Self::Trimming)
+        matches!(
+            self,
+            Self::Servers | Self::Swarm | Self::Leaves | Self::Grants | Self::Away | Self::Expiry | Self::Retries
+        )
+    }
+
+    /// Whether its generator keeps runs small by itself, so that each of their requests matters.
+    pub(super) const fn is_small(self) -> bool {
+        matches!(self, Self::Access | Self::Incidents)
     }
 
     /// The level of its scenarios.
     pub(super) const fn level(self) -> Level {
-        if self.is_slow() { Level::Servers } else { Level::Engines }
+        if self.is_slow() || self.is_small() { Level::Servers } else { Level::Engines }
     }
 
-    /// The scenario of a seed, as the released commands draw it.
+    /// The scenario of a seed, as its generator draws it.
     pub(super) fn draw(self, seed: u64) -> Sample {
         let level = self.level();
         let plain = |profile, length, document| {
@@ -84,10 +105,15 @@ impl Source {
             Input::Plain { tuning: level.generate_tuning(&scenario), scenario: scenario.expanded(), level }
         };
         let swarm = |preset: Preset| Input::Swarm { swarm: preset.draw(seed), level };
+        let reference = |model| Sample::Reference(ReferenceCheck { model, seed });
         let brief = Some(if seed.is_multiple_of(4) { Length::Short } else { Length::Tiny });
 
         let input = match self {
             Self::Store => return Sample::Store(StoreScenario::draw(seed)),
+            Self::Components => return reference(ReferenceModel::Components),
+            Self::Laws => return reference(ReferenceModel::Laws),
+            Self::Returns if seed.is_multiple_of(4) => return reference(ReferenceModel::Bases),
+            Self::Returns => return reference(ReferenceModel::Returns),
             Self::Tiny => plain(Profile::Mixed, Some(Length::Tiny), DocumentKind::Model),
             Self::Engines => plain(Profile::Mixed, None, DocumentKind::Model),
             Self::Automerge => plain(Profile::Mixed, brief, DocumentKind::Automerge),
@@ -99,6 +125,8 @@ impl Source {
             Self::Away => swarm(Preset::Away),
             Self::Expiry => swarm(Preset::Expiry),
             Self::Retries => swarm(Preset::Retries),
+            Self::Access => swarm(Preset::Access),
+            Self::Incidents => swarm(Preset::Incidents),
         };
         Sample::Cluster(Box::new(input))
     }

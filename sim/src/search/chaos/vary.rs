@@ -3,15 +3,16 @@
 //! A run repeats exactly until its first change. A fault that waits for one of its marks therefore strikes the very
 //! state that made the run interesting. Chances are per mille.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::sizes;
 use crate::draw::Draw;
 use crate::observation::coverage::Sighting;
 use crate::scenario::level::Level;
-use crate::scenario::{Action, Fault, FaultKind, FaultOptions, Scenario};
+use crate::scenario::{Action, Fault, FaultKind, FaultOptions, Scenario, Target};
 use crate::search::input::Input;
-use crate::swarm::scenario::SET_UP_MS;
+use crate::swarm::scenario::{LEDGERS, SET_UP_MS, Step, Swarm, Verb};
 
 /// How long a new fault lasts: less than a restart, less than a failure timeout, and more than a retention.
 const LASTING_MS: [(u64, u64); 4] = [(20, 300), (300, 2_000), (300, 2_000), (2_000, 9_000)];
@@ -19,6 +20,8 @@ const LASTING_MS: [(u64, u64); 4] = [(20, 300), (300, 2_000), (300, 2_000), (2_0
 const AFTERMATH_MS: u64 = 4_000;
 /// A request needs up to this long from its arrival to the mark.
 const LEAD_MAX_US: u64 = 3_000;
+const READ_TAKES_MS: u64 = 30;
+const LEDGERS_READ_MAX: usize = 3;
 
 /// The kinds of fault that the search fires at marks. None of them can lose an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,7 +118,23 @@ pub(super) fn strike(input: &mut Input, aim: Aim, patience_ms: u64, draw: &mut D
 
     let ends_ms = fault.ends_at_ms().unwrap_or(fault.at_ms);
     input.scenario_mut().faults.push(fault);
+    if let Some(swarm) = input.swarm_mut() {
+        read_ledgers(swarm, sighting.node, ends_ms);
+    }
     ends_ms
+}
+
+/// Reads a few ledgers just before a fault ends. It may have kept the machine in a state that is usually brief.
+fn read_ledgers(swarm: &mut Swarm, node: usize, ends_ms: u64) {
+    let writes =
+        swarm.steps.iter().filter(|step| step.collection == LEDGERS && step.zone.is_none() && step.action.is_write());
+    let ledgers: BTreeSet<Target> = writes.map(Step::target).collect();
+
+    let at_ms = ends_ms.saturating_sub(READ_TAKES_MS).max(SET_UP_MS);
+    swarm
+        .steps
+        .extend(ledgers.iter().take(LEDGERS_READ_MAX).map(|ledger| Step::new(at_ms, node, Verb::Read).on(ledger)));
+    swarm.steps.sort_by_key(|step| step.at_ms);
 }
 
 /// Often ends the run soon after the new fault. That saves time, and later writes cannot cover up the damage.

@@ -22,7 +22,7 @@ use crate::servers::runtimes::Runtimes;
 use crate::servers::simulation::Simulation;
 use crate::servers::wires::Wires;
 use crate::swarm::history::Location;
-use crate::swarm::scenario::Swarm;
+use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm};
 
 /// How long the operator waits after a command. The simulation carries it out within one tick, which is shorter.
 const COMMAND_TAKES: Duration = Duration::from_millis(15);
@@ -56,7 +56,7 @@ impl SimulatedSite {
                 host.cluster_settings.push_str("catch_up_kbps = 64\n");
             }
             if swarm.settings.retires {
-                host.cluster_settings.push_str("retire_after = '1s'\n");
+                host.cluster_settings.push_str(&format!("retire_after = '{RETIRE_AFTER_S}s'\n"));
             }
         }
 

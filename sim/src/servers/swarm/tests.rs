@@ -8,23 +8,36 @@ use crate::swarm::checkers::Promise;
 use crate::swarm::history::credentials::CredentialAnswer;
 use crate::swarm::history::{large, marks};
 
-const SCENARIO: &str = include_str!("../../../corpus-swarm/rotation-and-expiry.toml");
+/// A finished run, whose history a test can change.
+struct Run {
+    swarm: Arc<Swarm>,
+    history: Shared<History>,
+    end: Instant,
+}
+
+impl Run {
+    fn new(file: &str) -> Self {
+        let swarm = Arc::new(Swarm::from_toml(file).unwrap().unwrap());
+        let history = Shared::new(History::default());
+        let report = caught(swarm.scenario_to_run(), |scenario| {
+            simulate(Simulation::new(scenario, &swarm.tuning, Planted::default()), &swarm, &history, Vec::new())
+        });
+        Self { swarm, history, end: Instant::from_micros(report.simulated_us) }
+    }
+
+    /// How many cases of each promise this history breaks.
+    fn broken<const N: usize>(&self, history: &History, promises: [Promise; N]) -> [u64; N] {
+        let verdicts = checkers::check(&self.swarm, history, self.end);
+        promises.map(|promise| verdicts.cases[&promise].broken)
+    }
+}
 
 #[test]
 fn false_answers_break_the_promises_of_values_keys_and_credentials() {
-    let swarm = Arc::new(Swarm::from_toml(SCENARIO).unwrap().unwrap());
-    let history = Shared::new(History::default());
-    let report = caught(swarm.scenario_to_run(), |scenario| {
-        simulate(Simulation::new(scenario, &swarm.tuning, Planted::default()), &swarm, &history, Vec::new())
-    });
-
-    let history = &mut *history.lock();
-    let broken = |history: &History| {
-        let verdicts = checkers::check(&swarm, history, Instant::from_micros(report.simulated_us));
-        let promises = [Promise::LargeValues, Promise::RemovedKey, Promise::ValidUntilExpiry, Promise::ValidNoLonger];
-        promises.map(|promise| verdicts.cases[&promise].broken)
-    };
-    assert_eq!(broken(history), [0; 4]);
+    let run = Run::new(include_str!("../../../corpus-swarm/rotation-and-expiry.toml"));
+    let promises = [Promise::LargeValues, Promise::RemovedKey, Promise::ValidUntilExpiry, Promise::ValidNoLonger];
+    let history = &mut *run.history.lock();
+    assert_eq!(run.broken(history, promises), [0; 4]);
 
     for probe in &mut history.rotation.probes {
         probe.has_arrived = true;
@@ -43,5 +56,33 @@ fn false_answers_break_the_promises_of_values_keys_and_credentials() {
     // The leaf's first read has a wrong value, and its second an edit from after the expiry of its token.
     history.reads[0].lookup.state.as_mut().unwrap().value[large::field(1)] = json!("cut short");
     history.reads[1].lookup.state.as_mut().unwrap().marks = marks::Marks::from([(3, 1)]);
-    assert_eq!(broken(history), [1, 3, 2, 3]);
+    assert_eq!(run.broken(history, promises), [1, 3, 2, 3]);
+}
+
+#[test]
+fn false_answers_break_the_promises_of_access_and_retirement() {
+    let run = Run::new(include_str!("../../../corpus-swarm/access-and-a-retirement.toml"));
+    let promises = [Promise::NoMoreAccess, Promise::NoLessAccess, Promise::Retirement];
+    let history = &mut *run.history.lock();
+    assert_eq!(run.broken(history, promises), [0; 3]);
+
+    // The user has no rights. One of its tries now gets a document, and another is told that the session is invalid.
+    let [.., read, refused] = &mut history.access.calls[..] else { panic!("the session has tried nothing") };
+    read.response.as_mut().unwrap().keys.insert("x");
+    refused.response.as_mut().unwrap().status = 401;
+    history.member_changes.retain(|change| change.is_live || change.is_force_left);
+    assert_eq!(run.broken(history, promises), [1, 1, 1]);
+}
+
+#[test]
+fn a_vanished_edit_and_an_apply_without_effect_break_their_promises() {
+    let run = Run::new(include_str!("../../../corpus-swarm/listed-edit-applied.toml"));
+    let promises = [Promise::StaysVisible, Promise::Applied];
+    let history = &mut *run.history.lock();
+    assert_eq!(run.broken(history, promises), [0; 2]);
+
+    history.reads[1].lookup.state.as_mut().unwrap().marks.clear();
+    let application = &mut history.applications[0];
+    application.after.state = Ok(application.before.clone());
+    assert_eq!(run.broken(history, promises), [1, 1]);
 }

@@ -1,5 +1,5 @@
 //! A lease does not expire while live servers renew it in time. Without a fault, it is gone 2 s after its deadline.
-//! No patch removes a deadline.
+//! No patch removes a deadline. A machine that holds a write never shows an earlier deadline than that write has set.
 //!
 //! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
 //! *covered* until 15 s, and no server may show it as deleted before then.
@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, name};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, may_drop_data, name};
 use crate::scenario::{Fault, FaultKind};
-use crate::swarm::history::{FinalState, History, MemberView, Read, Write};
+use crate::swarm::history::{DocumentState, FinalState, History, Lookup, MemberView, Read, Write};
 use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, Swarm, Verb};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
@@ -27,8 +27,15 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let (renewals, patches): (Vec<&Write>, Vec<&Write>) = writes.partition(|write| write.step.action.is_renewal());
 
         check_not_early(swarm, history, read, &renewals, verdicts);
+        check_own_renewals(swarm, history, read, &renewals, verdicts);
         if !patches.iter().any(|patch| may_prolong(swarm, patch, &renewals)) {
             check_not_late(swarm, history, read, &renewals, verdicts);
+        }
+    }
+
+    if !swarm.has_earlier_release() {
+        for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
+            check_shown_deadline(swarm, history, read, verdicts);
         }
     }
 
@@ -114,6 +121,60 @@ fn was_created_by_client(history: &History, write: &Write) -> bool {
     })
 }
 
+/// Checks that a server has not deleted a lease that it has renewed itself, or shortened its deadline. That needs no
+/// other server: a delete that has not seen the renewal loses, and one that has comes after its deadline.
+fn check_own_renewals(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
+    let lookup = &read.lookup;
+    let Ok(state) = &lookup.state else { return };
+    let is_own = |renewal: &&&Write| renewal.step.node == lookup.node && renewal.has_changed_before(lookup.sent);
+    let Some(renewal) = renewals.iter().rfind(is_own) else { return };
+
+    // A later write can shorten the deadline.
+    let deadline = renewal.sent + ttl(renewal);
+    let has_shorter_ttl = renewals.iter().any(|other| ttl(other) < ttl(renewal));
+    if deadline <= lookup.answered || has_shorter_ttl || swarm.has_earlier_release() {
+        return;
+    }
+
+    let holds = state.exists() && !ends_before(state, lookup, deadline);
+    let what = format!("{} has the status {}, and expires in {:?} s", name(renewal), state.status, state.expires_in_s);
+    let excuse = excuse_for_early_deadline(swarm, history, renewal, lookup);
+    verdicts.judge(Promise::NeverEarly, holds, excuse, lookup.answered, lookup.node, &what);
+}
+
+/// Checks the deadline of a ledger against each write with a time to live that the read shows.
+fn check_shown_deadline(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verdicts) {
+    let lookup = &read.lookup;
+    let Ok(state) = &lookup.state else { return };
+
+    // The read does not tell which attempt of an edit it shows.
+    let shown =
+        history.writes_to(&read.step).filter(|write| write.step.ttl_s.is_some() && state.shows(write.step.mark));
+    let is_first_attempt = |write: &&Write| {
+        history.writes_to(&write.step).all(|other| other.step.mark != write.step.mark || other.sent >= write.sent)
+    };
+    let Some(last) = shown.filter(is_first_attempt).last() else { return };
+
+    let what = format!("a read shows {}, but expires in {:?} s", name(last), state.expires_in_s);
+    let holds = !ends_before(state, lookup, last.sent + ttl(last));
+    let excuse = excuse_for_early_deadline(swarm, history, last, lookup);
+    verdicts.judge(Promise::NeverEarly, holds, excuse, lookup.answered, lookup.node, &what);
+}
+
+/// The header has whole seconds.
+fn ends_before(state: &DocumentState, lookup: &Lookup, deadline: Instant) -> bool {
+    state.expires_in_s.is_some_and(|left_s| lookup.answered + Duration::from_secs(left_s + 1) < deadline)
+}
+
+fn excuse_for_early_deadline(swarm: &Swarm, history: &History, write: &Write, lookup: &Lookup) -> Excuse {
+    if history.has_lost_document(&write.step, lookup.node, write.sent..=lookup.answered) {
+        return Some(LOST_DISK);
+    }
+    let is_listed = lookup.listed.as_ref().is_none_or(|listed| !listed.is_empty());
+    let may_be_refused = lookup.is_on_leaf && may_drop_data(swarm, history, lookup.node, lookup.answered);
+    (is_listed || may_be_refused).then_some(LISTED)
+}
+
 /// Checks that a read of a covered lease does not find it deleted.
 fn check_not_early(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
     let Ok(state) = &read.lookup.state else { return };
@@ -155,6 +216,9 @@ fn covered_until(renewals: &[&Write], counts: impl Fn(&Write) -> bool) -> Instan
 fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) -> bool {
     let node = renewal.step.node;
     let is_near = |from: Instant, to: Instant| renewal.sent <= to + VIEW_MARGIN && from <= until + VIEW_MARGIN;
+    if is_live_by_logs(swarm, history, renewal, until) {
+        return true;
+    }
 
     // A server can fail and be back between two samples.
     let is_close =
@@ -165,6 +229,22 @@ fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) ->
 
     let server = &swarm.scenario.nodes[node].name;
     !history.views.iter().any(|view| is_near(view.at, view.at) && may_delete_without(view, server))
+}
+
+/// Whether the logs show that no server has counted the renewal's server as down since the renewal.
+fn is_live_by_logs(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) -> bool {
+    let member = renewal.step.node;
+    let counts_as_live = |observer: usize| {
+        let own =
+            || history.member_changes.iter().filter(|change| (change.observer, change.member) == (observer, member));
+        own().rfind(|change| change.at < renewal.sent).is_some_and(|change| change.is_live)
+            && own().all(|change| change.is_live || !(renewal.sent..=until).contains(&change.at))
+    };
+
+    // A log does not show what a server has forgotten with its disk.
+    history.losses.is_empty()
+        && !swarm.has_clone()
+        && swarm.servers().filter(|server| *server != member).all(counts_as_live)
 }
 
 /// Whether the server with this view has enough live members to delete a lease, and would not ask `server` first.

@@ -130,6 +130,8 @@ fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &W
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if may_be_put_back(swarm, history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");
+    } else if is_rival_of_retry(history, removal, state, mark) {
+        verdicts.excuse(Promise::Removed, "a retry is a concurrent write");
     } else {
         verdicts.breach(Promise::Removed, end.at, step.node, &format!("{} is undone: {mark} is back", name(removal)));
     }
@@ -151,6 +153,13 @@ fn may_be_put_back(swarm: &Swarm, history: &History, removal: &Write, state: &Do
             || swarm.trims()
             || writes().any(|attempt| attempt.step.mark == retry.step.mark && history.has_author_lost(attempt))
     })
+}
+
+/// Whether the overwritten title was retried on a server that lacked its first attempt, and both titles are in conflict.
+fn is_rival_of_retry(history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
+    let is_retry = |write: &Write| write.step.action == Verb::Title && !write.is_refused() && history.is_retry(write);
+    [mark, removal.step.mark].iter().all(|title| state.in_conflicts.contains(title))
+        && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
 }
 
 /// Compares the list with `conflicts=true` with the final read of each board.

@@ -12,7 +12,9 @@
 //! verdicts: the promise *holds*, it is *breached*, or a named cause *excuses* the failure. `token_of` is the index of
 //! the write whose causal token a request has sent.
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, is_restricted_leaf, may_have_lost_entry, name};
+use super::{
+    Excuse, LISTED, LOST_DISK, LOST_RIGHT, Promise, Verdicts, at_ms, is_restricted_leaf, may_have_lost_entry, name,
+};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{History, Lookup, Read, Write, marks};
 use crate::swarm::scenario::{JOBS, LEDGERS, Step, Swarm, Verb};
@@ -106,7 +108,7 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
         return Some(LOST_DISK);
     }
     if [lookup.node, step.node].iter().any(|node| is_restricted_leaf(swarm, history, *node, lookup.answered)) {
-        return Some("the leaf's user has lost a right");
+        return Some(LOST_RIGHT);
     }
     None
 }

@@ -23,6 +23,8 @@ use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGE
 /// The audit gives up after this time. A checker judges whether an earlier agreement has come in time.
 const SETTLES_WITHIN: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
+/// A server repeats the revocations of a record's listed version in its next round of maintenance.
+const REVOCATIONS_REPEATED_WITHIN: Duration = Duration::from_secs(6);
 const FEED_TRIES: u32 = 5;
 /// Of the writes that gave a causal token, one in this many is tried.
 const TOKEN_SAMPLE: usize = 3;
@@ -232,6 +234,9 @@ async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) 
         listed.extend(reads::listed(client, node, None).await.map_err(|why| NotInSync { node, why })?);
     }
 
+    if listed.iter().any(|entry| entry.document.contains("/knot.")) {
+        tokio::time::sleep(REVOCATIONS_REPEATED_WITHIN).await;
+    }
     finish_feeds(client).await?;
     let token_reads = read_with_tokens(client).await;
     let conflicted = conflicted(client).await?;
@@ -248,13 +253,16 @@ async fn read_final_state(client: &Client, etags: &Etags, repaired_at: Instant) 
     Ok(FinalState { at, documents, listed, conflicted, notes, token_reads })
 }
 
-/// Fails while a server doubts that it holds everything, although all servers hold the same.
+/// Fails while a server doubts that it holds everything, although all servers hold the same, or counts one as retired.
 async fn check_complete(client: &Client) -> Result<(), NotInSync> {
     for node in client.swarm.servers() {
         // The first release has no such route.
         let Ok(status) = client.get(node, "/api/cluster/sync").await else { continue };
         if let Some(scope) = rows(&status["completeness"]).find(|scope| scope["state"] != "complete") {
             return Err(NotInSync { node, why: format!("it holds what all others hold, but says {scope}") });
+        }
+        if rows(&status["peers"]).count() + 1 < client.swarm.servers().count() {
+            return Err(NotInSync { node, why: format!("its only peers are {}", status["peers"]) });
         }
     }
     Ok(())

@@ -6,7 +6,8 @@ use std::time::Duration;
 use knot_engine::Instant;
 use serde_json::{Value, json};
 
-use super::{Client, set_up};
+use super::Client;
+use super::set_up::{self, Connection};
 use crate::harness::site::Order;
 use crate::harness::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
@@ -40,6 +41,7 @@ impl Operator {
         let is_done = match step.action {
             Verb::BackUp => self.back_up(client, node).await,
             Verb::Replace | Verb::RestoreServer => self.replace(client, &step).await,
+            Verb::Leave => leave(client, node).await,
             Verb::RestoreCluster => self.restore_cluster(client, node).await,
             Verb::CopyDisk => {
                 self.0.lock().copies.insert(node, began);
@@ -48,7 +50,8 @@ impl Operator {
             }
             Verb::RestoreDisk => self.restore_disk(client, node).await,
             Verb::ForceLeave => force_leave(client, node, id_of(client, node).await).await,
-            Verb::Reconnect => reconnect(client, node, step.ttl_s).await,
+            Verb::Reconnect => reconnect(client, node, Connection { ttl_s: step.ttl_s, omits_jobs: false }).await,
+            Verb::Deselect => reconnect(client, node, Connection { ttl_s: None, omits_jobs: true }).await,
             _ => unreachable!("{step:?} is no action of an operator"),
         };
 
@@ -132,13 +135,13 @@ impl Operator {
 }
 
 /// After the faults: force-leaves the members that were replaced, and reconnects the leaves whose tokens were lost or
-/// expire. Returns whether it has done any of that.
+/// expire, or that omit a collection. Returns whether it has done any of that.
 pub(super) async fn tidy_up(client: &Client) -> bool {
     let mut has_acted = false;
     for leaf in client.swarm.leaves() {
         let has_expiring_token = client.history.lock().credentials.leaf_token(leaf).is_some();
-        if has_expiring_token {
-            has_acted |= reconnect(client, leaf, None).await;
+        if has_expiring_token || client.partial_leaves.lock().contains(&leaf) {
+            has_acted |= reconnect(client, leaf, Connection::default()).await;
         }
     }
     if client.findings.lock().losses().is_empty() {
@@ -149,7 +152,7 @@ pub(super) async fn tidy_up(client: &Client) -> bool {
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
         if needs_new_token(&status) {
-            has_acted |= reconnect(client, leaf, None).await;
+            has_acted |= reconnect(client, leaf, Connection::default()).await;
         }
     }
     has_acted
@@ -179,6 +182,16 @@ fn needs_new_token(leaf_status: &Value) -> bool {
         || matches!(leaf_status["problem"]["code"].as_str(), Some("other_cluster" | "token_unknown"))
 }
 
+async fn leave(client: &Client, node: usize) -> bool {
+    let request = Request::json("POST", "/api/cluster/leave", &json!({"wait": true}));
+    if client.send(node, &request).await.is_err() {
+        return false;
+    }
+    wipe(client, node).await;
+    command(client, Command::Release(node)).await;
+    true
+}
+
 /// Kills a server and empties its disk. The server stays down until a [`Command::Release`].
 async fn wipe(client: &Client, node: usize) {
     command(client, Command::Halt(node)).await;
@@ -205,10 +218,16 @@ async fn force_leave(client: &Client, node: usize, id: Option<Value>) -> bool {
 }
 
 /// Gives a leaf a new token, as `knot leaf connect` does, and restarts it.
-async fn reconnect(client: &Client, node: usize, ttl_s: Option<u64>) -> bool {
-    if set_up::connect(client, node, ttl_s).await.is_err() {
+async fn reconnect(client: &Client, node: usize, connection: Connection) -> bool {
+    if set_up::connect(client, node, connection).await.is_err() {
         return false;
     }
+    if connection.omits_jobs {
+        client.partial_leaves.lock().insert(node);
+    } else {
+        client.partial_leaves.lock().remove(&node);
+    }
+
     let erases = client.swarm.has_planted_bug(PlantedBug::LeafErases)
         && client.history.lock().has_restored_cluster_since(Instant::ZERO);
 

@@ -30,7 +30,23 @@ pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let (request, causal_write_index) = client.with_options(&step, request);
 
     let lookup = lookup(client, step.node, &target, &request).await;
-    client.history.lock().reads.push(Read { id, step, token_of: causal_write_index, lookup });
+    let is_unknown = lookup.state.as_ref().is_ok_and(|state| state.status == 404);
+
+    let index = {
+        let reads = &mut client.history.lock().reads;
+        reads.push(Read { id, step: step.clone(), token_of: causal_write_index, lookup, is_denied_twice: false });
+        reads.len() - 1
+    };
+    if is_unknown && client.swarm.is_leaf(step.node) && step.collection == LEDGERS {
+        let is_denied = is_denied_by_healthy_leaf(client, step.node, &request).await;
+        client.history.lock().reads[index].is_denied_twice = is_denied;
+    }
+}
+
+async fn is_denied_by_healthy_leaf(client: &Client, leaf: usize, request: &Request) -> bool {
+    let status = client.get(leaf, "/api/leaf").await.unwrap_or_default();
+    let is_healthy = status["connected"] == true && status["problem"].is_null();
+    is_healthy && state(client, leaf, request).await.is_ok_and(|state| state.status == 404)
 }
 
 /// Queries for the last element of the document's array. Records nothing if a request fails, or the array is empty.
@@ -137,7 +153,9 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
         listed.push(ListedEdit {
             node,
             document,
+            number: entry["number"].as_u64().unwrap_or_default(),
             is_pending: entry["reason"] == "pending",
+            is_whole: entry["fields"].as_array().is_some_and(Vec::is_empty),
             value: entry["value"].take(),
         });
     }

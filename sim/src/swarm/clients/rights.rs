@@ -87,7 +87,7 @@ pub(super) fn grants(client: &Client, grants: &[Grant]) -> Value {
     others.chain(grants.iter().map(grant)).collect()
 }
 
-fn grant(grant: &Grant) -> Value {
+pub(super) fn grant(grant: &Grant) -> Value {
     let mut json = json!({ "collection": grant.pattern, "prefix": grant.prefix, "access": grant.access() });
     if grant.shares {
         json["share"] = true.into();

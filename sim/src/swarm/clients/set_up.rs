@@ -12,7 +12,7 @@ use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, Instant};
 use serde_json::{Value, json};
 
-use super::{Client, credentials, logins, revocations, rights, shelves, text};
+use super::{Client, access, credentials, logins, revocations, rights, shelves, text};
 use crate::harness::site::Order;
 use crate::harness::{Request, path};
 use crate::scenario::Target;
@@ -52,7 +52,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
         client.users.lock()[number].token = token;
     }
     for leaf in swarm.leaves() {
-        connect(client, leaf, None).await?;
+        connect(client, leaf, Connection::default()).await?;
     }
 
     if swarm.settings.indexed {
@@ -65,6 +65,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     create_ledgers(client).await?;
     Box::pin(credentials::set_up(client)).await?;
     Box::pin(revocations::set_up(client)).await?;
+    Box::pin(access::set_up(client)).await?;
     Box::pin(logins::set_up(client)).await
 }
 
@@ -97,8 +98,17 @@ async fn create_counters(client: &Client, ledgers: &BTreeSet<Target>) -> Result<
     Ok(())
 }
 
-/// Gives a leaf a new token, as `knot leaf connect` does. With `ttl_s`, that token expires.
-pub(super) async fn connect(client: &Client, leaf: usize, ttl_s: Option<u64>) -> Result<(), String> {
+/// How a leaf's configuration differs from the usual one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Connection {
+    /// The token expires after this time.
+    pub(super) ttl_s: Option<u64>,
+    pub(super) omits_jobs: bool,
+}
+
+/// Gives a leaf a new token, as `knot leaf connect` does.
+pub(super) async fn connect(client: &Client, leaf: usize, connection: Connection) -> Result<(), String> {
+    let Connection { ttl_s, omits_jobs } = connection;
     let swarm = &client.swarm;
     let user = swarm.owner(leaf).unwrap_or_default();
     let sent = client.now();
@@ -128,8 +138,8 @@ pub(super) async fn connect(client: &Client, leaf: usize, ttl_s: Option<u64>) ->
     let mut collections: Vec<String> = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned).collect();
     collections.extend_from_slice(&swarm.settings.collections);
 
-    // These planted bugs leave out a collection that the checkers expect the leaf to sync.
-    if !is_first && swarm.has_planted_bug(PlantedBug::CollectionIgnored) {
+    // The planted bugs leave out a collection that the checkers expect the leaf to sync.
+    if omits_jobs || (!is_first && swarm.has_planted_bug(PlantedBug::CollectionIgnored)) {
         collections.retain(|name| name != JOBS);
     }
     if swarm.has_planted_bug(PlantedBug::NotesIgnored) {

@@ -73,7 +73,7 @@ async fn read_status(client: &Client, node: usize) -> Option<Value> {
 }
 
 /// When the peer last agreed or confirmed. The age counts from the request's start, so the result is never too late.
-fn last_agreement(peer: &Value, sent: Instant) -> Option<Instant> {
+pub(super) fn last_agreement(peer: &Value, sent: Instant) -> Option<Instant> {
     let ms_ago = ["agreed_ms_ago", "confirmed_ms_ago"].iter().filter_map(|field| peer[field].as_u64()).min()?;
     let since_start = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago))?;
     Some(Instant::ZERO + since_start)

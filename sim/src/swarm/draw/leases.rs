@@ -8,6 +8,8 @@
 //!
 //! A *machine* is a server or a leaf. A lease's *home* is the machine that renews it.
 
+use std::ops::Range;
+
 use super::requests::{Requests, global};
 use crate::scenario::Target;
 use crate::swarm::scenario::{BUSY_LEASE, LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
@@ -27,6 +29,8 @@ const EXPIRY_MARGIN_MS: u64 = 2_000;
 /// A leaf's edits of a busy lease follow each other so closely that one is usually on its way.
 const BUSY_EDIT_EVERY_MS: usize = 50;
 const BUSY_PER_MILLE: u64 = 500;
+/// A server usually deletes a lease this long after its deadline.
+const DELETED_AFTER_MS: Range<u64> = 170..290;
 const RENEWALS_MAX: u64 = 7;
 const PATCHED_RENEWALS_MAX: u64 = 2;
 /// The share of registrations whose renewals go to random machines instead of their home.
@@ -54,6 +58,16 @@ pub(super) fn add_leases(requests: &mut Requests<'_>) {
     {
         let target = Target { key: BUSY_LEASE.to_owned(), ..global(LEASES, 0) };
         Lease { target, begins_ms: SET_UP_MS, ttl_s: 2 }.add_busy(requests, leaf);
+    }
+}
+
+/// Adds a few leases that run when one of these periods begins, and whose renewals meet their deadlines.
+pub(super) fn add_brief(requests: &mut Requests<'_>, periods_ms: &[Range<u64>]) {
+    for key in 0..requests.draw.index(6) + 2 {
+        let ttl_s = requests.draw.between(1, 4);
+        let begins_ms = requests.draw.pick(periods_ms).start - requests.draw.between(0, 1_000 * ttl_s);
+        let lease = Lease { target: global(LEASES, key), begins_ms: begins_ms.max(SET_UP_MS), ttl_s };
+        lease.add_close_renewals(requests);
     }
 }
 
@@ -100,6 +114,27 @@ impl Lease {
             at_ms += self.ttl_s * requests.draw.between(300, 800);
         }
         at_ms
+    }
+
+    /// Any machine renews the lease shortly before its deadline, or just when a server is about to delete it.
+    fn add_close_renewals(&self, requests: &mut Requests<'_>) {
+        let ttl_ms = self.ttl_s * 1_000;
+        let mut at_ms = self.begins_ms;
+        for _ in 0..requests.draw.between(2, 6) {
+            let node = requests.machine(&self.target);
+            let verb = *requests.draw.pick(&[Verb::Renew, Verb::Extend]);
+            requests.add(self.step(at_ms, node, verb, self.ttl_s));
+            let target = std::slice::from_ref(&self.target);
+            requests.add_mix(&[Verb::Read, Verb::Read, Verb::Set], target, vec![at_ms + ttl_ms / 2]);
+            requests.add_mix(&[Verb::Read], target, vec![at_ms + ttl_ms * 9 / 10]);
+            requests.add(Step::new(at_ms + ttl_ms * 4 / 5, node, Verb::Read).on(&self.target));
+
+            at_ms += if requests.draw.chance(500) {
+                ttl_ms + requests.draw.between(DELETED_AFTER_MS.start, DELETED_AFTER_MS.end)
+            } else {
+                requests.draw.between(ttl_ms / 4, ttl_ms)
+            };
+        }
     }
 
     /// Reads the lease regularly, until it must have expired.

@@ -21,7 +21,7 @@ use std::ops::Range;
 use super::absences::{self, Absence, Episode};
 use super::faults::isolation;
 use super::requests::{Requests, global};
-use super::{SMALL_MESH, Topology, documents, leases, machines, rights, shorten_retention};
+use super::{SMALL_MESH, Topology, access, documents, leases, machines, rights, shorten_retention};
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, LEAF_ZONE, LinkSpec, Target};
 use crate::swarm::scenario::{
@@ -264,6 +264,18 @@ pub(super) fn retries(seed: u64) -> Swarm {
     documents::add_brief_histories(&mut requests);
     let steps = requests.finish();
     swarm.steps.extend(steps);
+    swarm
+}
+
+/// The preset `access`: two or three servers, and only the workload of access with its partitions.
+pub(super) fn access(seed: u64) -> Swarm {
+    let draw = &mut Draw::new(seed, "access");
+    let topology = Topology { servers: *draw.pick(&[2, 3]), leaves: 0, zones: &["gb"] };
+    let mut swarm = machines(seed, topology, access::duration_ms(draw.between(2, 4)));
+    if draw.chance(200) {
+        shorten_retention(&mut swarm, draw);
+    }
+    access::add(&mut swarm);
     swarm
 }
 

@@ -79,6 +79,7 @@ impl Swarm {
                 && !step.concerns_logins()
                 && !step.is_administration()
                 && step.collection != CREDENTIALS
+                && step.action != Verb::Access
                 && (step.action != Verb::Reconnect || step.ttl_s.is_none())
         });
         for grant in self.steps.iter_mut().flat_map(|step| &mut step.grants) {

@@ -14,6 +14,8 @@
 //!
 //! `add_plain` adds a step without drawing request options. `chance(n)` is true `n` times in a thousand.
 
+use std::ops::Range;
+
 use super::requests::Requests;
 use crate::draw::Draw;
 use crate::swarm::scenario::{Credential, Grant, NOTES, Right, SET_UP_MS, Step, Swarm, Verb, View};
@@ -75,6 +77,38 @@ fn add_peek(requests: &mut Requests<'_>, at_ms: u64, server: usize, notes: &[Ste
     let user = draw.index(requests.swarm.users().count());
     let view = *draw.pick(&[View::All, View::Matching, View::Feed, View::One, View::One]);
     requests.add_plain(Step { collection, key, by, user, view, ..Step::new(at_ms, server, Verb::Peek) });
+}
+
+/// Switches the access to one set of notes at the start of some periods, while mostly leaves write such notes.
+pub(super) fn add_brief(requests: &mut Requests<'_>, periods_ms: &[Range<u64>]) {
+    let usual = grant(&mut requests.draw);
+    let collection = if usual.pattern == "todos" { "todos" } else { "app.a" };
+    let users = requests.swarm.users().count();
+
+    for (number, period_ms) in periods_ms.iter().enumerate() {
+        for (user, verb) in requests.swarm.users().flat_map(|user| [(user, Verb::Grant), (user, Verb::GrantTokens)]) {
+            // A user begins with all access.
+            let access = if number == 0 { 0 } else { requests.draw.index(12) };
+            let grants = if access < 3 { vec![Grant { writes: access == 0, ..usual.clone() }] } else { Vec::new() };
+            if access < 4 {
+                let server = requests.server();
+                requests.add_plain(Step { user, grants, ..Step::new(period_ms.start, server, verb) });
+            }
+        }
+
+        for _ in 0..3 {
+            let at_ms = requests.draw.between(period_ms.start, period_ms.end);
+            let mut note = note(requests, at_ms);
+            let prefix = usual.prefix.replace("{user_id}", &format!("u{}", requests.draw.index(users)));
+            note.key = format!("{prefix}mark{}z", note.mark);
+            collection.clone_into(&mut note.collection);
+            note.node = requests.swarm.leaves().find(|_| requests.draw.chance(500)).unwrap_or(note.node);
+
+            let server = requests.server();
+            add_peek(requests, at_ms + 5 * PEEK_DELAY_MS, server, std::slice::from_ref(&note));
+            requests.add_plain(note);
+        }
+    }
 }
 
 /// Changes the rights at random times after the setup.

@@ -152,7 +152,8 @@ impl Swarm {
             return Err(format!("{} is not in the document's zone", node.name));
         }
 
-        let applies = if is_leaf { applies_to_leaves(step) } else { step.action != Verb::Reconnect };
+        let applies =
+            if is_leaf { applies_to_leaves(step) } else { !matches!(step.action, Verb::Reconnect | Verb::Deselect) };
         if !applies {
             return Err(format!("{} does not apply to {}", step.action.name(), node.name));
         }
@@ -169,6 +170,12 @@ impl Swarm {
         if step.right.is_some() != matches!(verb, Verb::Withdraw | Verb::Return) {
             return Err("withdraw and return need a right, and nothing else takes one".to_owned());
         }
+        if step.access.is_some() != (verb == Verb::Access) {
+            return Err("the action access needs the key access, and nothing else takes it".to_owned());
+        }
+        if step.access.as_ref().is_some_and(|request| !request.is_in_range()) {
+            return Err("access names a record or a document that does not exist, or is of the wrong kind".to_owned());
+        }
         if !self.settings.grants && matches!(verb, Verb::Grant | Verb::GrantTokens | Verb::Share) {
             return Err(format!("{name} needs grants = true"));
         }
@@ -180,7 +187,7 @@ impl Swarm {
 
         // The oracle knows each user's first tokens, and changes their grants with the first session.
         let needs_permissions = step.right.is_some_and(|right| right != Right::Group)
-            || matches!(verb, Verb::Reconnect | Verb::RestoreCluster);
+            || matches!(verb, Verb::Reconnect | Verb::Deselect | Verb::RestoreCluster);
         if self.settings.grants && needs_permissions {
             return Err(format!("this {name} cannot be combined with grants = true"));
         }
@@ -191,6 +198,9 @@ impl Swarm {
     fn check_mark<'a>(&self, step: &'a Step, used: &mut UsedMarks<'a>) -> Result<(), String> {
         if matches!(step.action, Verb::Note | Verb::Brief) && !used.secrets.insert(step.mark) {
             return Err(format!("another secret has the mark {}", step.mark));
+        }
+        if step.action == Verb::Access && !used.of_access.insert(step.mark) {
+            return Err(format!("another step access has the mark {}", step.mark));
         }
         if !step.action.is_write() {
             return Ok(());
@@ -229,6 +239,7 @@ struct UsedMarks<'a> {
     /// The attempts of each edit, by document and mark.
     edits: BTreeMap<(Target, u32), Vec<&'a Step>>,
     secrets: BTreeSet<u32>,
+    of_access: BTreeSet<u32>,
 }
 
 fn is_reserved(collection: &str) -> bool {
@@ -267,7 +278,7 @@ fn check_document(step: &Step) -> Result<(), String> {
 
 fn applies_to_leaves(step: &Step) -> bool {
     if step.action.collections().is_empty() {
-        return matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk | Verb::Reconnect);
+        return matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk | Verb::Reconnect | Verb::Deselect);
     }
     !matches!(step.action, Verb::Peek | Verb::History | Verb::Issue | Verb::Listen)
         && !step.concerns_logins()

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::AccessRequest;
 use super::{
     ACCOUNTS, BOARDS, COLLECTIONS, CREDENTIALS, FACTORS, JOBS, LEASES, LEDGERS, NOTES, RIGHTS, Revocable, SHELVES,
     SIGN_ONS, SPACES,
@@ -66,6 +67,12 @@ pub(crate) struct Step {
     pub(crate) right: Option<Right>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) grants: Vec<Grant>,
+    /// For the action `access`: the mark of the step that has created its session or token. The default is the admin
+    /// token.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) credential: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) access: Option<AccessRequest>,
 }
 
 /// What a step does.
@@ -164,10 +171,14 @@ pub(crate) enum Verb {
     /// Grants a [`Revocable`].
     Give,
     Revoke,
+    /// Sends an [`AccessRequest`].
+    Access,
     /// Writes a backup file.
     BackUp,
     /// Replaces the server with an empty one, and force-leaves the old member.
     Replace,
+    /// Lets the server hand its data over and leave. If that succeeds, an empty server takes its place.
+    Leave,
     /// Replaces the server with one that starts from the latest backup file, and force-leaves the old member.
     RestoreServer,
     /// Replaces all servers with a new cluster. The step's server starts from the latest backup file.
@@ -178,6 +189,8 @@ pub(crate) enum Verb {
     ForceLeave,
     /// Gives the leaf a new token, and restarts it. With `ttl_s`, that token expires.
     Reconnect,
+    /// Like `Reconnect`, but the leaf no longer syncs jobs, until its next reconnect.
+    Deselect,
     /// Gives the server the new cluster key as its second.
     AddKey,
     /// Gives the server the new cluster key as its first.
@@ -365,14 +378,17 @@ impl Verb {
             Self::Return => ("return", &[]),
             Self::Give => ("give", &[RIGHTS]),
             Self::Revoke => ("revoke", &[RIGHTS]),
+            Self::Access => ("access", &[]),
             Self::BackUp => ("back_up", &[]),
             Self::Replace => ("replace", &[]),
+            Self::Leave => ("leave", &[]),
             Self::RestoreServer => ("restore_server", &[]),
             Self::RestoreCluster => ("restore_cluster", &[]),
             Self::CopyDisk => ("copy_disk", &[]),
             Self::RestoreDisk => ("restore_disk", &[]),
             Self::ForceLeave => ("force_leave", &[]),
             Self::Reconnect => ("reconnect", &[]),
+            Self::Deselect => ("deselect", &[]),
             Self::AddKey => ("add_key", &[]),
             Self::PromoteKey => ("promote_key", &[]),
             Self::RemoveKey => ("remove_key", &[]),

@@ -1,0 +1,50 @@
+//! Applying a listed edit brings back the acknowledged edits that only the list held, and removes its entry. It counts
+//! nothing twice, and an entry for single fields takes nothing from a ledger.
+//!
+//! A *mark* is the number of an edit, which the edit leaves in its document. The documents called *ledgers* only grow.
+
+use super::{Promise, Verdicts};
+use crate::swarm::history::{Application, DocumentState, History, marks};
+use crate::swarm::scenario::{JOBS, LEDGERS};
+
+pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
+    for application in &history.applications {
+        let Application { entry, after, .. } = application;
+        let (Ok(state), Some(listed)) = (&after.state, &after.listed) else { continue };
+
+        // The cluster can refuse a leaf's edit once more.
+        let is_refused_again = after.is_on_leaf && listed.iter().any(|other| other.number > entry.number);
+        let problem = if listed.iter().any(|other| other.number == entry.number) {
+            Some("its entry stays".to_owned())
+        } else {
+            wrong_value(history, application, state)
+        };
+
+        let what = format!("after applying {} of {}, {problem:?}", entry.number, entry.document);
+        let excuse = is_refused_again.then_some("the cluster has refused it again");
+        verdicts.judge(Promise::Applied, problem.is_none(), excuse, after.answered, after.node, &what);
+    }
+}
+
+fn wrong_value(history: &History, application: &Application, after: &DocumentState) -> Option<String> {
+    let Application { entry, before, .. } = application;
+    for write in history.writes.iter().filter(|write| entry.has_same_document(&write.step)) {
+        let step = &write.step;
+        let field = marks::field(step.mark);
+        let is_own = step.node == entry.node && write.acknowledged().is_some() && !history.is_deleted(step);
+
+        let is_restored = is_own && entry.value[&field] == true && [LEDGERS, JOBS].contains(&step.collection.as_str());
+        let is_kept = step.collection == LEDGERS && !entry.is_whole && before.value[&field] == true;
+        if (is_restored || is_kept) && !after.shows(step.mark) {
+            return Some(format!("the mark {} is missing", step.mark));
+        }
+
+        // The entry is a write of its own, so it repeats an edit whose retry has reached the cluster.
+        let is_single = history.writes_to(step).filter(|attempt| attempt.step.mark == step.mark).count() == 1;
+        let times = |state: &DocumentState| state.marks.get(&step.mark).copied().unwrap_or_default();
+        if step.collection == LEDGERS && is_single && times(after) > times(before).max(1) {
+            return Some(format!("the mark {} counts twice", step.mark));
+        }
+    }
+    None
+}

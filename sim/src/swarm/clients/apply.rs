@@ -1,0 +1,40 @@
+//! After the final state: the operator applies the edits that servers list as unplaced, and leaves as refused.
+
+use std::time::Duration;
+
+use super::{Client, reads};
+use crate::harness::Request;
+use crate::scenario::Target;
+use crate::swarm::history::{Application, FinalState, ListedEdit};
+
+/// A leaf has sent an edit within this time, and has heard whether the cluster refuses it.
+const SYNCS_WITHIN: Duration = Duration::from_millis(700);
+const ENTRIES_MAX: usize = 12;
+
+pub(super) async fn apply_listed(client: &Client, end: &FinalState) {
+    if !client.swarm.settings.applies {
+        return;
+    }
+
+    for entry in end.listed.iter().take(ENTRIES_MAX) {
+        let mut steps = client.swarm.steps.iter().filter(|step| step.action.is_write());
+        if let Some(step) = steps.find(|step| entry.has_same_document(step)) {
+            apply(client, entry, &step.target()).await;
+        }
+    }
+}
+
+/// Records nothing if the machine refuses.
+async fn apply(client: &Client, entry: &ListedEdit, target: &Target) -> Option<()> {
+    let ListedEdit { node, number, .. } = *entry;
+    let read = reads::request_for(target);
+    let before = reads::state(client, node, &read).await.ok()?;
+
+    let list = if client.swarm.is_leaf(node) { "leaf/refused" } else { "cluster/unplaced" };
+    client.send(node, &Request::empty("POST", &format!("/api/{list}/{number}/apply"))).await.ok()?;
+    tokio::time::sleep(SYNCS_WITHIN).await;
+
+    let after = reads::lookup(client, node, target, &read).await;
+    client.history.lock().applications.push(Application { entry: entry.clone(), before, after });
+    Some(())
+}

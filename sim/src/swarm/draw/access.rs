@@ -1,0 +1,399 @@
+//! Draws the [workload of access](crate::swarm::scenario::access). Chances are per mille.
+//!
+//! A run has a few *rounds*. Most begin with a partition, in which one server of each side changes rights. The rest of
+//! a round lets the servers get in sync, and ends with each credential trying its rights. So the checker can usually tell
+//! which changes a server knows.
+//!
+//! Each seed uses only a few kinds of change, and mostly the same user and role, so that concurrent changes meet.
+
+use crate::draw::Draw;
+use crate::scenario::{Fault, FaultKind};
+use crate::swarm::scenario::access::{
+    AccessRequest, Capability, DESKS, GROUPS, KEYS, Record, Route, TokenScope, USERS,
+};
+use crate::swarm::scenario::{Grant, SET_UP_MS, Step, Swarm, Verb};
+
+/// A server has answered a request after this time.
+const PAUSE_MS: u64 = 70;
+/// The time for the first rights, and for their way to all servers.
+const FIRST_RIGHTS_MS: u64 = 4_000;
+const ROUND_MS: u64 = 7_500;
+const PARTITION_MS: u64 = 1_700;
+/// The last tries of a round begin this long before its end.
+const SWEEP_MS: u64 = 900;
+/// The user and the role that have the permissions of a manager.
+const MANAGER: usize = 2;
+const PATTERNS: [&str; 4] = ["desk.a", "desk.a", "desk.*", "*"];
+const PREFIXES: [&str; 5] = ["", "{user_id}:", "{user_id}:", "team:", "team:a"];
+const ROUTES: [Route; 9] = [
+    Route::List,
+    Route::List,
+    Route::Bulk,
+    Route::Bulk,
+    Route::Bulk,
+    Route::Query,
+    Route::Get,
+    Route::Patch,
+    Route::FirstVersion,
+];
+
+/// A kind of change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Role,
+    AllRoles,
+    Group,
+    Active,
+    Permission,
+    Grant,
+    AllGrants,
+    TokenGrant,
+    Scopes,
+    Token,
+    Share,
+    Unshare,
+    LogIn,
+    LogOut,
+    EndSessions,
+    Password,
+    Rename,
+    Delete,
+}
+
+/// The kinds of change that concern each other.
+const THEMES: [&[Kind]; 5] = [
+    &[Kind::Role, Kind::AllRoles, Kind::Permission, Kind::Grant, Kind::AllGrants],
+    &[Kind::Share, Kind::Share, Kind::Unshare, Kind::Group, Kind::Grant, Kind::Active, Kind::Role],
+    &[Kind::LogIn, Kind::LogIn, Kind::LogOut, Kind::EndSessions, Kind::Active, Kind::Password],
+    &[Kind::Password, Kind::Password, Kind::Password, Kind::LogIn],
+    &[Kind::Token, Kind::TokenGrant, Kind::Scopes, Kind::Active, Kind::Grant],
+];
+
+/// How long this many rounds take, from the start of the run.
+pub(super) const fn duration_ms(rounds: u64) -> u64 {
+    SET_UP_MS + FIRST_RIGHTS_MS + rounds * ROUND_MS
+}
+
+/// Adds as many rounds as the scenario has time for.
+pub(super) fn add(swarm: &mut Swarm) {
+    let mut generator = Generator::new(swarm.scenario.seed);
+    generator.add_first_rights(swarm.first_server());
+
+    let servers: Vec<usize> = swarm.servers().collect();
+    for begins_ms in (0..).map(duration_ms).take_while(|at_ms| at_ms + ROUND_MS <= swarm.scenario.quiet_at_ms) {
+        swarm.scenario.faults.extend(generator.add_round(&servers, begins_ms));
+    }
+    swarm.steps.extend(generator.steps);
+}
+
+struct Generator {
+    draw: Draw,
+    kinds: Vec<Kind>,
+    /// The documents that grants name. Their access is drawn anew each time.
+    grants: [Grant; 2],
+    permission: Capability,
+    /// How often the manager sends a change, in place of the admin token.
+    manager_per_mille: u64,
+    /// In some rounds, up to three servers make only this kind of change, all to the same record.
+    contested: Option<Kind>,
+    /// The time and the server of the next step.
+    at_ms: u64,
+    node: usize,
+    /// The last password of each user that a step has asked this side of the partition for.
+    passwords: [u32; USERS],
+    steps: Vec<Step>,
+}
+
+impl Generator {
+    fn new(seed: u64) -> Self {
+        let mut draw = Draw::new(seed, "swarm access");
+        let theme = *draw.pick(&THEMES);
+        let mut kinds: Vec<Kind> = theme.iter().flat_map(|kind| [*kind].repeat(draw.index(3))).collect();
+        let other_theme = *draw.pick(&THEMES);
+        kinds.extend([*draw.pick(other_theme), Kind::Rename]);
+        if draw.chance(350) {
+            kinds.push(Kind::Delete);
+        }
+
+        let grants = [(); 2].map(|()| Grant {
+            writes: true,
+            shares: true,
+            pattern: (*draw.pick(&PATTERNS)).to_owned(),
+            prefix: (*draw.pick(&PREFIXES)).to_owned(),
+        });
+        let permission = *draw.pick(&Capability::ALL);
+        let manager_per_mille = *draw.pick(&[0, 0, 600]);
+        Self {
+            draw,
+            kinds,
+            grants,
+            permission,
+            manager_per_mille,
+            contested: None,
+            at_ms: SET_UP_MS,
+            node: 0,
+            passwords: [0; USERS],
+            steps: Vec::new(),
+        }
+    }
+
+    /// Gives each user its own role and a session. User 0 gets rights to lose, and user 1 can receive its shares.
+    fn add_first_rights(&mut self, server: usize) {
+        self.node = server;
+        for user in 0..USERS {
+            self.push(None, AccessRequest::SetMembership { user, of: Record::Role(user), on: true });
+            self.push(None, AccessRequest::LogIn { user, password: 0 });
+        }
+        self.push(None, AccessRequest::SetMembership { user: 1, of: Record::Group(0), on: true });
+        self.push(None, AccessRequest::SetGrant { of: Record::Role(0), grant: self.grants[0].clone(), on: true });
+
+        if self.manager_per_mille > 0 {
+            for permission in Capability::ALL {
+                let is_to_manage = matches!(permission, Capability::ManageUsers | Capability::ManageRoles);
+                let on = self.draw.chance(if is_to_manage { 800 } else { 400 });
+                self.push(None, AccessRequest::SetPermission { role: MANAGER, permission, on });
+            }
+            let grant = self.grant();
+            self.push(None, AccessRequest::SetGrant { of: Record::Role(MANAGER), grant, on: true });
+        }
+
+        self.create_token(0);
+        self.create_token(0);
+        for _ in 0..self.draw.between(2, 6) {
+            let kind = *self.draw.pick(&self.kinds);
+            self.add_change(kind);
+        }
+    }
+
+    /// Returns the faults of the round.
+    fn add_round(&mut self, servers: &[usize], begins_ms: u64) -> Vec<Fault> {
+        self.at_ms = begins_ms;
+        for _ in 0..self.draw.index(3) {
+            self.node = *self.draw.pick(servers);
+            self.add_try(Route::Feed);
+        }
+
+        self.contested = self.draw.chance(400).then(|| *self.draw.pick(&self.kinds));
+        let mut writers = servers.to_vec();
+        self.draw.shuffle(&mut writers);
+        writers.truncate(if self.contested.is_some() { 3 } else { *self.draw.pick(&[1, 2, 2, 2, 3]) });
+        let mut faults = Vec::new();
+        for &writer in &writers[1..] {
+            let right = servers.iter().copied().filter(|server| *server != writer).collect();
+            let partition = FaultKind::Partition { left: vec![writer], right, one_way: false };
+            faults.push(Fault::new(begins_ms, Some(PARTITION_MS), partition));
+        }
+
+        let earlier = self.passwords;
+        for writer in writers {
+            self.passwords = earlier;
+            self.add_changes(writer, begins_ms);
+        }
+
+        // A restart loads the rights from the disk.
+        if self.draw.chance(200) {
+            let crash = FaultKind::Crash { node: *self.draw.pick(servers), power: self.draw.chance(500), moves: false };
+            faults.push(Fault::new(begins_ms + PARTITION_MS + self.draw.between(0, 1_500), Some(100), crash));
+        }
+        self.add_sweep(servers, begins_ms + ROUND_MS - SWEEP_MS);
+        faults
+    }
+
+    fn add_changes(&mut self, server: usize, begins_ms: u64) {
+        self.node = server;
+        self.at_ms = begins_ms + 3 * PAUSE_MS;
+        for _ in 0..self.draw.between(1, 6) {
+            let kind = self.contested.unwrap_or_else(|| *self.draw.pick(&self.kinds));
+            self.add_change(kind);
+            let route = *self.draw.pick(&ROUTES);
+            self.add_try(route);
+        }
+    }
+
+    /// Lets the users log in and try their rights. These requests change no right, so they can overlap.
+    fn add_sweep(&mut self, servers: &[usize], begins_ms: u64) {
+        for number in 0..14 {
+            self.at_ms = begins_ms + 10 * number;
+            self.node = *self.draw.pick(servers);
+            let route = *self.draw.pick(&ROUTES);
+            self.add_try(route);
+        }
+
+        let mut passwords = vec![self.passwords[0]];
+        if self.kinds.contains(&Kind::Password) {
+            passwords = vec![0, 1, 2];
+        }
+        for password in passwords {
+            self.push(None, AccessRequest::LogIn { user: 0, password });
+        }
+    }
+
+    fn add_change(&mut self, kind: Kind) {
+        let user = self.usual_number();
+        let role = self.usual_number();
+        let on = self.draw.chance(550);
+        let request = match kind {
+            Kind::Role => AccessRequest::SetMembership { user, of: Record::Role(role), on },
+            Kind::AllRoles => {
+                AccessRequest::SetRoles { user, roles: (0..2).filter(|_| self.draw.chance(500)).collect() }
+            }
+            Kind::Group => AccessRequest::SetMembership { user: 1, of: Record::Group(role % GROUPS), on },
+            Kind::Active => AccessRequest::SetActive { user, on: self.draw.chance(650) },
+            Kind::Permission => AccessRequest::SetPermission { role, permission: self.permission, on },
+            Kind::Grant => {
+                AccessRequest::SetGrant { of: Record::Role(role), grant: self.grant(), on: self.draw.chance(750) }
+            }
+            Kind::AllGrants => AccessRequest::SetGrants { of: Record::Role(role), grants: self.grant_list(true) },
+            Kind::LogIn => return self.push(None, AccessRequest::LogIn { user, password: self.passwords[user] }),
+            Kind::LogOut => return self.push_as(user, AccessRequest::LogOut {}),
+            Kind::EndSessions if self.draw.chance(400) => {
+                return self.push_as(user, AccessRequest::EndSessions { user });
+            }
+            Kind::EndSessions => AccessRequest::EndSessions { user },
+            Kind::Password => return self.change_password(),
+            Kind::Token if on => return self.create_token(user),
+            Kind::Token | Kind::TokenGrant | Kind::Scopes => return self.change_token(kind),
+            Kind::Share => return self.share(user),
+            Kind::Unshare => {
+                let Some(share) = self.earlier(|request| matches!(request, AccessRequest::Share { .. })) else {
+                    return;
+                };
+                AccessRequest::Delete { record: Record::Share(share.mark) }
+            }
+            Kind::Rename => AccessRequest::Rename { record: self.record() },
+            Kind::Delete => AccessRequest::Delete { record: self.record() },
+        };
+        self.push_as_manager(request);
+    }
+
+    fn change_password(&mut self) {
+        let password = u32::try_from(self.draw.index(3)).expect("it is small");
+        let present = std::mem::replace(&mut self.passwords[0], password);
+        let request = AccessRequest::SetPassword { user: 0, password, present };
+        if self.draw.chance(600) {
+            self.push(None, AccessRequest::LogIn { user: 0, password: present });
+            self.push(self.steps.last().map(|login| login.mark), request);
+        } else {
+            self.push_as_manager(request);
+        }
+    }
+
+    fn create_token(&mut self, user: usize) {
+        let scopes = if self.draw.chance(400) { self.scopes() } else { Vec::new() };
+        let grants = self.draw.chance(500).then(|| self.grant_list(false));
+        self.push_as(user, AccessRequest::CreateToken { scopes, grants });
+    }
+
+    fn change_token(&mut self, kind: Kind) {
+        let has_grants =
+            |request: &AccessRequest| matches!(request, AccessRequest::CreateToken { grants: Some(_), .. });
+        let is_token = |request: &AccessRequest| matches!(request, AccessRequest::CreateToken { .. });
+        let Some(token) = self.earlier(if kind == Kind::TokenGrant { has_grants } else { is_token }) else { return };
+
+        let record = Record::Token(token.mark);
+        let request = match self.draw.index(3) {
+            _ if kind == Kind::Token => return self.push_as_manager(AccessRequest::Delete { record }),
+            0 => AccessRequest::Rename { record },
+            _ if kind == Kind::Scopes => AccessRequest::SetScopes { token: token.mark, scopes: self.scopes() },
+            1 => AccessRequest::SetGrants { of: record, grants: self.grant_list(false) },
+            _ => {
+                let grant = Grant { shares: false, ..self.grant() };
+                AccessRequest::SetGrant { of: record, grant, on: self.draw.chance(600) }
+            }
+        };
+        self.push_as(0, request);
+    }
+
+    /// The giver tries to share the documents of the usual grants, whether it may or not.
+    fn share(&mut self, giver: usize) {
+        let with = *self.draw.pick(&[Record::User(1), Record::User(1), Record::Group(0), Record::User(MANAGER)]);
+        let grant = Grant { shares: false, pattern: DESKS[0].to_owned(), ..self.grant() };
+        self.push_as(giver, AccessRequest::Share { with, grant });
+    }
+
+    fn add_try(&mut self, route: Route) {
+        let is_credential = |request: &AccessRequest| {
+            matches!(request, AccessRequest::LogIn { .. } | AccessRequest::CreateToken { .. })
+        };
+        let credential = if self.draw.chance(500) {
+            let user = self.draw.index(2);
+            self.session(user)
+        } else {
+            self.earlier(is_credential).map(|step| step.mark)
+        };
+
+        let desk = usize::from(self.draw.chance(200));
+        let request = AccessRequest::Try { route, desk, key: self.draw.index(KEYS.len()) };
+        let tries_permission = self.permission == Capability::ViewCluster && self.draw.chance(400);
+        self.push(credential, if tries_permission { AccessRequest::ViewCluster {} } else { request });
+    }
+
+    /// The number of a user or role.
+    fn usual_number(&mut self) -> usize {
+        if self.contested.is_some() { 0 } else { *self.draw.pick(&[0, 0, 0, 0, 0, 0, 1, 1, MANAGER]) }
+    }
+
+    fn record(&mut self) -> Record {
+        let number = self.usual_number();
+        *self.draw.pick(&[Record::User(number), Record::Role(number), Record::Role(number), Record::Group(0)])
+    }
+
+    fn grant(&mut self) -> Grant {
+        let usual = &self.grants[usize::from(self.draw.chance(250))];
+        Grant { writes: self.draw.chance(600), shares: self.draw.chance(700), ..usual.clone() }
+    }
+
+    /// Up to two grants for different documents.
+    fn grant_list(&mut self, may_share: bool) -> Vec<Grant> {
+        let mut grants: Vec<Grant> = (0..*self.draw.pick(&[0, 1, 1, 2, 2])).map(|_| self.grant()).collect();
+        grants.dedup_by(|one, other| (&one.pattern, &one.prefix) == (&other.pattern, &other.prefix));
+        grants.into_iter().map(|grant| Grant { shares: grant.shares && may_share, ..grant }).collect()
+    }
+
+    fn scopes(&mut self) -> Vec<TokenScope> {
+        TokenScope::ALL.into_iter().filter(|_| self.draw.chance(450)).collect()
+    }
+
+    /// A random earlier step with such a request.
+    fn earlier(&mut self, is_wanted: fn(&AccessRequest) -> bool) -> Option<Step> {
+        let wanted: Vec<&Step> = self.steps.iter().filter(|step| step.access.as_ref().is_some_and(is_wanted)).collect();
+        (!wanted.is_empty()).then(|| wanted[self.draw.index(wanted.len())].clone())
+    }
+
+    /// The user's latest session that this server probably knows, and that has the right password.
+    fn session(&self, user: usize) -> Option<u32> {
+        let login = Some(AccessRequest::LogIn { user, password: self.passwords[user] });
+        let is_known = |step: &&Step| step.node == self.node || step.at_ms + PARTITION_MS < self.at_ms;
+        let mut logins = self.steps.iter().filter(|step| step.access == login && step.at_ms < self.at_ms);
+        logins.clone().rfind(is_known).or_else(|| logins.next()).map(|step| step.mark)
+    }
+
+    fn push_as_manager(&mut self, request: AccessRequest) {
+        if self.draw.chance(self.manager_per_mille) {
+            // Other users and tokens try it too.
+            let sender = *self.draw.pick(&[MANAGER, MANAGER, MANAGER, 0]);
+            self.push_as(sender, request);
+        } else {
+            self.push(None, request);
+        }
+    }
+
+    fn push_as(&mut self, user: usize, request: AccessRequest) {
+        let token = self.earlier(|request| matches!(request, AccessRequest::CreateToken { .. }));
+        let credential = if self.draw.chance(80) { token.map(|step| step.mark) } else { self.session(user) };
+        if credential.is_some() {
+            self.push(credential, request);
+        }
+    }
+
+    fn push(&mut self, credential: Option<u32>, request: AccessRequest) {
+        let mark = u32::try_from(self.steps.len()).expect("a run has few steps");
+        self.steps.push(Step {
+            mark,
+            credential,
+            access: Some(request),
+            ..Step::new(self.at_ms, self.node, Verb::Access)
+        });
+        self.at_ms += PAUSE_MS;
+    }
+}

@@ -23,6 +23,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 struct Recorded {
     servers: Vec<Server>,
     recordings: Vec<Recording>,
+    /// How many datagrams each server got before its sessions were open. It may have dropped one for lack of a key, and
+    /// would take its copy for a late original.
+    early: Vec<usize>,
 }
 
 fn record() -> Recorded {
@@ -43,21 +46,26 @@ fn record() -> Recorded {
         servers[1].client().patch(&path, "application/merge-patch+json", &json!({ "more": CANARY })).expect(200);
     }
     wait_until_equal(&servers, SPREAD_TIMEOUT);
+    let early: Vec<usize> = proxies.iter().map(|proxy| proxy.recording().datagrams.len()).collect();
     wait_for("enough is recorded", JOIN_TIMEOUT, || {
-        let enough = |proxy: &Proxy| proxy.recording().datagrams.len() >= DATAGRAMS_MIN;
-        proxies.iter().all(enough).then_some(())
+        let enough = |(proxy, early): (&Proxy, &usize)| proxy.recording().datagrams.len() >= early + DATAGRAMS_MIN;
+        proxies.iter().zip(&early).all(enough).then_some(())
     });
     let recordings: Vec<Recording> = proxies.iter().map(Proxy::recording).collect();
     let streams: usize = recordings.iter().map(|recording| recording.streams.len()).sum();
     let bytes: usize = recordings.iter().flat_map(Recording::pieces).map(<[u8]>::len).sum();
     assert!(streams >= 3 && bytes > 10_000, "{streams} streams, {bytes} bytes: that cannot be all");
-    Recorded { servers, recordings }
+    Recorded { servers, recordings, early }
 }
 
 #[test]
 fn recording_leaks_nothing_and_cannot_be_replayed() {
-    let Recorded { mut servers, recordings } = record();
+    let Recorded { mut servers, mut recordings, early } = record();
     assert_no_secrets(&servers, &recordings);
+    for (recording, early) in recordings.iter_mut().zip(early) {
+        recording.datagrams.drain(..early);
+    }
+
     assert_replay_is_ignored(&servers, &recordings, "the recording");
     for server in &mut servers {
         assert!(server.stop().success());

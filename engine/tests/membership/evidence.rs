@@ -55,7 +55,11 @@ fn a_host_crash_lists_unanswered_servers() {
 fn leave_force_leave_eviction_and_refutation_differ() {
     let mut world = joined(33, 5, 1);
     let [taker, taken] = [0, 4].map(|index| world.nodes[index].id);
+    // Otherwise the member refutes its removal before the others hear of it.
+    world.mute = vec![(0, 4)];
     world.with(0, |machine, now| machine.force_leave(&taken, true, now)).unwrap();
+    world.run(secs(1));
+    world.mute.clear();
     world.run(secs(5));
     for observer in [0, 1] {
         let changes = world.changes.clone();

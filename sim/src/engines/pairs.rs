@@ -261,6 +261,11 @@ impl Pairs {
             return;
         };
 
+        // A restored server may have written before it met the cluster, and is then refused for its data.
+        if [from.node, closed.node].iter().any(|node| cluster.scenario.nodes[*node].own_cluster) {
+            return;
+        }
+
         let Some(running) = cluster.nodes[from.node].running.as_ref() else { return };
         let kept = running.engine.stream_to(cluster.id_of(closed.node));
         let kept = kept.and_then(|kept| cluster.streams.peer_process(from, kept));

@@ -28,7 +28,7 @@ impl Run {
     /// How many cases of each promise this history breaks.
     fn broken<const N: usize>(&self, history: &History, promises: [Promise; N]) -> [u64; N] {
         let verdicts = checkers::check(&self.swarm, history, self.end);
-        promises.map(|promise| verdicts.cases[&promise].broken)
+        promises.map(|promise| verdicts.cases.get(&promise).map_or(0, |cases| cases.broken))
     }
 }
 
@@ -60,29 +60,28 @@ fn false_answers_break_the_promises_of_values_keys_and_credentials() {
 }
 
 #[test]
-fn false_answers_break_the_promises_of_access_and_retirement() {
+fn false_answers_break_the_promises_of_access_reads_and_retirement() {
     let run = Run::new(include_str!("../../../corpus-swarm/access-and-a-retirement.toml"));
-    let promises = [Promise::NoMoreAccess, Promise::NoLessAccess, Promise::Retirement];
+    let promises = [Promise::NoMoreAccess, Promise::NoLessAccess, Promise::StaysVisible, Promise::Retirement];
     let history = &mut *run.history.lock();
-    assert_eq!(run.broken(history, promises), [0; 3]);
+    assert_eq!(run.broken(history, promises), [0; 4]);
 
     // The user has no rights. One of its tries now gets a document, and another is told that the session is invalid.
     let [.., read, refused] = &mut history.access.calls[..] else { panic!("the session has tried nothing") };
     read.response.as_mut().unwrap().keys.insert("x");
     refused.response.as_mut().unwrap().status = 401;
+    history.reads[1].lookup.state.as_mut().unwrap().marks.clear();
     history.member_changes.retain(|change| change.is_live || change.is_force_left);
-    assert_eq!(run.broken(history, promises), [1, 1, 1]);
+    assert_eq!(run.broken(history, promises), [1; 4]);
 }
 
 #[test]
-fn a_vanished_edit_and_an_apply_without_effect_break_their_promises() {
+fn an_apply_without_effect_breaks_its_promise() {
     let run = Run::new(include_str!("../../../corpus-swarm/listed-edit-applied.toml"));
-    let promises = [Promise::StaysVisible, Promise::Applied];
     let history = &mut *run.history.lock();
-    assert_eq!(run.broken(history, promises), [0; 2]);
+    assert_eq!(run.broken(history, [Promise::Applied]), [0]);
 
-    history.reads[1].lookup.state.as_mut().unwrap().marks.clear();
     let application = &mut history.applications[0];
     application.after.state = Ok(application.before.clone());
-    assert_eq!(run.broken(history, promises), [1, 1]);
+    assert_eq!(run.broken(history, [Promise::Applied]), [1]);
 }

@@ -47,6 +47,11 @@ pub(crate) const OF_SERVERS: &[Knob] = &[
     knob("feed_events", &[1, 4], "the updates that a slow reader of the feed may lag"),
     knob("system_feed_events", &[1, 4], "the updates that the index of accounts may lag"),
     knob("conflicts_page", &[1, 3], "the documents in one step of the search for conflicts"),
+    knob(
+        "page_documents",
+        &[1, 3],
+        "the documents in one step of a feed, or of a scan for an index, a quota or a leaf",
+    ),
 ];
 
 /// The knobs of the store.
@@ -72,7 +77,7 @@ pub(crate) const OF_STORES: &[Knob] = &[
 
 /// The knobs of leaves, and of the hubs that serve them.
 pub(crate) const OF_LEAVES: &[Knob] = &[
-    knob("leaf_batch", &[1, 2], "the documents in one request"),
+    knob("leaf_batch", &[1, 2], "the documents in one request or announcement"),
     knob("leaf_window_bytes", &[600, 2000], "the changes in one message"),
     knob("leaf_listed", &[1, 2], "the documents in a bucket that the hub lists instead of splitting it"),
     knob("leaf_changed", &[0, 2], "the announced changes that a leaf queues, before it compares everything"),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use knot_domain::GrantDefect;
 use knot_engine::Faults;
+use knot_engine::Instant;
 
 pub use self::campaign::{Campaign, Failure};
 use self::site::SimulatedSite;
@@ -52,28 +53,38 @@ pub(crate) fn run_preset(mut swarm: Swarm, bugs: Bugs) -> Report {
     report
 }
 
-/// Plants the bugs, runs the swarm and checks its history.
+/// Runs the swarm and checks its history.
+fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>) -> Outcome {
+    let history = Shared::new(History::default());
+    let (report, log_lines) = record(swarm, faults, workloads, &history);
+    Outcome::new(swarm, &history.lock(), report, log_lines)
+}
+
+/// Plants the bugs, runs the swarm and fills its history. Returns the report and the lines of the servers' logs.
 ///
 /// The type of a planted bug depends on its layer: `Faults` in the engine, `Defect` in accounts and spaces, and
 /// `GrantDefect` in the rules of access. The last is a switch outside the simulation, so the run resets it.
-fn run_with(swarm: &Swarm, faults: Faults, workloads: Vec<Box<dyn DynWorkload>>) -> Outcome {
+fn record(
+    swarm: &Swarm,
+    faults: Faults,
+    workloads: Vec<Box<dyn DynWorkload>>,
+    history: &Shared<History>,
+) -> (Report, Vec<(Instant, String)>) {
     let swarm = Arc::new(swarm.clone());
-    let history = Shared::new(History::default());
     let defect = swarm.settings.planted_bug.and_then(server_defect);
     let planted = Planted { faults: with_settings(faults, &swarm.settings), defect };
 
     GrantDefect::choose(swarm.settings.planted_bug.and_then(grant_defect));
     let (report, log_lines) = server_log::collect(|| {
         caught(swarm.scenario_to_run(), |scenario| {
-            simulate(Simulation::new(scenario, &swarm.tuning, planted), &swarm, &history, workloads)
+            simulate(Simulation::new(scenario, &swarm.tuning, planted), &swarm, history, workloads)
         })
     });
     GrantDefect::choose(None);
 
-    let mut history = history.lock();
     let changes = log_lines.iter().filter_map(|(at, line)| MemberChange::from_line(*at, line, &swarm.scenario.nodes));
-    history.member_changes = changes.collect();
-    Outcome::new(&swarm, &history, report, log_lines)
+    history.lock().member_changes = changes.collect();
+    (report, log_lines)
 }
 
 /// Runs a scenario that has no table `[swarm]`.

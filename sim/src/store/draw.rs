@@ -249,11 +249,10 @@ impl Generator {
         self.add_recovery_faults();
     }
 
-    /// Damages the files of a running store or of a stopped one.
-    fn add_damage(&mut self) {
+    fn damage(&mut self) -> StoreFaultKind {
         use Aim::{BothManifests, Data, Keys, Manifest, NewestCommits, NewestSegment, Segment};
 
-        let kind = match self.draw.index(8) {
+        match self.draw.index(8) {
             0 => StoreFaultKind::MisdirectedWrite,
             1 => StoreFaultKind::MisdirectedRead,
             _ => StoreFaultKind::Damage {
@@ -271,7 +270,12 @@ impl Generator {
                 ]),
                 pick: self.below(1 << 20),
             },
-        };
+        }
+    }
+
+    /// Damages the files of a running store or of a stopped one.
+    fn add_damage(&mut self) {
+        let kind = self.damage();
 
         // A store treats its latest commits differently from those that a checkpoint has secured.
         if self.draw.chance(400) {
@@ -281,6 +285,11 @@ impl Generator {
         if self.draw.chance(400) {
             let stop = self.stop();
             self.steps.extend([stop, Step::Fault(at_once(kind))]);
+            // One start can meet damage in several places.
+            for _ in 0..*self.draw.pick(&[0, 0, 1, 2, 4]) {
+                let kind = self.damage();
+                self.steps.push(Step::Fault(at_once(kind)));
+            }
         } else if self.draw.chance(650) {
             // Reads, the scrub and compaction each have their own way to handle damage.
             let finder = *self.draw.pick(&[Move::Read, Move::Read, Move::Idle, Move::Erase, Move::Maintain]);

@@ -69,6 +69,8 @@ pub(crate) const STRICT: &str = "strict";
 pub(crate) const RETIRE_AFTER_S: u64 = 1;
 /// A time to live that outlasts the run.
 pub(crate) const LONG_TTL_S: u64 = 3_600;
+/// Stands for `ttl=never`, which removes the deadline of a ledger.
+pub(crate) const NO_DEADLINE: u64 = 0;
 /// The limit on every other time to live, so that it ends while the cluster settles.
 pub(crate) const LEASE_TTL_MAX_S: u64 = 30;
 /// The highest mark of a request. Higher numbers name the *secrets* of the setup: texts that only some users may see.

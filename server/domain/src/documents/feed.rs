@@ -42,6 +42,7 @@ use futures_util::future::BoxFuture;
 use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
+use knot_engine::knob;
 use knot_engine::{Completeness, NodeId, Summary};
 use knot_node::handle::{
     ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, Stopped,
@@ -400,7 +401,7 @@ impl Feed {
             let cursor = self.cursor;
             self.changes.seek(cursor);
             self.live.skip_pending();
-            let mut page = self.changes.next_page(PAGE_DOCUMENTS).await?;
+            let mut page = self.changes.next_page(knob!("page_documents", PAGE_DOCUMENTS)).await?;
 
             // Tombstones up to `feed_start` are purged, so no page shows those deletes.
             let may_miss_deletes = cursor.max(self.snapshot_at) < page.feed_start;

@@ -1,6 +1,5 @@
 //! Falsifies the history of a run that has passed, for the checkers that have no planted bug.
 
-use knot_engine::Instant;
 use serde_json::json;
 
 use super::*;
@@ -10,18 +9,16 @@ use crate::swarm::history::{large, marks};
 
 /// A finished run, whose history a test can change.
 struct Run {
-    swarm: Arc<Swarm>,
+    swarm: Swarm,
     history: Shared<History>,
     end: Instant,
 }
 
 impl Run {
     fn new(file: &str) -> Self {
-        let swarm = Arc::new(Swarm::from_toml(file).unwrap().unwrap());
+        let swarm = Swarm::from_toml(file).unwrap().unwrap();
         let history = Shared::new(History::default());
-        let report = caught(swarm.scenario_to_run(), |scenario| {
-            simulate(Simulation::new(scenario, &swarm.tuning, Planted::default()), &swarm, &history, Vec::new())
-        });
+        let (report, _) = record(&swarm, Faults::NONE, Vec::new(), &history);
         Self { swarm, history, end: Instant::from_micros(report.simulated_us) }
     }
 

@@ -3,7 +3,9 @@
 //! | The server | must | Checked |
 //! |---|---|---|
 //! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
+//! | says `complete` | have the writes of [`LAG_MAX`] ago, if the only fault since is its own full disk | always |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
+//! | says `complete` | have reached another server within [`LAG_MAX`] | always |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
 //!
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, reads};
+use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, has_outsider, reads};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{CompletenessAnswer, History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
@@ -27,6 +29,8 @@ const RECOVERY: Duration = Duration::from_secs(10);
 const SPREAD: Duration = Duration::from_secs(3);
 /// The manual lets a complete server lack "the writes of the last few seconds".
 const LAG_MAX: Duration = Duration::from_secs(8);
+/// A healthy server has answered after this time.
+const ANSWER_WITHIN: Duration = Duration::from_millis(250);
 /// A server that stops has said goodbye after this time.
 const GOODBYE_WITHIN: Duration = Duration::from_millis(1_500);
 
@@ -48,6 +52,11 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for answer in &history.completeness {
         if answer.is_complete {
             judge.check_all_clear(answer, verdicts);
+        }
+
+        if judge.is_alone(answer) {
+            let what = format!("{} has no warning, although the server reaches no other", answer.name());
+            verdicts.judge(Promise::Complete, !answer.is_complete, None, answer.at, answer.step.node, &what);
         }
 
         if judge.must_be_complete(answer) {
@@ -88,7 +97,8 @@ impl Judge<'_> {
                 continue;
             }
 
-            let excuse = if swarm.settings.strict_completeness && self.could_have_heard(write, answer) {
+            let is_strict = swarm.settings.strict_completeness || self.has_only_full_disk(write, answer);
+            let excuse = if is_strict && self.could_have_heard(write, answer) {
                 self.may_be_given_up(write, answer)
             } else if self.was_missed(write, answer) {
                 self.may_be_given_up(write, answer).or_else(|| self.may_be_unknown(write, answer))
@@ -100,6 +110,28 @@ impl Judge<'_> {
                 _ => reads::check_shown(swarm, history, Promise::Complete, write, lookup, verdicts),
             }
         }
+    }
+
+    /// Whether all other servers have been down or partitioned from this one for [`LAG_MAX`], and are still members.
+    fn is_alone(&self, answer: &CompletenessAnswer) -> bool {
+        let Self { swarm, history, .. } = self;
+        let node = answer.step.node;
+        if swarm.is_leaf(node) || !swarm.scenario.hasty || has_outsider(swarm, history) || swarm.has_clone() {
+            return false;
+        }
+
+        let lasts =
+            |fault: &&Disturbance<'_>| fault.from + LAG_MAX <= answer.at && answer.at + ANSWER_WITHIN <= fault.until;
+        let is_out_of_reach =
+            |other: usize| self.disturbances.iter().filter(lasts).any(|fault| fault.separates(node, other));
+        swarm.servers().count() > 1 && swarm.servers().filter(|other| *other != node).all(is_out_of_reach)
+    }
+
+    /// Whether a full disk of the answering server is the only fault since the write, and no cap can cause a backlog.
+    fn has_only_full_disk(&self, write: &Write, answer: &CompletenessAnswer) -> bool {
+        let mut faults = self.disturbances.iter().filter(|fault| fault.matters_in(write.sent, answer.at));
+        let is_full_disk = |fault: &Disturbance<'_>| *fault.kind == FaultKind::DiskFull { node: answer.step.node };
+        faults.next().is_some_and(is_full_disk) && faults.all(is_full_disk) && !self.swarm.settings.capped
     }
 
     /// Whether the server was down when the write was taken.
@@ -224,6 +256,15 @@ impl Disturbance<'_> {
     /// The server that the fault keeps down.
     const fn stops(&self) -> Option<usize> {
         if let FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } = self.kind { Some(*node) } else { None }
+    }
+
+    /// Whether nothing passes between `node` and `other`, because of a partition or because `other` is down.
+    fn separates(&self, node: usize, other: usize) -> bool {
+        if let FaultKind::Partition { left, right, one_way: false } = self.kind {
+            return (left.contains(&node) && right.contains(&other))
+                || (right.contains(&node) && left.contains(&other));
+        }
+        self.stops() == Some(other)
     }
 
     const fn lets_datagrams_pass(&self) -> bool {

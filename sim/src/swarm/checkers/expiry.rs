@@ -1,5 +1,5 @@
 //! A lease does not expire while live servers renew it in time. Without a fault, it is gone 2 s after its deadline.
-//! No patch removes a deadline. A machine that holds a write never shows an earlier deadline than that write has set.
+//! Only `ttl=never` removes a deadline, and it wins over concurrent ones. A machine that holds a write never shows an earlier deadline than that write has set.
 //!
 //! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
 //! *covered* until 15 s, and no server may show it as deleted before then.
@@ -14,7 +14,7 @@ use knot_engine::Instant;
 use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, may_drop_data, name};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{DocumentState, FinalState, History, Lookup, MemberView, Read, Write};
-use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, Swarm, Verb};
+use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, NO_DEADLINE, Swarm, Verb};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
 /// The members' views are sampled, so they count for this long before and after.
@@ -44,7 +44,11 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         && !swarm.has_earlier_release()
     {
         for write in history.writes.iter().filter(|write| sets_lasting_deadline(write)) {
-            check_deadline_kept(swarm, history, end, write, verdicts);
+            if removes_deadline(write) {
+                check_deadline_removed(history, end, write, verdicts);
+            } else if !history.writes_to(&write.step).any(removes_deadline) {
+                check_deadline_kept(swarm, history, end, write, verdicts);
+            }
         }
     }
 }
@@ -70,6 +74,29 @@ fn sets_lasting_deadline(write: &Write) -> bool {
     write.step.ttl_s.is_some()
         && [LEDGERS, LEASES].contains(&write.step.collection.as_str())
         && write.acknowledged().is_some_and(|reply| reply.changed)
+}
+
+fn removes_deadline(write: &Write) -> bool {
+    write.step.ttl_s == Some(NO_DEADLINE)
+}
+
+/// Checks that the ledger ends without a deadline, unless a write that can have seen `removal` has set one.
+fn check_deadline_removed(history: &History, end: &FinalState, removal: &Write, verdicts: &mut Verdicts) {
+    let step = &removal.step;
+    let Some(state) = end.documents.get(&step.target()).filter(|state| state.shows(step.mark)) else { return };
+    let mut attempts = history.writes_to(step).filter(|write| write.step.mark == step.mark);
+    let Some(first) = attempts.next() else { return };
+
+    let may_follow = |write: &Write| write.reply.as_ref().is_none_or(|reply| first.sent <= reply.at);
+    let mut deadlines = history.writes_to(step).filter(|write| write.step.ttl_s.is_some() && !removes_deadline(write));
+    if deadlines.any(may_follow) {
+        return;
+    }
+
+    let excuse =
+        if end.lists_document(step) { Some(LISTED) } else { (!history.losses.is_empty()).then_some(LOST_DISK) };
+    let what = format!("{} has removed the deadline, but it expires in {:?} s", name(removal), state.expires_in_s);
+    verdicts.judge(Promise::NeverEarly, state.expires_in_s.is_none(), excuse, end.at, step.node, &what);
 }
 
 fn check_deadline_kept(swarm: &Swarm, history: &History, end: &FinalState, write: &Write, verdicts: &mut Verdicts) {

@@ -27,22 +27,53 @@ const MEMORY: [&str; 6] = ["users", "groups", "templates", "templatevars", "docu
 
 /// Writes a secret into a new note, or into the template of a user's group.
 pub(super) async fn write(client: &Client, step: &Step) {
-    let text = secrets::text(step.mark);
     if step.action == Verb::Note {
-        let request = client.with_credential(step, Request::json("PUT", &path(client, step), &json!({ "text": text })));
-        let audience = Audience::Readers { collection: step.collection.clone(), key: step.key.clone() };
-        send_secret(client, step, &request, audience, principal(client, step)).await;
+        write_note(client, step).await;
     } else {
+        let text = secrets::text(step.mark);
         let path = format!("/api/templates/{}", client.user(step.user).template);
         let request = Request::json("PUT", &path, &json!({ "description": text }));
-        send_secret(client, step, &request, Audience::Team(step.user), None).await;
+        add_secret(client, step.mark, Audience::Team(step.user), None);
+        send_secret(client, step.node, step.mark, &request).await;
     }
 }
 
-async fn send_secret(client: &Client, step: &Step, request: &Request, audience: Audience, author: Option<Principal>) {
-    client.history.lock().secrets.insert(step.mark, Secret { audience, since: client.now(), answered: None, author });
-    let answered = client.ask(step.node, request).await.ok().map(|answer| (client.now(), answer.status));
-    client.history.lock().secrets.entry(step.mark).and_modify(|secret| secret.answered = answered);
+/// If users share notes, the administrator first writes a draft, which the note's text then replaces.
+async fn write_note(client: &Client, step: &Step) {
+    let put = |number: u32| {
+        let body = json!({ "text": secrets::text(number) });
+        client.with_credential(step, Request::json("PUT", &path(client, step), &body))
+    };
+    let (collection, key) = (step.collection.clone(), step.key.clone());
+    let author = principal(client, step);
+    // The draft's key already shows this secret.
+    add_secret(client, step.mark, Audience::Readers { collection: collection.clone(), key: key.clone() }, author);
+
+    let draft = secrets::DRAFTS + step.mark;
+    if author.is_none() && client.swarm.has_step(|verb| verb == Verb::Share) {
+        add_secret(client, draft, Audience::EarlyReaders { collection, key, replaced: None }, None);
+        if !send_secret(client, step.node, draft, &put(draft)).await {
+            return;
+        }
+    }
+
+    if send_secret(client, step.node, step.mark, &put(step.mark)).await
+        && let Some(Secret { audience: Audience::EarlyReaders { replaced, .. }, .. }) =
+            client.history.lock().secrets.get_mut(&draft)
+    {
+        *replaced = Some(client.now());
+    }
+}
+
+fn add_secret(client: &Client, number: u32, audience: Audience, author: Option<Principal>) {
+    client.history.lock().secrets.insert(number, Secret { audience, since: client.now(), answered: None, author });
+}
+
+/// Records the response to the write of a secret. Returns whether it was acknowledged.
+async fn send_secret(client: &Client, node: usize, number: u32, request: &Request) -> bool {
+    let answered = client.ask(node, request).await.ok().map(|answer| (client.now(), answer.status));
+    client.history.lock().secrets.entry(number).and_modify(|secret| secret.answered = answered);
+    matches!(answered, Some((_, 200..300)))
 }
 
 /// Tries to read notes as a user, and records the secrets in the response.

@@ -21,7 +21,7 @@ use crate::harness::{Answer, Request, joined, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write, large};
-use crate::swarm::scenario::{BOARDS, Step, Verb};
+use crate::swarm::scenario::{BOARDS, NO_DEADLINE, Step, Verb};
 
 /// How long a write waits for `w` other servers. It outlasts a short partition, and is shorter than the client's own
 /// timeout.
@@ -231,7 +231,7 @@ fn query(step: &Step) -> String {
     let parameters = [
         (step.w > 0).then(|| format!("w={}&timeout={REPLICAS_TIMEOUT_MS}", step.w)),
         step.based.then(|| "require_base=true".to_owned()),
-        step.ttl_s.map(|ttl_s| format!("{ttl}={ttl_s}s")),
+        step.ttl_s.map(|ttl_s| if ttl_s == NO_DEADLINE { "ttl=never".to_owned() } else { format!("{ttl}={ttl_s}s") }),
         matches!(step.action, Verb::Extend | Verb::Count).then(|| "recreate=true".to_owned()),
     ];
     parameters.into_iter().flatten().collect::<Vec<_>>().join("&")

@@ -14,13 +14,16 @@ use super::requests::{Requests, global};
 use super::{Topology, leases, machines, rights, shorten_retention};
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, Target};
-use crate::swarm::scenario::{BOARDS, JOBS, LEDGERS, NEW_LEDGER, Right, SET_UP_MS, Step, Swarm, Verb};
+use crate::swarm::scenario::{
+    BOARDS, JOBS, LEDGERS, LONG_TTL_S, NEW_LEDGER, NO_DEADLINE, Right, SET_UP_MS, Step, Swarm, Verb,
+};
 
 const BRIEF_SLOT_MS: Range<u64> = 300..1_500;
 /// A long slot suffices for a force-leave, a trim and a purge.
 const LONG_SLOT_MS: Range<u64> = 5_000..9_000;
 /// The operator's actions of two incidents begin at least this far apart.
 const ACTIONS_APART_MS: u64 = 120;
+const STATUS_BEFORE_MS: u64 = 300;
 /// After an incident, its machine gets reads at these times, while it catches up.
 const READS_AFTER_MS: [u64; 9] = [30, 60, 100, 150, 250, 400, 700, 1_200, 2_500];
 
@@ -274,13 +277,21 @@ fn add_edits(requests: &mut Requests<'_>, slots: &[Range<u64>], usual_node: usiz
             requests.add_mix(&[Verb::Create], std::slice::from_ref(&target), vec![at_ms]);
         }
 
+        // Some ledgers begin with a deadline, which later edits can remove.
+        let has_deadline = target.collection == LEDGERS && requests.draw.chance(250);
+        if has_deadline {
+            let step = Step::new(SET_UP_MS, requests.server(), Verb::Set).on(&target);
+            requests.add(Step { ttl_s: Some(LONG_TTL_S), ..step });
+        }
+
         for slot in slots {
             let count = *requests.draw.pick(&[0, 0, 0, 1, 1, 2]);
             let mut times: Vec<u64> = (0..count).map(|_| time_in(slot, &mut requests.draw)).collect();
             times.sort_unstable();
             for at_ms in times {
                 let node = if requests.draw.chance(300) { usual_node } else { requests.machine(&target) };
-                add_edit(requests, Step::new(at_ms, node, Verb::Read).on(&target), &verbs);
+                let ttl_s = (has_deadline && requests.draw.chance(250)).then_some(NO_DEADLINE);
+                add_edit(requests, Step { ttl_s, ..Step::new(at_ms, node, Verb::Read).on(&target) }, &verbs);
             }
         }
     }
@@ -305,7 +316,7 @@ fn add_edit(requests: &mut Requests<'_>, mut step: Step, verbs: &[Verb]) {
 
     if step.collection == LEDGERS && requests.draw.chance(400) {
         for _ in 0..3 {
-            requests.add(step.clone());
+            requests.add(Step { ttl_s: None, ..step.clone() });
             step.at_ms += requests.draw.between(20, 150);
         }
     }
@@ -343,9 +354,13 @@ fn draw_documents(draw: &mut Draw) -> Vec<(Target, Vec<Verb>)> {
     documents
 }
 
-/// Reads on each machine whose incident has just ended.
+/// Asks for the status just before each incident ends, and reads on its machine afterwards.
 fn add_reads(requests: &mut Requests<'_>, ends: &[(usize, u64)]) {
     for &(node, ends_ms) in ends {
+        for asked in [node, requests.server()] {
+            let target = global(LEDGERS, requests.draw.index(2));
+            requests.add(Step::new(ends_ms - STATUS_BEFORE_MS, asked, Verb::Status).on(&target));
+        }
         for after_ms in READS_AFTER_MS {
             let at_ms = ends_ms + requests.draw.between(after_ms / 2, after_ms);
             let verb = *requests.draw.pick(&[Verb::Read, Verb::Read, Verb::Read, Verb::Status]);

@@ -116,7 +116,7 @@ impl<'a> Requests<'a> {
             step.w = 1 + self.draw.index(2);
         }
         if verb.leaves_mark() && step.collection != LEASES && self.draw.chance(self.rates.ttl) {
-            step.ttl_s = Some(LONG_TTL_S);
+            step.ttl_s.get_or_insert(LONG_TTL_S);
         }
         step.conditional = verb.takes_condition() && self.draw.chance(self.rates.condition);
         step.keyed = verb.takes_key() && self.draw.chance(self.rates.key);

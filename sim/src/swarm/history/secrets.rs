@@ -11,6 +11,8 @@ use crate::swarm::scenario::{Grant, MARK_MAX};
 
 /// The number of the secret that stands for any password hash, and for the key of a second factor.
 pub(crate) const PASSWORD_HASH: u32 = MARK_MAX + 1;
+/// The number of a note's *draft*, its first text, exceeds the note's own number by this.
+pub(crate) const DRAFTS: u32 = 2 * (MARK_MAX + 1);
 
 /// A unique text that a client has written, and that only its audience may receive.
 #[derive(Debug)]
@@ -31,6 +33,12 @@ pub(crate) enum Audience {
     Readers {
         collection: String,
         key: String,
+    },
+    /// An earlier text of a note. A share from after the time `replaced` does not show it.
+    EarlyReaders {
+        collection: String,
+        key: String,
+        replaced: Option<Instant>,
     },
     /// The user, while it is in its group.
     Team(usize),
@@ -107,6 +115,7 @@ impl Secret {
     pub(crate) fn name(&self, number: u32) -> String {
         match &self.audience {
             Audience::Readers { collection, key } => format!("{collection}/{key}"),
+            Audience::EarlyReaders { collection, key, .. } => format!("the draft of {collection}/{key}"),
             Audience::Team(user) => format!("{} (for the group of user {user})", text(number)),
             Audience::User(user) => format!("{} (for user {user})", text(number)),
             Audience::Nobody => format!("{} (for no user)", text(number)),

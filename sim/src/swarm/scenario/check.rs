@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::{DocumentId, Scope};
 
-use super::{BOARDS, CREDENTIALS, LEASES, Right, Step, Verb, View};
+use super::{BOARDS, CREDENTIALS, LEASES, NO_DEADLINE, Right, Step, Verb, View};
 use super::{COLLECTIONS, LEASE_TTL_MAX_S, LEDGERS, LONG_TTL_S, MARK_MAX, NOTES, RIGHTS, SET_UP_MS, Swarm, TABLE};
 use crate::scenario::{Fault, FaultKind, Target};
 
@@ -321,6 +321,7 @@ fn has_valid_ttl(step: &Step) -> bool {
     let needs_ttl = verb.is_renewal() || verb == Verb::Count;
     match step.ttl_s {
         Some(LONG_TTL_S) => verb.leaves_mark() || verb.is_renewal(),
+        Some(NO_DEADLINE) => verb.leaves_mark() && step.collection == LEDGERS,
         Some(ttl_s) => {
             (needs_ttl || matches!(verb, Verb::Issue | Verb::Reconnect)) && (1..=LEASE_TTL_MAX_S).contains(&ttl_s)
         }

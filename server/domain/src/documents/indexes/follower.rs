@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use knot_api::ExactValue;
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::knob;
 use knot_engine::{ReadError, Summary, Wall};
 use knot_node::handle::{BusyWait, ChangeStream, Handle, Stopped};
 use serde_json::Value;
@@ -96,7 +97,7 @@ impl Follower {
     /// document that changes again moves to the end.
     async fn catch_up(&mut self, changes: &mut ChangeStream) -> Result<(), Stopped> {
         loop {
-            let mut page = changes.next_page(PAGE).await?;
+            let mut page = changes.next_page(knob!("page_documents", PAGE)).await?;
             if page.changes.iter().any(|summary| summary.id.collection() == COLLECTION_SETTINGS) {
                 self.apply_declarations().await?;
             }
@@ -152,7 +153,8 @@ impl Follower {
         let Some((scoped, after)) = self.lock_indexes().iter().find_map(next) else { return Ok(false) };
 
         let (scope, name) = scoped.clone();
-        let page = self.handle.query(move |engine, _| engine.list(&scope, &name, "", after.as_deref(), PAGE)).await?;
+        let size = knob!("page_documents", PAGE);
+        let page = self.handle.query(move |engine, _| engine.list(&scope, &name, "", after.as_deref(), size)).await?;
         self.update(&page).await?;
 
         // The update may have dropped the index for its size.
@@ -160,7 +162,7 @@ impl Follower {
             && built.state != IndexState::TooLarge
         {
             built.state = match page.last() {
-                Some(last) if page.len() == PAGE => IndexState::Building(Some(last.id.key().to_owned())),
+                Some(last) if page.len() == size => IndexState::Building(Some(last.id.key().to_owned())),
                 Some(_) | None => IndexState::Ready,
             };
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use knot_engine::ReadError;
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::knob;
 use knot_node::handle::{BusyWait, Handle, ServerEngine, Stopped};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
@@ -122,7 +123,7 @@ impl Ledger {
 
         let mut ids = Vec::new();
         loop {
-            let page = changes.next_page(PAGE).await?;
+            let page = changes.next_page(knob!("page_documents", PAGE)).await?;
             let changed = page.changes.into_iter().map(|summary| summary.id);
             ids.extend(changed.filter(|id| area.contains(id) && is_counted(&area.collection, id.collection())));
             if !page.has_more {
@@ -179,7 +180,7 @@ impl Ledger {
         let mut changes = self.handle.changes(*cursor);
         let mut has_more = *cursor < latest;
         while has_more {
-            let page = changes.next_page(PAGE).await?;
+            let page = changes.next_page(knob!("page_documents", PAGE)).await?;
             let mut areas = self.areas();
             if page.may_miss_deletes {
                 for watched in areas.values_mut().flat_map(BTreeMap::values_mut) {

@@ -160,7 +160,7 @@ impl Recent {
                 *position = self.end;
                 return Some(FromHub::Lagged);
             }
-            if changes.len() == BATCH_MAX {
+            if changes.len() == knob!("leaf_batch", BATCH_MAX) {
                 break;
             }
         }

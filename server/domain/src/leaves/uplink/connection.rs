@@ -252,7 +252,7 @@ impl Connection {
             }
             FromHub::Changed(changed) if self.changed.len() < knob!("leaf_changed", CHANGED_MAX) => {
                 // A full announcement may have left changes out.
-                if changed.len() >= BATCH_MAX {
+                if changed.len() >= knob!("leaf_batch", BATCH_MAX) {
                     self.asked_at = None;
                 }
                 self.changed.extend(changed);

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
+use crate::scenario::FaultKind;
 use crate::swarm::history::History;
 use crate::swarm::history::secrets::{Audience, Principal, RightsChange, Setting};
 use crate::swarm::scenario::{Grant, Swarm};
 
 /// The manual promises that a change takes effect this long after it has arrived on a server.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(2);
+const CLOCKS_DIFFER_BY: Duration = Duration::from_millis(500);
 
 /// The time whose rights count.
 #[derive(Clone, Copy)]
@@ -54,10 +56,23 @@ impl<'a> Oracle<'a> {
             Audience::User(owner) => *owner == user,
             Audience::Team(owner) => *owner == user && self.may_have(user, &Setting::InGroup(true)),
             Audience::Readers { collection, key } if self.swarm.settings.grants => {
-                self.is_granted(principal, &NoteAccess { collection, key, access })
+                self.is_granted(principal, &NoteAccess { collection, key, access, replaced: None })
+            }
+            Audience::EarlyReaders { collection, key, replaced } => {
+                let replaced = replaced.filter(|_| self.can_order_drafts());
+                self.is_granted(principal, &NoteAccess { collection, key, access, replaced })
             }
             Audience::Readers { .. } => self.is_permitted(user, access),
         }
+    }
+
+    /// Whether the servers can tell which drafts precede a share, and no draft can have stayed in place of its note. In
+    /// the end, a leaf may also keep a draft that it has got through an earlier grant.
+    fn can_order_drafts(&self) -> bool {
+        let scenario = &self.swarm.scenario;
+        let has_wrong_clock = scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }))
+            || scenario.nodes.iter().any(|node| node.clock_offset_s != 0);
+        matches!(self.when, When::Within { .. }) && !has_wrong_clock && self.history.losses.is_empty()
     }
 
     /// Whether the user can still or again have had this setting of the setup.
@@ -86,7 +101,16 @@ impl<'a> Oracle<'a> {
 
     fn is_shared(&self, user: usize, note: &NoteAccess<'_>) -> bool {
         let giver = self.swarm.giver_of(user);
-        self.any_grant(user, Setting::Shares, &|share| note.is_allowed_by(share, giver) && self.may_share(giver, share))
+        let allows = |share: &Grant| note.is_allowed_by(share, giver) && self.may_share(giver, share);
+        let was_shared_until = |replaced: Instant| {
+            let mut changes = self.history.rights.iter().filter(|change| change.user == user);
+            changes.any(|change| {
+                let Setting::Shares(shares) = &change.setting else { return false };
+                change.sent <= replaced + CLOCKS_DIFFER_BY
+                    && shares.iter().any(|share| note.is_allowed_by(share, giver))
+            })
+        };
+        self.any_grant(user, Setting::Shares, &allows) && note.replaced.is_none_or(was_shared_until)
     }
 
     /// Whether the giver's role has a grant that allows sharing and includes the whole share.
@@ -143,6 +167,8 @@ struct NoteAccess<'a> {
     collection: &'a str,
     key: &'a str,
     access: Access,
+    /// For a draft: when the note's text had replaced it.
+    replaced: Option<Instant>,
 }
 
 impl NoteAccess<'_> {

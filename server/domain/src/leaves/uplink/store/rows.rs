@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
+use knot_engine::knob;
 use knot_engine::transfer::StoredDocument;
 use knot_engine::{EditError, Summary, Table, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
@@ -38,9 +39,10 @@ impl Rows {
         let mut after = Some(0);
         while let Some(sequence) = after {
             let read = move |engine: &ServerEngine, _| {
-                let mut page = engine.changes_since(sequence, PAGE_DOCUMENTS);
+                let size = knob!("page_documents", PAGE_DOCUMENTS);
+                let mut page = engine.changes_since(sequence, size);
                 // Only a full page can have a successor.
-                let next = page.get(PAGE_DOCUMENTS - 1).map(|last| last.sequence);
+                let next = page.get(size - 1).map(|last| last.sequence);
                 // The feed also has deletes of purged documents. Unlike tombstones, those have no heads.
                 page.retain(|summary| !summary.deleted || engine.heads(&summary.id).is_some());
                 (page, next)

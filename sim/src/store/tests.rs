@@ -24,6 +24,12 @@ fn a_crash_and_a_power_cut_do_not_tear_both_manifests() {
 }
 
 #[test]
+fn recovered_commits_are_synced_before_a_full_disk_is_probed() {
+    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/tail-unsynced-on-a-full-disk.toml"));
+    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
+}
+
+#[test]
 fn the_engine_can_read_the_records() {
     let write = single(RowKind::Record, 0, Some(0)).writes(&mut 6, &mut Draw::new(0, "noise")).remove(0);
     assert_eq!(Recovered::document_state(&write.key, &write.value.unwrap()), Some((7, false, 0)));

@@ -18,7 +18,7 @@ impl Run {
     fn new(file: &str) -> Self {
         let swarm = Swarm::from_toml(file).unwrap().unwrap();
         let history = Shared::new(History::default());
-        let (report, _) = record(&swarm, Faults::NONE, Vec::new(), &history);
+        let (report, _) = record(&swarm, Faults::default(), Vec::new(), &history);
         Self { swarm, history, end: Instant::from_micros(report.simulated_us) }
     }
 

@@ -120,7 +120,9 @@ fn is_replay_refused(swarm: &Swarm, step: &Step, lookup: &Lookup) -> bool {
             && at_ms(fault.at_ms) <= lookup.answered
             && fault.ends_at_ms().is_none_or(|end_ms| lookup.sent <= at_ms(end_ms + BACKOFF_MS))
     };
-    lookup.lists(step) && swarm.scenario.faults.iter().any(fills_disk)
+    // A leaf does not list the edits that await their replay.
+    let may_be_pending = lookup.lists(step) || (lookup.is_on_leaf && swarm.trims());
+    may_be_pending && swarm.scenario.faults.iter().any(fills_disk)
 }
 
 /// Checks that the total in the answer to an increment includes that increment. Each mark adds to its own digit of the

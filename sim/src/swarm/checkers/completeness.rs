@@ -3,9 +3,9 @@
 //! | The server | must | Checked |
 //! |---|---|---|
 //! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
-//! | says `complete` | have the writes of [`LAG_MAX`] ago, if the only fault since is its own full disk | always |
+//! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, if the only fault since is its own full disk | always |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
-//! | says `complete` | have reached another server within [`LAG_MAX`] | always |
+//! | says `complete` | have reached another server within [`NOTICED_WITHIN`] | always |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
 //!
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, has_outsider, reads};
+use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, reads};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{CompletenessAnswer, History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
@@ -29,6 +29,8 @@ const RECOVERY: Duration = Duration::from_secs(10);
 const SPREAD: Duration = Duration::from_secs(3);
 /// The manual lets a complete server lack "the writes of the last few seconds".
 const LAG_MAX: Duration = Duration::from_secs(8);
+/// With hasty timers, a server has noticed after this time that its peers are gone, or that its disk refuses them.
+const NOTICED_WITHIN: Duration = Duration::from_millis(4_500);
 /// A healthy server has answered after this time.
 const ANSWER_WITHIN: Duration = Duration::from_millis(250);
 /// A server that stops has said goodbye after this time.
@@ -97,8 +99,8 @@ impl Judge<'_> {
                 continue;
             }
 
-            let is_strict = swarm.settings.strict_completeness || self.has_only_full_disk(write, answer);
-            let excuse = if is_strict && self.could_have_heard(write, answer) {
+            let is_overdue = swarm.settings.strict_completeness && self.could_have_heard(write, answer);
+            let excuse = if is_overdue || self.has_only_full_disk(write, answer) {
                 self.may_be_given_up(write, answer)
             } else if self.was_missed(write, answer) {
                 self.may_be_given_up(write, answer).or_else(|| self.may_be_unknown(write, answer))
@@ -112,16 +114,29 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether all other servers have been down or partitioned from this one for [`LAG_MAX`], and are still members.
+    /// Whether all other servers have been down or partitioned from this one for a while, and are still members.
     fn is_alone(&self, answer: &CompletenessAnswer) -> bool {
         let Self { swarm, history, .. } = self;
         let node = answer.step.node;
-        if swarm.is_leaf(node) || !swarm.scenario.hasty || has_outsider(swarm, history) || swarm.has_clone() {
+        // The only server of a zone needs no other to vouch for that zone.
+        let is_global = answer.step.zone.is_none() && !swarm.is_leaf(node);
+        if !is_global || !swarm.scenario.hasty || swarm.has_clone() || swarm.has_earlier_release() {
             return false;
         }
 
-        let lasts =
-            |fault: &&Disturbance<'_>| fault.from + LAG_MAX <= answer.at && answer.at + ANSWER_WITHIN <= fault.until;
+        let until = answer.at + SPREAD;
+        let has_removal = history.member_changes.iter().any(|change| change.is_force_left && change.at <= until)
+            || self.disturbances.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }));
+        let has_newcomer = swarm.servers().any(|server| swarm.starts_late(server));
+        // Only level 2 has the servers' logs.
+        let has_log = !history.member_changes.is_empty();
+        if has_removal || has_newcomer || !has_log || self.has_server_lost_disk(Instant::ZERO, until) {
+            return false;
+        }
+
+        let lasts = |fault: &&Disturbance<'_>| {
+            fault.from + NOTICED_WITHIN <= answer.at && answer.at + ANSWER_WITHIN <= fault.until
+        };
         let is_out_of_reach =
             |other: usize| self.disturbances.iter().filter(lasts).any(|fault| fault.separates(node, other));
         swarm.servers().count() > 1 && swarm.servers().filter(|other| *other != node).all(is_out_of_reach)
@@ -131,7 +146,9 @@ impl Judge<'_> {
     fn has_only_full_disk(&self, write: &Write, answer: &CompletenessAnswer) -> bool {
         let mut faults = self.disturbances.iter().filter(|fault| fault.matters_in(write.sent, answer.at));
         let is_full_disk = |fault: &Disturbance<'_>| *fault.kind == FaultKind::DiskFull { node: answer.step.node };
-        faults.next().is_some_and(is_full_disk) && faults.all(is_full_disk) && !self.swarm.settings.capped
+        let is_old = write.acknowledged().is_some_and(|reply| reply.changed && reply.at + NOTICED_WITHIN <= answer.at);
+        let is_quick = self.swarm.scenario.hasty && !self.swarm.settings.capped;
+        is_old && is_quick && faults.next().is_some_and(is_full_disk) && faults.all(is_full_disk)
     }
 
     /// Whether the server was down when the write was taken.

@@ -5,7 +5,7 @@
 //! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
 //! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, if the only fault since is its own full disk | always |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
-//! | says `complete` | have reached another server within [`NOTICED_WITHIN`] | always |
+//! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`] | always |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
 //!

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, reads};
+use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, has_outsider, reads};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{CompletenessAnswer, History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
@@ -124,13 +124,7 @@ impl Judge<'_> {
             return false;
         }
 
-        let until = answer.at + SPREAD;
-        let has_removal = history.member_changes.iter().any(|change| change.is_force_left && change.at <= until)
-            || self.disturbances.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }));
-        let has_newcomer = swarm.servers().any(|server| swarm.starts_late(server));
-        // Only level 2 has the servers' logs.
-        let has_log = !history.member_changes.is_empty();
-        if has_removal || has_newcomer || !has_log || self.has_server_lost_disk(Instant::ZERO, until) {
+        if has_outsider(swarm, history) {
             return false;
         }
 

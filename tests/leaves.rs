@@ -336,6 +336,26 @@ fn scale_a_reconnect_transfers_only_the_difference() {
     }
 }
 
+#[test]
+fn a_long_push_of_one_document_is_not_sent_back() {
+    let mut cluster = Cluster::start(1, "30d");
+    let leaf = cluster.leaf(&cluster.user("ann"));
+    cluster.cut();
+    wait_for_status(&leaf, "synced", false);
+
+    // One push carries two of these edits.
+    let edit_bytes = 150_000;
+    for n in 0..16 {
+        merge(&leaf, "notes/long", &json!({"text": noise(n, edit_bytes)}));
+    }
+    let received = || leaf.client().get("/api/leaf").json()["bytes_received"].as_u64().unwrap();
+    let before = received();
+    cluster.connect(0);
+    wait_for_status(&leaf, "synced", true);
+
+    assert!(received() - before < 20_000, "the leaf has received {} bytes", received() - before);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn scale_one_change_reaches_every_leaf() {

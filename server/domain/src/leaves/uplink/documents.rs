@@ -65,6 +65,9 @@ pub(super) struct Backlog<'a> {
     queued: BTreeSet<DocumentId>,
     /// Where the next pull continues, for each document that has arrived in part.
     resume: BTreeMap<DocumentId, u32>,
+    /// The last change that the server has stored, for each document that was pushed in part. The server does not know
+    /// the leaf's heads then. Without this change in the next pull, it would send back what the leaf has just pushed.
+    pushed_until: BTreeMap<DocumentId, ChangeHash>,
     /// Since when a complete server has lacked changes that the leaf cannot send.
     lacking_since: BTreeMap<DocumentId, Instant>,
     /// The entries of purged documents, until a pull shows whether the cluster has another document of that name.
@@ -101,10 +104,9 @@ struct PurgedDocument {
 /// A document whose changes are in a push.
 struct PushedDocument {
     stored: StoredDocument,
+    changes: Vec<Bytes>,
     /// The number of changes, if they are all that the server lacks.
     count_if_all: Option<usize>,
-    /// The last of the changes. Later sessions name it, to find out whether the cluster has lost it.
-    last: Option<LastPush>,
 }
 
 /// A document whose changes the server has refused.
@@ -124,6 +126,7 @@ impl<'a> Backlog<'a> {
             queue: VecDeque::new(),
             queued: BTreeSet::new(),
             resume: BTreeMap::new(),
+            pushed_until: BTreeMap::new(),
             lacking_since: BTreeMap::new(),
             purged: BTreeMap::new(),
             deferred: BTreeSet::new(),
@@ -276,12 +279,13 @@ impl<'a> Backlog<'a> {
         let mut pulls = Vec::new();
         let mut asked = Vec::new();
         for (holding, stored) in store.handle().with_scan(describe).await? {
-            let Some(holding) = holding else {
+            let Some(mut holding) = holding else {
                 // The read makes the engine salvage a damaged log.
                 store.handle().read(stored.id.clone(), false).await?.ok();
                 self.defer(stored.id);
                 continue;
             };
+            holding.earlier.extend(self.pushed_until.remove(&stored.id));
             pulls.push(Pull { id: stored.id.clone(), holding, resume: self.resume.get(&stored.id).copied() });
             asked.push(stored);
         }
@@ -492,9 +496,8 @@ impl<'a> Backlog<'a> {
                 confirmed.push(stored);
             } else {
                 let count_if_all = next.is_none().then_some(changes.len());
-                let last = changes.last().and_then(|chunk| last_push(&stored.id, chunk));
-                pushes.push((stored.id.clone(), changes));
-                sent.push(PushedDocument { stored, count_if_all, last });
+                pushes.push((stored.id.clone(), changes.clone()));
+                sent.push(PushedDocument { stored, changes, count_if_all });
             }
         }
 
@@ -527,16 +530,19 @@ impl<'a> Backlog<'a> {
         let mut verdicts = verdicts.into_iter();
         let mut latest = None;
         let mut refused = Vec::new();
-        for PushedDocument { stored, count_if_all, last } in sent {
+        for PushedDocument { stored, changes, count_if_all } in sent {
             match verdicts.next() {
                 Some(Pushed::Stored(count)) if Some(count) == count_if_all => {
                     self.progress_at = Instant::now();
-                    latest = last;
+                    latest = last_of_first(&stored.id, &changes, count);
                     confirmed.push(stored);
                 }
-                Some(Pushed::Stored(_)) => {
+                Some(Pushed::Stored(count)) => {
                     self.progress_at = Instant::now();
                     sometimes!("push stored in part");
+                    if let Some(last) = last_of_first(&stored.id, &changes, count) {
+                        self.pushed_until.insert(stored.id.clone(), last.change);
+                    }
                     self.unfinished.insert(stored.id.clone(), self.progress_at);
                     self.requeue(stored.id);
                 }
@@ -557,7 +563,8 @@ impl<'a> Backlog<'a> {
 
         self.on_refused(refused).await?;
         if latest.is_some() {
-            // A leaf with a full disk must still send its changes.
+            // Later sessions name this change, to find out whether the cluster has lost it. A leaf with a full disk must
+            // still send its changes.
             self.store.state.save(|saved| saved.last_push = latest).await.ok();
         }
         Ok(())
@@ -655,6 +662,11 @@ fn export_window(
 
 pub(super) fn actor_of(chunk: &Bytes) -> Option<Actor> {
     AutomergeDocument::reread(chunk).ok().map(|header| header.actor)
+}
+
+/// Describes the last of the first `count` changes.
+fn last_of_first(id: &DocumentId, changes: &[Bytes], count: usize) -> Option<LastPush> {
+    last_push(id, changes.get(..count)?.last()?)
 }
 
 pub(super) fn last_push(id: &DocumentId, chunk: &Bytes) -> Option<LastPush> {

@@ -221,6 +221,13 @@ impl<D: Document> Engine<D> {
         self.earliest_in_shared_scopes(peer, |scope, ours| self.repair.confirmed_at(peer, scope, ours, now))
     }
 
+    /// Whether [`Engine::confirm_roots`] can ask this peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_confirm(&self, peer: NodeId) -> bool {
+        self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session))
+    }
+
     /// The earliest time that `time_of` gives for a shared scope and its root, unless edits awaited their replay then.
     fn earliest_in_shared_scopes(
         &self,

@@ -439,6 +439,9 @@ pub struct PeerSync {
     /// one shows their answers. Omitted until then, and if either server runs a release before 0.1.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_ms_ago: Option<u64>,
+    /// The peer is connected, and its release can answer for `confirmed_ms_ago`. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_confirm: bool,
 }
 
 /// How far a server is with fetching documents that it lacks.

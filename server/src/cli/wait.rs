@@ -8,8 +8,9 @@
 //! | `agreed_ms_ago` | the two were known to hold the same data |
 //! | `confirmed_ms_ago` | each had taken only writes that the other holds by now |
 //!
-//! A peer has *confirmed* once either moment lies after the start of the wait, by a margin for the delay of reports.
-//! After 3 s of waiting, a `confirmed_ms_ago` of 1,000 thus suffices, and one of 4,000 does not.
+//! A peer has *confirmed* once the second moment lies after the start of the wait. After 3 s of waiting, a
+//! `confirmed_ms_ago` of 1,000 thus suffices, and one of 4,000 does not. The first moment counts only for an earlier
+//! release, and with a margin for the delay of reports, because a stalled stream hides the peer's later writes from it.
 //!
 //! Members that are down cannot confirm. The command still waits while the server knows that it is behind one of them.
 //!
@@ -280,7 +281,7 @@ impl Comparison {
     fn update(&mut self, view: &SyncStatus, waited: Duration) -> &BTreeSet<String> {
         let has_agreed = |peer: &&PeerSync| {
             is_since_start(peer.confirmed_ms_ago, ROUNDING, waited)
-                || is_since_start(peer.agreed_ms_ago, REPORT_DELAY, waited)
+                || (!peer.can_confirm && is_since_start(peer.agreed_ms_ago, REPORT_DELAY, waited))
         };
         let confirmed = self.confirmed.entry(view.id.clone()).or_default();
         confirmed.extend(view.peers.iter().filter(has_agreed).map(|peer| peer.id.clone()));
@@ -376,5 +377,13 @@ mod tests {
         let confirmed = comparison.update(&view("d", vec![peer("b", Some(0)), peer("c", None)]), waited);
         assert_eq!(Vec::from_iter(confirmed), ["b"]);
         assert_eq!(comparison.take_query(), "?connect=c");
+    }
+
+    #[test]
+    fn an_old_report_confirms_only_a_peer_that_cannot_be_asked() {
+        let peer = |id: &str, can_confirm| build!(PeerSync { id: id.to_owned(), agreed_ms_ago: Some(0), can_confirm });
+        let view = build!(SyncStatus { peers: vec![peer("stalled", true), peer("earlier", false)] });
+        let mut comparison = Comparison::default();
+        assert_eq!(Vec::from_iter(comparison.update(&view, 2 * REPORT_DELAY)), ["earlier"]);
     }
 }

@@ -151,5 +151,6 @@ fn describe_peer(engine: &ServerEngine, record: &Record, member: Option<&Member>
         connected: engine.stream_to(record.node).is_some(),
         agreed_ms_ago: agreed.and_then(ms_ago),
         confirmed_ms_ago: engine.confirmed_with(record.node, now).and_then(ms_ago),
+        can_confirm: engine.can_confirm(record.node),
     })
 }

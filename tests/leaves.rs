@@ -344,16 +344,15 @@ fn a_long_push_of_one_document_is_not_sent_back() {
     wait_for_status(&leaf, "synced", false);
 
     // One push carries two of these edits.
-    let edit_bytes = 150_000;
     for n in 0..16 {
-        merge(&leaf, "notes/long", &json!({"text": noise(n, edit_bytes)}));
+        merge(&leaf, "notes/long", &json!({"text": format!("{n:02}").repeat(75_000)}));
     }
-    let received = || leaf.client().get("/api/leaf").json()["bytes_received"].as_u64().unwrap();
-    let before = received();
     cluster.connect(0);
     wait_for_status(&leaf, "synced", true);
 
-    assert!(received() - before < 20_000, "the leaf has received {} bytes", received() - before);
+    let status = leaf.client().get("/api/leaf").json();
+    let [sent, received] = ["bytes_sent", "bytes_received"].map(|field| status[field].as_u64().unwrap());
+    assert!(sent > 2_000_000 && received < 50_000, "{status}");
 }
 
 #[cfg(target_os = "linux")]

@@ -34,6 +34,19 @@ impl Losers {
         Self(all)
     }
 
+    /// The winners of the same conflicts, as far as their nodes are selected.
+    pub(crate) fn winners(&self, conflicts: &[Conflict], is_selected: impl Fn(&str) -> bool) -> Self {
+        let mut all = Vec::new();
+        for Conflict { pointer, values } in conflicts {
+            if let Some(winner) = values.first().filter(|winner| is_selected(&winner.node))
+                && self.0.iter().any(|(own, _)| own == pointer && !pointer.ends_with("/-"))
+            {
+                all.push((pointer.clone(), vec![winner.value.to_string()]));
+            }
+        }
+        Self(all)
+    }
+
     pub(super) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

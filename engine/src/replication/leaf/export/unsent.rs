@@ -101,6 +101,9 @@ impl StoredDocument {
 
     /// Puts a leaf's values that have lost a conflict into `value`, the document at `heads`. Skips those that had lost
     /// at the `earlier` heads already.
+    ///
+    /// A leaf's edits can also conflict with each other, so `value` may have no room for some. Returns those as further
+    /// edits, each as the document before and after it.
     #[doc(hidden)]
     pub fn show_losers<D: Document>(
         &self,
@@ -108,18 +111,22 @@ impl StoredDocument {
         node: NodeId,
         [earlier, heads]: [&[ChangeHash]; 2],
         value: &mut Value,
-    ) {
-        let Some(whole) = self.whole_log::<D>(scan) else { return };
+    ) -> Vec<[Value; 2]> {
+        let Some(whole) = self.whole_log::<D>(scan) else { return Vec::new() };
         let own_actors = whole.log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
         let authors: BTreeSet<String> = own_actors.filter_map(Actor::node).map(|node| node.to_string()).collect();
 
         let [known, conflicts] =
             [earlier, heads].map(|heads| self.conflicts_at::<D>(&whole, heads).unwrap_or_default());
         let losers = Losers::new(&conflicts, &known, |node| authors.contains(node));
-        let with_losers = losers.versions(value).next();
-        if let Some(version) = with_losers {
-            *value = version;
-        }
+        let winners = losers.winners(&conflicts, |node| authors.contains(node));
+        let mut versions = losers.versions(value).collect::<Vec<_>>().into_iter();
+        let Some(with_losers) = versions.next() else { return Vec::new() };
+
+        let mut further: Vec<[Value; 2]> = versions.map(|version| [value.clone(), version]).collect();
+        further.extend(winners.versions(&with_losers).map(|version| [with_losers.clone(), version]));
+        *value = with_losers;
+        further
     }
 
     fn conflicts_at<D: Document>(&self, whole: &ScannedLog, heads: &[ChangeHash]) -> Option<Vec<Conflict>> {

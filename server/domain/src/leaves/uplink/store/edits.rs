@@ -44,6 +44,8 @@ struct Edits {
     /// See [`inherited_elements`].
     inherited: Option<Value>,
     additions: Option<Additions>,
+    /// The leaf's values that conflict with those of `patch`. Each needs an entry of its own.
+    rivals: Vec<Self>,
 }
 
 /// A document that the leaf `node` is about to forget.
@@ -55,26 +57,31 @@ pub(super) struct Discarded<'a> {
 }
 
 impl Discarded<'_> {
-    /// Fills a blank entry. Returns `None` if the document has nothing to list.
-    pub(super) fn entry(self, blank: RefusedChange, reason: &Reason, preserve: Preserve) -> Option<RefusedEdit> {
+    /// Fills a blank entry, unless the document has nothing to list. If the leaf's edits conflict with each other,
+    /// further entries follow, with the next numbers.
+    pub(super) fn entries(self, blank: RefusedChange, reason: &Reason, preserve: Preserve) -> Vec<RefusedEdit> {
         let Self { stored, scan, node } = self;
         if !preserve.has_any(stored) {
-            return None;
+            return Vec::new();
         }
 
         // If the cluster's document has expired, no user chose to delete it. The entry then keeps the whole value.
         let is_last_copy = matches!(reason, Reason::Deleted | Reason::NameReused)
             && stored.may_have_expired::<AutomergeDocument>(scan);
         let is_whole = is_last_copy || stored.is_damaged || preserve == Preserve::WholeValue;
-        let edits = if is_whole { self.whole_value() } else { self.unsent_edits() };
+        let mut edits = if is_whole { self.whole_value() } else { self.unsent_edits() };
+        let rivals = edits.as_mut().map(|edits| std::mem::take(&mut edits.rivals)).unwrap_or_default();
 
         let reason = if stored.is_damaged { &Reason::Damaged(Box::new(reason.clone())) } else { reason };
-        Some(RefusedEdit {
+        let keeps_deadline = stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node);
+        let horizon = stored.horizon::<AutomergeDocument>(scan);
+        let entry = |(number, edits): (u64, Option<Edits>)| RefusedEdit {
             ttl: stored.ttl(),
-            keeps_deadline: stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node),
-            horizon: stored.horizon::<AutomergeDocument>(scan),
-            ..fill(blank, reason, edits)
-        })
+            keeps_deadline,
+            horizon: horizon.clone(),
+            ..fill(RefusedChange { number, ..blank.clone() }, reason, edits)
+        };
+        (blank.number..).zip([edits].into_iter().chain(rivals.into_iter().map(Some))).map(entry).collect()
     }
 
     /// Returns `None` if the edits have deleted the document.
@@ -89,13 +96,14 @@ impl Discarded<'_> {
         }
 
         // The entry will be the last copy of the leaf's values that have lost a conflict.
-        stored.show_losers::<AutomergeDocument>(scan, node, [&unsent.before, &[unsent.last]], &mut after);
+        let rivals = stored.show_losers::<AutomergeDocument>(scan, node, [&unsent.before, &[unsent.last]], &mut after);
         let before = stored.value_at::<AutomergeDocument>(scan, &unsent.before).filter(|before| !before.is_null());
         let patch = difference(before.as_ref(), after.clone());
         let inherited = before.and_then(|before| inherited_elements(&patch, &before));
         Some(Edits {
             inherited,
             additions: stored.unsent_additions::<AutomergeDocument>(scan, node),
+            rivals: rivals.into_iter().map(Edits::between).collect(),
             ..Edits::new(patch, &after)
         })
     }
@@ -108,8 +116,8 @@ impl Discarded<'_> {
         }
 
         let mut value = stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
-        stored.show_losers::<AutomergeDocument>(scan, node, [&[], stored.heads()], &mut value);
-        Some(Edits::new(value.clone(), &value))
+        let rivals = stored.show_losers::<AutomergeDocument>(scan, node, [&[], stored.heads()], &mut value);
+        Some(Edits { rivals: rivals.into_iter().map(Edits::between).collect(), ..Edits::new(value.clone(), &value) })
     }
 }
 
@@ -147,7 +155,12 @@ fn fill(blank: RefusedChange, reason: &Reason, edits: Option<Edits>) -> RefusedE
 impl Edits {
     /// `edited` is the document after the edits.
     fn new(patch: Value, edited: &Value) -> Self {
-        Self { nulls: shared_nulls(&patch, edited), patch, inherited: None, additions: None }
+        Self { nulls: shared_nulls(&patch, edited), patch, inherited: None, additions: None, rivals: Vec::new() }
+    }
+
+    fn between([before, after]: [Value; 2]) -> Self {
+        let patch = difference(Some(&before), after.clone());
+        Self { inherited: inherited_elements(&patch, &before), ..Self::new(patch, &after) }
     }
 }
 

@@ -135,7 +135,10 @@ impl RefusedList {
     /// Reserves the next number, durably, so that no dismissed entry shares it.
     pub(super) async fn blank_entry(&self, id: &DocumentId) -> Result<RefusedChange, AccountError> {
         self.withdraw_interrupted().await?;
-        self.state.save(|saved| saved.last_refused += 1).await?;
+        // One transfer can store several entries, and only the number of the first is reserved before it.
+        let reserved = self.state.inspect(|saved| saved.last_refused);
+        let last = self.list(reserved, usize::MAX).await?.pop().map_or(reserved, |entry| entry.change.number);
+        self.state.save(|saved| saved.last_refused = saved.last_refused.max(last) + 1).await?;
         Ok(RefusedChange {
             number: self.state.get().last_refused,
             collection: id.collection().to_owned(),
@@ -146,7 +149,7 @@ impl RefusedList {
         })
     }
 
-    /// Runs a transfer that may store the entry `number`, and returns that entry.
+    /// Runs a transfer that may store the entry `number` and those after it, and returns the first.
     pub(super) async fn add(
         &self,
         id: &DocumentId,
@@ -158,11 +161,16 @@ impl RefusedList {
             return Err(EditError::Busy.into());
         }
 
-        let Some(entry) = self.find(number).await? else { return Ok(None) };
-        tracing::warn!(document = id.to_string(), reason = entry.change.reason, "a change is listed as refused");
-        self.monitor.update(|status| status.refused += 1);
+        let mut entries = self.list(number - 1, usize::MAX).await?;
+        let Some(last) = entries.last().map(|entry| entry.change.number) else { return Ok(None) };
+        tracing::warn!(document = id.to_string(), reason = entries[0].change.reason, "a change is listed as refused");
+        self.monitor.update(|status| status.refused += entries.len() as u64);
         self.monitor.note_verdict();
-        Ok(Some(entry))
+
+        if last > number {
+            self.state.save(|saved| saved.last_refused = saved.last_refused.max(last)).await.ok();
+        }
+        Ok(Some(entries.swap_remove(0)))
     }
 
     /// Removes the last entry if an earlier release has crashed before removing its edits. They would otherwise be

@@ -195,9 +195,10 @@ impl Removal {
         let may_resend = preserve == Preserve::UnsentEdits && signed_out == Some(Problem::UserInactive);
         let discard = Discard::new(move |stored, scan| {
             let document = Discarded { stored, scan, node };
-            let Some(entry) = document.entry(blank.clone(), &reason, preserve) else { return Vec::new() };
-            let changes = if may_resend { kept::row(number, user.clone(), document) } else { None };
-            changes.into_iter().chain([refused::row(&entry)]).collect()
+            let entries = document.entries(blank.clone(), &reason, preserve);
+            let changes =
+                if may_resend && !entries.is_empty() { kept::row(number, user.clone(), document) } else { None };
+            changes.into_iter().chain(entries.iter().map(refused::row)).collect()
         });
         let entry = self.refused.add(id, number, Transfer::Discard(discard)).await?;
 

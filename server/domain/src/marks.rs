@@ -31,6 +31,7 @@ pub const MARKS: &[Mark] = &[
     Mark { name: "edits listed", why: "an edit is in its document or in the list" },
     Mark { name: "documents forgotten", why: "an interrupted removal continues" },
     Mark { name: "rights narrowed", why: "a leaf drops what its user may no longer read" },
+    Mark { name: "leaf signed out", why: "an interrupted sign-out continues" },
     Mark { name: "kept edits resent", why: "a reactivated user's edits reach the cluster" },
 ];
 

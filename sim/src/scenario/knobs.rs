@@ -30,6 +30,8 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("expiry_checked", &[1, 3], "the expired documents in one check with the peers"),
     knob("expiry_deleting", &[1], "the expired documents that are being deleted"),
     knob("sweep_entries", &[1, 4], "the documents in one step of a trim or purge"),
+    knob("purges_announced", &[0, 1], "the documents that peers have purged, and that await a local check"),
+    knob("missing_ranges", &[1, 2], "the ranges of a log that a repair tells apart"),
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];
 
@@ -46,11 +48,12 @@ pub(crate) const OF_SERVERS: &[Knob] = &[
     knob("burst_edits", &[1, 2], "the edits after which pushes are grouped"),
     knob("feed_events", &[1, 4], "the updates that a slow reader of the feed may lag"),
     knob("system_feed_events", &[1, 4], "the updates that the index of accounts may lag"),
+    knob("feed_dropped", &[1, 3], "the documents without a tombstone whose removal the feed remembers"),
     knob("conflicts_page", &[1, 3], "the documents in one step of the search for conflicts"),
     knob(
         "page_documents",
         &[1, 3],
-        "the documents in one step of a feed, or of a scan for an index, a quota or a leaf",
+        "the documents in one step of a list or a feed, or of a scan for an index, a quota or a leaf",
     ),
 ];
 

@@ -81,7 +81,7 @@ impl MissingRanges {
             Some(_) | None => self.0.push_front((start, end)),
         }
 
-        if self.0.len() > RANGES_MAX
+        if self.0.len() > knob!("missing_ranges", RANGES_MAX)
             && let Some((_, last_end)) = self.0.pop_back()
             && let Some((_, previous_end)) = self.0.back_mut()
         {

@@ -30,6 +30,7 @@ use super::{Retained, ScopeState};
 use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
+use crate::knob;
 use crate::marks::upkeep;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Waiter;
@@ -177,7 +178,7 @@ impl<D: Document> Retained<D> {
         }
 
         upkeep!("purge learned", !added.is_empty() && !documents.is_empty());
-        let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
+        let room = knob!("purges_announced", ANNOUNCED_MAX).saturating_sub(self.announced.len());
         self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));
         added
     }

@@ -50,6 +50,7 @@ use crate::api::{Etag, RootHash, ScopeStatus, Summary};
 use crate::documents::{DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
+use crate::knob;
 
 /// What BLAKE3 derives from the context "knot 2026 etag". Deriving it each time would double the cost of an etag.
 const ETAG_CONTEXT: ContextKey = [
@@ -204,7 +205,7 @@ impl Index {
     fn add_dropped(&mut self, summary: Summary) -> Option<u64> {
         self.sequence = self.sequence.max(summary.sequence);
         self.dropped.insert(summary.sequence, summary);
-        if self.dropped.len() > DROPPED_MAX { self.dropped.keys().next().copied() } else { None }
+        if self.dropped.len() > knob!("feed_dropped", DROPPED_MAX) { self.dropped.keys().next().copied() } else { None }
     }
 
     /// Restores the positions of an earlier run. After a purge, the records alone do not show them.

@@ -617,7 +617,8 @@ impl Feed {
             Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
         };
 
-        for sent in 1..=LIVE_BATCH_MAX {
+        let batch_max = knob!("page_documents", LIVE_BATCH_MAX);
+        for sent in 1..=batch_max {
             // The snapshot may have covered it.
             if summary.sequence > self.cursor && self.is_in_view(&summary.id) {
                 // This update may be followed by a delete from before the share. The reader resumes from the present
@@ -628,7 +629,7 @@ impl Feed {
                 self.live.watch(&summary.id);
                 self.push_change(&summary, None, summary.sequence).await?;
             }
-            if sent == LIVE_BATCH_MAX || self.out.is_full() {
+            if sent == batch_max || self.out.is_full() {
                 break;
             }
             match self.live.try_recv() {

@@ -52,6 +52,7 @@ use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Stat
 use super::wire::Greeting;
 use crate::accounts::{AccountError, Refusal, Secret};
 use crate::clock::Clock;
+use crate::marks::sometimes;
 use crate::records::store::RecordStore;
 
 const BACKOFF_MIN_MS: u64 = 500;
@@ -554,6 +555,7 @@ impl Uplink {
                 saved.signed_out = Some(why.clone());
             })
             .await?;
+        sometimes!("leaf signed out");
 
         self.store.monitor.note_offline().await;
         self.store.monitor.update(|status| {

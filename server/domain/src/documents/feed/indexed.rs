@@ -6,6 +6,7 @@ use crate::accounts::KeySet;
 use crate::documents::Indexes;
 use crate::documents::list::named;
 use crate::documents::search::Filter;
+use knot_engine::knob;
 
 /// Keys per call into the engine.
 const KEYS_AT_ONCE: usize = 512;
@@ -26,7 +27,7 @@ pub(super) async fn sequences(
     for (scope, candidates) in scopes {
         let mut left = candidates.keys.into_iter().peekable();
         while left.peek().is_some() {
-            let keys: Vec<String> = left.by_ref().take(KEYS_AT_ONCE).collect();
+            let keys: Vec<String> = left.by_ref().take(knob!("page_documents", KEYS_AT_ONCE)).collect();
             let scope = scope.clone();
             let collection = collection.to_owned();
             let find = move |engine: &ServerEngine, _| {

@@ -9,6 +9,7 @@ use std::{fmt, mem};
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
+use knot_engine::knob;
 use knot_node::handle::Handle;
 
 use super::scan::Scanned;
@@ -91,7 +92,7 @@ impl Page {
     ) -> Result<Self, DocumentError> {
         // A page that lists every document needs no more than `limit` of them.
         let is_selective = listing.is_selective();
-        let names_max = if is_selective { NAMES_AT_ONCE } else { listing.limit };
+        let names_max = if is_selective { knob!("page_documents", NAMES_AT_ONCE) } else { listing.limit };
         let budget = if is_selective { PAGE_BUDGET } else { Budget { documents: listing.limit, ..PAGE_BUDGET } };
 
         let with_values = listing.with_values || is_selective;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
+use knot_engine::knob;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use serde_json::Value;
 
@@ -124,7 +125,11 @@ pub(super) async fn scan(
     // In an order by key, the walk can begin at the cursor.
     let by_key = ranking.as_ref().filter(|ranking| ranking.order.is_by_key());
     let after = by_key.and_then(|ranking| ranking.order.key_in(ranking.after.as_ref()?));
-    let names_max = if by_key.is_some() && !listing.is_selective() { listing.limit + 1 } else { NAMES_AT_ONCE };
+    let names_max = if by_key.is_some() && !listing.is_selective() {
+        listing.limit + 1
+    } else {
+        knob!("page_documents", NAMES_AT_ONCE)
+    };
     let (mut walk, damaged) = Walk::begin(handle, range, after, names_max, with_values).await?;
 
     let mut scanned = Scanned { count: 0, damaged };

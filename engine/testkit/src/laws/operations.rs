@@ -93,8 +93,8 @@ pub(super) enum Position {
 pub(super) enum Source {
     /// A PUT or merge patch inserted this value after this element, or at the start.
     Difference(Value, Option<Key>),
-    /// A JSON Patch moved the value here from the field or element with this path.
-    Moved(Vec<Key>),
+    /// A JSON Patch moved the value here from the field or element with this path, which had been set to this value.
+    Moved(Vec<Key>, Option<Value>),
 }
 
 impl Operations {

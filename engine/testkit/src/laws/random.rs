@@ -19,9 +19,6 @@ const ARBITRARY_PER_MILLE: u64 = 250;
 /// A history uses only this many kinds of board edit, so that they meet often.
 const KIND_COUNTS: [usize; 3] = [4, 8, 50];
 const SNAPSHOT_PER_MILLE: u64 = 250;
-/// The model judges an edit of a *replaced* document, one that was deleted and created again, only among this many
-/// writes. `docs/merging.md` does not say what further writes to the new document do to the values of the old one.
-const REPLACED_WRITES_MAX: usize = 5;
 
 /// Checks one history of up to `edits` edits on two to four replicas.
 pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
@@ -33,12 +30,10 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
 
     let model = Model::default();
     let readings = BTreeMap::new();
-    let (changes, origins, lines) = (Vec::new(), Vec::new(), Vec::new());
-    let mut cluster = Cluster { draw, kinds, replicas, model, changes, origins, lines, readings };
+    let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
     cluster.run(edits).map_err(|rejection| match rejection {
         // A message of one line does not show the history yet.
         Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
-        Rejection::Wrong(_) if cluster.is_unspecified() => Rejection::Undecided,
         Rejection::Wrong(_) | Rejection::TooLarge | Rejection::Undecided => rejection,
     })
 }
@@ -50,12 +45,6 @@ struct Replica {
     writes: Vec<usize>,
 }
 
-/// The state on which a write was made.
-struct Origin {
-    seen: Vec<usize>,
-    is_deleted: bool,
-}
-
 struct Cluster {
     draw: Draw,
     /// Indexes into [`board::KINDS`]; empty for arbitrary edits.
@@ -64,7 +53,6 @@ struct Cluster {
     model: Model,
     /// The change of each write. A write is an index into this list.
     changes: Vec<Authored>,
-    origins: Vec<Origin>,
     /// The history, for reports.
     lines: Vec<String>,
     /// The first reading of each sorted set of writes. Later readings must equal it.
@@ -112,19 +100,9 @@ impl Cluster {
         };
 
         self.lines.push(format!("\n  #{} after {writes:?}: {}", self.changes.len(), describe(&edit)));
-        self.origins.push(Origin { seen: writes.clone(), is_deleted: before.value.is_none() && !writes.is_empty() });
         writes.push(self.model.write(writes, &before, &edit)?);
         self.changes.push(change);
         self.check(at)
-    }
-
-    /// Whether the history is long, and has a write that is concurrent with a creation after a delete.
-    fn is_unspecified(&self) -> bool {
-        let writes = || 0..self.origins.len();
-        let saw = |one: usize, other: usize| one == other || self.origins[one].seen.contains(&other);
-        let has_rival = |creation: usize| writes().any(|write| !saw(write, creation) && !saw(creation, write));
-        self.origins.len() > REPLACED_WRITES_MAX
-            && writes().any(|write| self.origins[write].is_deleted && has_rival(write))
     }
 
     /// Returns `None` if the drawn edit is one that the engine should not accept.

@@ -191,7 +191,10 @@ impl Writer<'_> {
                 _ => {
                     // Unless it stays within one array, a move is a removal and an addition.
                     let moved = winner_at(root, from).ok_or_else(invalid)?.sets[0];
-                    let moved = Source::Moved(self.operations.path(moved).cloned().collect());
+                    let moved = Source::Moved(
+                        self.operations.path(moved).cloned().collect(),
+                        self.operations.value(moved).cloned(),
+                    );
                     let mut rest = value.clone();
                     self.record_patch_step(root, &mut rest, &json!({"op": "remove", "path": from}))?;
                     let root = self.view(&rest)?;

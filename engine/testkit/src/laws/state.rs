@@ -148,7 +148,10 @@ impl Evaluator<'_> {
                     root.registers.push(Register::empty(&root.sets, old.key));
                     root.registers.len() - 1
                 });
-                root.registers[at].sets.extend(old.sets);
+                // A write to the field resolves its conflict. Without one, it does not concern the old document.
+                if !old.lost.is_empty() {
+                    root.registers[at].sets.extend(old.sets);
+                }
                 root.registers[at].lost.extend(old.lost);
             }
         }
@@ -192,8 +195,15 @@ impl Evaluator<'_> {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
         let mut by_key = BTreeMap::<Key, Vec<Id>>::new();
         let mut increments = None;
+        let mut moved_elsewhere = BTreeSet::new();
         for id in inside {
-            if self.operations[id].action == Action::Touch || !self.is_under(id, &sets) {
+            if self.operations[id].action == Action::Touch {
+                continue;
+            }
+            if !self.is_under(id, &sets) {
+                if self.operations[id].action == Action::Move {
+                    moved_elsewhere.insert(self.operations[id].key.clone());
+                }
                 continue;
             }
             if let Action::Increment(by) = self.operations[id].action {
@@ -215,8 +225,16 @@ impl Evaluator<'_> {
             }
         };
 
-        let registers =
-            by_key.into_iter().map(|(key, ids)| self.register(Register::empty(&sets, key), &ids, outer)).collect();
+        let mut registers = Vec::new();
+        for (key, ids) in by_key {
+            let mut register = self.register(Register::empty(&sets, key), &ids, outer);
+            // A move that belongs to a replaced value is gone with it, but has ended the moves that it saw.
+            if moved_elsewhere.contains(&register.key) && !register.moves.is_empty() {
+                register.position = self.unknown_position(&ids);
+                register.positions = vec![register.position];
+            }
+            registers.push(register);
+        }
         let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
         Node { sets, content, registers, is_overwritten }
     }
@@ -280,8 +298,7 @@ impl Evaluator<'_> {
         let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
         register.positions = positions.into_iter().collect();
 
-        let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
-        let winner = Position::Winner(ids[ids.len() - 1], writes);
+        let winner = self.unknown_position(ids);
         // No order is promised for an element that survives only because it was inserted twice.
         let insertions = || register.sets.iter().filter(|set| self.operations[**set].position.is_some());
         if insertions().count() > 1 && insertions().any(|set| !self.overwriters[*set].is_empty()) {
@@ -291,6 +308,12 @@ impl Evaluator<'_> {
             [only] => only,
             _ => winner,
         };
+    }
+
+    /// Stands for the position that the engine chooses for an element with these operations.
+    fn unknown_position(&self, ids: &[Id]) -> Position {
+        let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
+        Position::Winner(ids[ids.len() - 1], writes)
     }
 
     /// Groups the values of one register that read as one.

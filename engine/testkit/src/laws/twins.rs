@@ -31,7 +31,7 @@ impl Writer<'_> {
         // A twin is mandatory if both insertions follow the same element, or both moved into the same array. If those
         // are merely alike, the insertion may also have no twin.
         let is_mandatory = |id: &Id| match (source, &operations[*id].source) {
-            (Source::Moved(_), _) => operations[*id].within == array.sets,
+            (Source::Moved(..), _) => operations[*id].within == array.sets,
             (
                 Source::Difference(_, Some(Key::Inserted(one))),
                 Some(Source::Difference(_, Some(Key::Inserted(other)))),
@@ -99,7 +99,9 @@ impl Operations {
             (Source::Difference(value, left), Source::Difference(theirs, their_left)) => {
                 value == theirs && self.are_alike_paths(left.as_slice(), their_left.as_slice())
             }
-            (Source::Moved(path), Source::Moved(theirs)) => self.are_alike_paths(path, theirs),
+            (Source::Moved(path, value), Source::Moved(their_path, theirs)) => {
+                value == theirs && self.are_alike_paths(path, their_path)
+            }
             _ => false,
         }
     }

@@ -49,7 +49,7 @@ impl Answer {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Request {
     method: &'static str,
-    path: String,
+    pub(crate) path: String,
     /// More header lines, each with its line break.
     headers: String,
     body: String,

@@ -30,7 +30,7 @@ pub(crate) const OF_ENGINES: &[Knob] = &[
     knob("expiry_checked", &[1, 3], "the expired documents in one check with the peers"),
     knob("expiry_deleting", &[1], "the expired documents that are being deleted"),
     knob("sweep_entries", &[1, 4], "the documents in one step of a trim or purge"),
-    knob("purges_announced", &[0, 1], "the documents that peers have purged, and that await a local check"),
+    knob("purges_announced", &[4], "the documents that peers have purged, and that await a local check"),
     knob("missing_ranges", &[1, 2], "the ranges of a log that a repair tells apart"),
     knob("archive_page_bytes", &[1, 500], "one page of a backup"),
 ];

@@ -18,6 +18,7 @@ mod feeds;
 mod kept;
 mod keys;
 mod large;
+mod leaf_logins;
 mod logins;
 mod merging;
 mod once;
@@ -154,6 +155,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);
     logins::check(swarm, history, &mut verdicts);
+    leaf_logins::check(swarm, history, &mut verdicts);
     revocations::check(history, &mut verdicts);
     access::check(swarm, history, &mut verdicts);
     accounts::check(swarm, history, ended, &mut verdicts);
@@ -305,12 +307,15 @@ impl Verdicts {
 
 /// Whether the cluster can have gone on without waiting for one of its servers.
 fn has_outsider(swarm: &Swarm, history: &History) -> bool {
-    history.force_leaves > 0
+    has_operator_removed(swarm, history)
         || swarm.settings.retires
-        || !history.losses.is_empty()
-        || history.operator_actions.iter().any(|action| action.step.action == Verb::ForceLeave)
         || swarm.servers().any(|server| swarm.starts_late(server))
         || swarm.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Evict { .. }))
+}
+
+/// Whether the operator can have force-left a member, or has replaced a disk.
+fn has_operator_removed(swarm: &Swarm, history: &History) -> bool {
+    history.force_leaves > 0 || swarm.has_step(|verb| verb == Verb::ForceLeave) || !history.losses.is_empty()
 }
 
 /// Whether the machine can have had a reason to drop data by `until`: a trim or purge, a lost disk, or a lost right.

@@ -16,6 +16,7 @@ mod audit;
 mod credentials;
 mod feed;
 mod keys;
+mod leaf_logins;
 mod logins;
 mod offline;
 mod operations;
@@ -72,6 +73,12 @@ struct Client {
     offline: Shared<offline::OfflineStore>,
     /// The leaves that do not sync jobs at the moment.
     partial_leaves: Shared<BTreeSet<usize>>,
+}
+
+struct CausalToken {
+    /// The index of the write that has returned it.
+    write: usize,
+    text: String,
 }
 
 /// The collections and views whose feeds have a reader at the moment.
@@ -135,6 +142,7 @@ async fn play(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Result<(),
             Box::pin(logins::sign_on_at_end(client)).await;
             Box::pin(revocations::audit(client)).await;
             Box::pin(access::audit(client)).await;
+            Box::pin(shelves::audit(client)).await;
             own::check_all(client, workloads, &mut results).await;
             Box::pin(apply::apply_listed(client, end)).await;
         }
@@ -210,6 +218,7 @@ async fn run_step(client: Client, followed: Followed, operator: Operator, id: us
         Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
         Verb::Stock => shelves::stock(&client, step).await,
         Verb::Peek => secrets::peek(&client, &step).await,
+        Verb::LogInToLeaf => Box::pin(leaf_logins::log_in(&client, step.node)).await,
         Verb::Access => Box::pin(access::act(&client, step)).await,
         Verb::Probe => Box::pin(keys::probe(&client, id, &step)).await,
         verb if verb.key_stage().is_some() => keys::change(&client, &step).await,
@@ -352,31 +361,35 @@ impl Client {
         }
     }
 
-    /// Adds the step's credential and causal token. Also returns the index of the write that the token comes from.
-    fn with_options(&self, step: &Step, request: Request) -> (Request, Option<usize>) {
+    /// Adds the step's credential, and these causal tokens.
+    fn with_options<'a>(
+        &self,
+        step: &Step,
+        request: Request,
+        tokens: impl Iterator<Item = &'a CausalToken>,
+    ) -> Request {
         let request = self.with_credential(step, request);
-
-        let history = self.history.lock();
-        for (index, write) in history.writes.iter().enumerate().rev() {
-            if self.wants_token_of(step, &write.step)
-                && history.rotation.has_key_of_token(&self.swarm, write, step.node, self.now())
-                && let Some(reply) = write.acknowledged()
-                && let Some(token) = &reply.token
-            {
-                return (request.with("knot-causal", token), Some(index));
-            }
-        }
-        (request, None)
+        let texts: Vec<&str> = tokens.map(|token| token.text.as_str()).collect();
+        if texts.is_empty() { request } else { request.with("knot-causal", &texts.join(",")) }
     }
 
-    /// Whether `step` asks for the causal token of `write`, and that token is valid on the step's machine.
-    fn wants_token_of(&self, step: &Step, write: &Step) -> bool {
-        if step.after != Some(write.mark) || !write.has_same_document(step) {
-            return false;
+    /// The token of the latest wanted write to the step's document, among those that are valid on the step's machine.
+    fn causal_token(&self, step: &Step, is_wanted: impl Fn(&Step) -> bool) -> Option<CausalToken> {
+        let history = self.history.lock();
+        for (index, write) in history.writes.iter().enumerate().rev() {
+            // Tokens do not pass between a leaf and any other machine.
+            let author = write.step.node;
+            let passes = step.node == author || (!self.swarm.is_leaf(step.node) && !self.swarm.is_leaf(author));
+            if passes
+                && write.step.has_same_document(step)
+                && is_wanted(&write.step)
+                && history.rotation.has_key_of_token(&self.swarm, write, step.node, self.now())
+                && let Some(text) = write.acknowledged().and_then(|reply| reply.token.clone())
+            {
+                return Some(CausalToken { write: index, text });
+            }
         }
-
-        // Tokens do not pass between a leaf and any other machine.
-        step.node == write.node || (!self.swarm.is_leaf(step.node) && !self.swarm.is_leaf(write.node))
+        None
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod administration;
 pub(crate) mod credentials;
 pub(crate) mod keys;
 pub(crate) mod large;
+pub(crate) mod leaf_logins;
 pub(crate) mod logins;
 pub(crate) mod marks;
 pub(crate) mod members;
@@ -47,7 +48,10 @@ pub(crate) struct History {
     pub(crate) feeds: Vec<FeedSession>,
     pub(crate) windows: Vec<WindowSession>,
     pub(crate) shelf_writes: Vec<shelves::ShelfWrite>,
+    pub(crate) final_shelves: Option<shelves::Shelves>,
     pub(crate) logins: logins::Logins,
+    /// In the order of their ends.
+    pub(crate) leaf_logins: Vec<leaf_logins::LeafLogin>,
     pub(crate) revocations: revocations::Revocations,
     pub(crate) access: access::Access,
     pub(crate) credentials: credentials::Credentials,
@@ -124,13 +128,15 @@ pub(crate) struct Read {
     pub(crate) step: Step,
     /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
+    /// The same for a second token, from another server.
+    pub(crate) other_token_of: Option<usize>,
     pub(crate) lookup: Lookup,
     /// A leaf has answered 404, has then reported no problem, and has answered 404 again.
     pub(crate) is_denied_twice: bool,
 }
 
 /// A GET of one document, and then the machine's unplaced or refused edits of it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Lookup {
     pub(crate) node: usize,
     pub(crate) is_on_leaf: bool,
@@ -197,7 +203,9 @@ pub(crate) struct Query {
 pub(crate) struct SyncClaim {
     pub(crate) step: Step,
     pub(crate) agreed: Instant,
-    /// What the peer has shown of the step's document afterwards.
+    /// One of the two machines.
+    pub(crate) author: usize,
+    /// What the other one has shown of the step's document afterwards.
     pub(crate) lookup: Lookup,
 }
 
@@ -210,7 +218,9 @@ pub(crate) struct CompletenessAnswer {
     /// The answer is that of a list, and not of the status.
     pub(crate) is_list: bool,
     pub(crate) is_complete: bool,
-    /// If it is complete: what the server has shown of that document afterwards.
+    /// The server has said that it is ready, after it had shown a user of the setup.
+    pub(crate) is_ready_with_data: bool,
+    /// If it is complete or ready with data: what the server has shown of that document afterwards.
     pub(crate) lookup: Option<Lookup>,
 }
 
@@ -407,6 +417,15 @@ impl History {
             .any(|operation| operation.step.action == Verb::RestoreCluster && from <= operation.at)
     }
 
+    /// What one server has logged about another, in time order.
+    pub(crate) fn views_of(
+        &self,
+        observer: usize,
+        member: usize,
+    ) -> impl DoubleEndedIterator<Item = &members::MemberChange> {
+        self.member_changes.iter().filter(move |change| change.observer == observer && change.member == member)
+    }
+
     /// The latest setting of this kind that was sent for the user.
     pub(crate) fn last_setting(&self, user: usize, kind: &Setting) -> Option<&Setting> {
         let changes = self.rights.iter().rev().filter(|change| change.user == user);
@@ -421,9 +440,9 @@ impl History {
     /// Whether a leaf of the user may have lost the right to read by `until`.
     pub(crate) fn has_hidden_documents(&self, user: usize, until: Instant) -> bool {
         let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
-        changes
-            .any(|change| matches!(change.setting, Setting::Active(false) | Setting::Permissions { reads: false, .. }))
-            || self.credentials.leaf_tokens.iter().any(|token| token.user == user)
+        changes.any(|change| {
+            change.setting.signs_out() || matches!(change.setting, Setting::Permissions { reads: false, .. })
+        }) || self.credentials.leaf_tokens.iter().any(|token| token.user == user)
     }
 
     /// Like [`History::has_restricted`], but without the rights that all servers had returned by `from`.
@@ -440,7 +459,7 @@ impl History {
             })
         };
         changes().any(|change| {
-            matches!(change.setting, Setting::Active(false) | Setting::Permissions { edits: false, .. })
+            (change.setting.signs_out() || matches!(change.setting, Setting::Permissions { edits: false, .. }))
                 && !is_over(change)
         })
     }

@@ -9,6 +9,7 @@ use super::checkers;
 use super::history::access::Call;
 use super::history::credentials::CredentialUse;
 use super::history::keys::{KeyChange, Probe};
+use super::history::leaf_logins::LeafLogin;
 use super::history::logins::Attempt;
 use super::history::operations::outcome;
 use super::history::revocations::RightChange;
@@ -203,9 +204,13 @@ fn log_secrets(lines: &mut Vec<Line>, history: &History) {
 }
 
 fn log_claims(lines: &mut Vec<Line>, history: &History) {
-    for SyncClaim { step, agreed, lookup } in &history.claims {
-        let text = format!("n{} agreed at {agreed} with n{}: {}", step.node, lookup.node, describe_lookup(lookup));
+    for SyncClaim { agreed, author, lookup, .. } in &history.claims {
+        let text = format!("n{author} agreed at {agreed} with n{}: {}", lookup.node, describe_lookup(lookup));
         lines.push((lookup.answered, text));
+    }
+    for LeafLogin { leaf, sent, resumed, status, .. } in &history.leaf_logins {
+        let session = resumed.map(|(_, status)| format!(", and an earlier session {status}")).unwrap_or_default();
+        lines.push((*sent, format!("n{leaf} a login gets {status}{session}")));
     }
     for answer in &history.completeness {
         let state = if answer.is_complete { "complete" } else { "not complete" };

@@ -94,6 +94,9 @@ impl Case<'_> {
             for key in route.keys(key) {
                 let expected = oracle.may_use(credential, route, desk, key);
                 self.compare(response.keys.contains(key), self.by_any_clock(route, expected), key);
+                if response.stale_keys.contains(key) && expected == Known::Yes {
+                    self.compare(false, expected, &format!("the last edit of {key}"));
+                }
             }
         } else {
             self.compare(has_succeeded, oracle.may_request(credential, &call.request), "the request");

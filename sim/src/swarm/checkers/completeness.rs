@@ -3,8 +3,9 @@
 //! | The server | must | Checked |
 //! |---|---|---|
 //! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
-//! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, if the only fault since is its own full disk | always |
+//! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, while its own full disk is their only obstacle | always |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
+//! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup | always |
 //! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`] | always |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
@@ -20,8 +21,9 @@ use knot_engine::Instant;
 
 use super::{Excuse, LOST_DISK, Promise, Verdicts, at_ms, has_outsider, reads};
 use crate::scenario::FaultKind;
-use crate::swarm::history::{CompletenessAnswer, History, Write};
-use crate::swarm::scenario::{Swarm, Verb};
+use crate::swarm::history::marks::LIST;
+use crate::swarm::history::{CompletenessAnswer, History, Lookup, Write};
+use crate::swarm::scenario::{NEW_LEDGER, Swarm, Verb};
 
 /// Servers have found each other again this long after a fault.
 const RECOVERY: Duration = Duration::from_secs(10);
@@ -54,6 +56,10 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for answer in &history.completeness {
         if answer.is_complete {
             judge.check_all_clear(answer, verdicts);
+        }
+
+        if answer.is_complete || answer.is_ready_with_data {
+            judge.check_has_set_up(answer, verdicts);
         }
 
         if judge.is_alone(answer) {
@@ -114,17 +120,31 @@ impl Judge<'_> {
         }
     }
 
+    /// Checks that a server that started empty has a ledger of the setup, which all others have kept.
+    fn check_has_set_up(&self, answer: &CompletenessAnswer, verdicts: &mut Verdicts) {
+        let Self { swarm, history, .. } = self;
+        let CompletenessAnswer { step, lookup: Some(Lookup { state: Ok(state), .. }), .. } = answer else { return };
+        let is_only_newcomer = swarm.servers().filter(|server| swarm.may_start_empty(*server)).eq([step.node]);
+        let has_damage = self.disturbances.iter().any(|fault| fault.kind.damages().is_some());
+        if !is_only_newcomer || has_damage || step.zone.is_some() || step.key.starts_with(NEW_LEDGER) {
+            return;
+        }
+
+        // The server can be replaced between the two requests.
+        let is_replaced = history.has_lost_disk(step.node, answer.at, answer.at + SPREAD);
+        let excuse = if is_replaced { Some(LOST_DISK) } else { self.may_have_removed_member(answer) };
+        let what = format!("the new server is complete or ready, but lacks {}", step.target().id());
+        verdicts.judge(Promise::Complete, state.value[LIST].is_array(), excuse, answer.at, step.node, &what);
+    }
+
     /// Whether all other servers have been down or partitioned from this one for a while, and are still members.
     fn is_alone(&self, answer: &CompletenessAnswer) -> bool {
         let Self { swarm, history, .. } = self;
         let node = answer.step.node;
         // The only server of a zone needs no other to vouch for that zone.
         let is_global = answer.step.zone.is_none() && !swarm.is_leaf(node);
-        if !is_global || !swarm.scenario.hasty || swarm.has_clone() || swarm.has_earlier_release() {
-            return false;
-        }
-
-        if has_outsider(swarm, history) {
+        let has_same_members = !swarm.has_clone() && !has_outsider(swarm, history);
+        if !is_global || !has_same_members || !swarm.scenario.hasty || swarm.has_earlier_release() {
             return false;
         }
 
@@ -136,10 +156,14 @@ impl Judge<'_> {
         swarm.servers().count() > 1 && swarm.servers().filter(|other| *other != node).all(is_out_of_reach)
     }
 
-    /// Whether a full disk of the answering server is the only fault since the write, and no cap can cause a backlog.
+    /// Whether the disk of the answering server is still full, and no other fault or cap has kept the write from it.
     fn has_only_full_disk(&self, write: &Write, answer: &CompletenessAnswer) -> bool {
-        let mut faults = self.disturbances.iter().filter(|fault| fault.matters_in(write.sent, answer.at));
-        let is_full_disk = |fault: &Disturbance<'_>| *fault.kind == FaultKind::DiskFull { node: answer.step.node };
+        let hinders = |fault: &&Disturbance<'_>| fault.hits(write.step.node) || fault.hits(answer.step.node);
+        let mut faults =
+            self.disturbances.iter().filter(|fault| fault.matters_in(write.sent, answer.at)).filter(hinders);
+        let is_full_disk = |fault: &Disturbance<'_>| {
+            *fault.kind == FaultKind::DiskFull { node: answer.step.node } && answer.at + ANSWER_WITHIN <= fault.until
+        };
         let is_old = write.acknowledged().is_some_and(|reply| reply.changed && reply.at + NOTICED_WITHIN <= answer.at);
         let is_quick = self.swarm.scenario.hasty && !self.swarm.settings.capped;
         is_old && is_quick && faults.next().is_some_and(is_full_disk) && faults.all(is_full_disk)
@@ -168,7 +192,6 @@ impl Judge<'_> {
 
     /// Why no server may be waiting for the write any more.
     fn may_be_given_up(&self, write: &Write, answer: &CompletenessAnswer) -> Excuse {
-        let Self { swarm, history, .. } = self;
         // An old disk vouches for writes that it has lost, and an empty one may not know their author.
         if self.has_server_lost_disk(write.sent, answer.at) {
             return Some(LOST_DISK);
@@ -178,6 +201,11 @@ impl Judge<'_> {
             return Some("a server had yet to join");
         }
 
+        self.may_have_removed_member(answer)
+    }
+
+    fn may_have_removed_member(&self, answer: &CompletenessAnswer) -> Excuse {
+        let Self { swarm, history, .. } = self;
         let mut actions = history.operator_actions.iter().filter(|action| action.at <= answer.at);
         let has_force_left = history.force_leaves > 0 || actions.any(|action| action.step.action == Verb::ForceLeave);
         (has_force_left || swarm.settings.retires).then_some("an operator may have given the write up")

@@ -1,5 +1,6 @@
 //! A lease does not expire while live servers renew it in time. Without a fault, it is gone 2 s after its deadline.
-//! Only `ttl=never` removes a deadline, and it wins over concurrent ones. A machine that holds a write never shows an earlier deadline than that write has set.
+//! Only `ttl=never` removes a deadline, and it wins over concurrent ones. A machine that holds a write never shows an
+//! earlier deadline than that write has set.
 //!
 //! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
 //! *covered* until 15 s, and no server may show it as deleted before then.
@@ -93,8 +94,8 @@ fn check_deadline_removed(history: &History, end: &FinalState, removal: &Write, 
         return;
     }
 
-    let excuse =
-        if end.lists_document(step) { Some(LISTED) } else { (!history.losses.is_empty()).then_some(LOST_DISK) };
+    let is_lost = history.losses_of(step).any(|loss| first.sent <= loss.until);
+    let excuse = if end.lists_document(step) { Some(LISTED) } else { is_lost.then_some(LOST_DISK) };
     let what = format!("{} has removed the deadline, but it expires in {:?} s", name(removal), state.expires_in_s);
     verdicts.judge(Promise::NeverEarly, state.expires_in_s.is_none(), excuse, end.at, step.node, &what);
 }
@@ -262,8 +263,7 @@ fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) ->
 fn is_live_by_logs(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) -> bool {
     let member = renewal.step.node;
     let counts_as_live = |observer: usize| {
-        let own =
-            || history.member_changes.iter().filter(|change| (change.observer, change.member) == (observer, member));
+        let own = || history.views_of(observer, member);
         own().rfind(|change| change.at < renewal.sent).is_some_and(|change| change.is_live)
             && own().all(|change| change.is_live || !(renewal.sent..=until).contains(&change.at))
     };

@@ -13,6 +13,8 @@ use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
+    check_entries(swarm, history, end, verdicts);
+
     for mut attempts in history.edits().into_values() {
         attempts.retain(|write| write.step.action.leaves_mark() && write.acknowledged().is_some());
         let Some(first) = attempts.first() else { continue };
@@ -39,6 +41,22 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 }
 
 /// A machine that drops no data can merge every edit, and may list none.
+fn check_entries(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &mut Verdicts) {
+    for entry in &end.listed {
+        if history.writes.iter().any(|write| entry.has_same_document(&write.step)) {
+            let what = format!("entry {} lists {} without a cause", entry.number, entry.document);
+            verdicts.judge(
+                Promise::Kept,
+                may_drop_data(swarm, history, entry.node, end.at),
+                None,
+                end.at,
+                entry.node,
+                &what,
+            );
+        }
+    }
+}
+
 fn is_listed_for_a_cause(swarm: &Swarm, history: &History, end: &FinalState, step: &Step) -> bool {
     end.listed.iter().any(|entry| entry.has(step) && may_drop_data(swarm, history, entry.node, end.at))
 }

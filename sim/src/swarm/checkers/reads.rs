@@ -49,7 +49,7 @@ fn check_ledger_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &m
         }
     }
 
-    if let Some(index) = read.token_of {
+    for index in read.token_of.into_iter().chain(read.other_token_of) {
         check_shown(swarm, history, Promise::TokenShows, &history.writes[index], &read.lookup, verdicts);
     }
 }
@@ -156,7 +156,7 @@ fn check_arrived(history: &History, write: &Write, lookup: &Lookup, verdicts: &m
     let Err(why) = &lookup.state else { return verdicts.hold(Promise::TokenArrives) };
 
     let covered = covered_by_token(history, write);
-    if covered.iter().any(|write| history.has_author_lost(write)) {
+    if covered.iter().any(|write| history.has_author_lost(write) || history.has_restored_cluster_since(write.sent)) {
         verdicts.excuse(Promise::TokenArrives, LOST_DISK);
     } else if history.settled().is_some_and(|end| covered.iter().any(|write| end.may_list(write))) {
         verdicts.excuse(Promise::TokenArrives, LISTED);

@@ -1,41 +1,55 @@
-//! Servers retire a member by themselves only after one outage of `retire_after`.
+//! A server retires a member by itself only after one outage of `retire_after`, only in its own zone, and only while it
+//! sees a majority.
 
 use std::time::Duration;
 
-use super::{Promise, Verdicts};
+use super::{Promise, Verdicts, has_operator_removed};
 use crate::swarm::history::History;
 use crate::swarm::history::members::MemberChange;
-use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm, Verb};
+use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm};
 
 /// The log has the times of ticks.
 const MARGIN: Duration = Duration::from_millis(50);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     // The log does not tell the operator's removals from those of a server, nor a member from its replacement.
-    let has_operator =
-        history.force_leaves > 0 || swarm.has_step(|verb| verb == Verb::ForceLeave) || !history.losses.is_empty();
-    if has_operator || swarm.has_clone() {
+    if has_operator_removed(swarm, history) || swarm.has_clone() {
         return;
     }
 
+    let removals = || history.member_changes.iter().filter(|change| change.is_force_left);
     for member in swarm.servers() {
-        let mut changes = history.member_changes.iter().filter(|change| change.member == member);
         // Later removals can be old news from another server.
-        if let Some(removal) = changes.find(|change| change.is_force_left) {
-            check_removal(swarm, history, removal, verdicts);
+        if let Some(removal) = removals().find(|removal| removal.member == member) {
+            check_outage(swarm, history, removal, verdicts);
         }
+    }
+    // Each removal lowers the number of members that the next one needs.
+    if let Some(first) = removals().next() {
+        check_majority(swarm, history, first, verdicts);
     }
 }
 
-fn check_removal(swarm: &Swarm, history: &History, removal: &MemberChange, verdicts: &mut Verdicts) {
+fn check_outage(swarm: &Swarm, history: &History, removal: &MemberChange, verdicts: &mut Verdicts) {
     let MemberChange { at, observer, member, .. } = *removal;
-    let earlier = history
-        .member_changes
-        .iter()
-        .filter(|change| (change.observer, change.member) == (observer, member) && change.at < at);
+    let earlier = history.views_of(observer, member).filter(|change| change.at < at);
     let down_since = earlier.rev().take_while(|change| !change.is_live).last().map_or(at, |change| change.at);
 
     let holds = swarm.settings.retires && Duration::from_secs(RETIRE_AFTER_S) <= at.since(down_since) + MARGIN;
     let what = format!("it has retired n{member}, which it has missed only since {down_since}");
+    verdicts.judge(Promise::Retirement, holds, None, at, observer, &what);
+}
+
+fn check_majority(swarm: &Swarm, history: &History, removal: &MemberChange, verdicts: &mut Verdicts) {
+    let MemberChange { at, observer, member, .. } = *removal;
+    let may_be_live = |server: &usize| {
+        history.views_of(observer, *server).rfind(|change| change.at + MARGIN < at).is_none_or(|change| change.is_live)
+    };
+    let members = swarm.servers().filter(|server| !swarm.starts_late(*server)).count();
+    let has_majority = 2 * swarm.servers().filter(may_be_live).count() > members;
+
+    let nodes = &swarm.scenario.nodes;
+    let holds = has_majority && nodes[observer].zone == nodes[member].zone;
+    let what = format!("it has retired n{member} without a majority, or from another zone");
     verdicts.judge(Promise::Retirement, holds, None, at, observer, &what);
 }

@@ -42,7 +42,7 @@ fn check_no_leak(swarm: &Swarm, history: &History, sighting: &Sighting, verdicts
         };
 
         let may_read = Oracle::new(swarm, history, when).allows(principal, &secret.audience, Access::Read);
-        if !may_read && !may_keep(history, sighting, *number, secret) {
+        if !may_read && !may_keep(swarm, history, sighting, *number, secret) {
             let what = format!("{} is in {} of {principal}", secret.name(*number), location.name());
             return verdicts.breach(Promise::Readers, until, node, &what);
         }
@@ -52,9 +52,14 @@ fn check_no_leak(swarm: &Swarm, history: &History, sighting: &Sighting, verdicts
 
 /// Whether a secret may remain without the right to read it. A leaf keeps its own refused writes, and what it lists
 /// with them.
-fn may_keep(history: &History, sighting: &Sighting, number: u32, secret: &Secret) -> bool {
+fn may_keep(swarm: &Swarm, history: &History, sighting: &Sighting, number: u32, secret: &Secret) -> bool {
     if secret.author == Some(sighting.principal) && sighting.location != Location::Response {
         return true;
+    }
+
+    // A leaf derives a hash of its own from each login.
+    if number == secrets::PASSWORD_HASH && matches!(sighting.location, Location::Committed | Location::Disk) {
+        return swarm.has_step(|verb| verb == Verb::LogInToLeaf);
     }
 
     let Some(end) = history.settled() else { return false };

@@ -5,6 +5,7 @@
 //!
 //! - A server or leaf must refuse a write that adds a violation of the schema, and name the field.
 //! - A server must refuse a write that raises the usage above a quota. Leaves do not check quotas.
+//! - A single server never holds shelves that break either rule, whatever its leaves push.
 //!
 //! Merges can break both rules, so a write is judged by what its machine held. The client lists the shelves there
 //! `before` and `after` the write. An unexpected response is a *breach*, or is *excused* if those lists may not show
@@ -36,6 +37,27 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         if !is_refused_by_schema && !swarm.is_leaf(write.step.node) {
             check_quota(history, write, verdicts);
         }
+    }
+
+    if swarm.servers().count() == 1 && history.losses.is_empty() {
+        check_single_server(swarm, history, verdicts);
+    }
+}
+
+/// A single server checks each write and each push against all that it holds, so no merge can break a rule.
+fn check_single_server(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    let (Some(end), Some(shelves)) = (history.settled(), &history.final_shelves) else { return };
+    let server = swarm.first_server();
+    let what = format!("the only server holds {:?}", shelves.documents);
+
+    let are_valid = shelves.documents.values().all(|(_, value)| violations(Some(value)).is_empty());
+    verdicts.judge(Promise::Schemas, are_valid, None, end.at, server, &what);
+
+    // The permission to edit documents lifts the quota of a leaf's user.
+    if swarm.settings.grants {
+        let usage = Usage::of(shelves.documents.iter().map(|(key, (_, value))| (key, value)));
+        let fits = usage.documents <= DOCUMENTS_MAX && usage.bytes <= BYTES_MAX;
+        verdicts.judge(Promise::Quotas, fits, None, end.at, server, &what);
     }
 }
 
@@ -142,15 +164,19 @@ struct Usage {
     bytes: usize,
 }
 
+impl Usage {
+    fn of<'a>(shelves: impl Iterator<Item = (&'a String, &'a Value)>) -> Self {
+        let mut usage = Self::default();
+        for (key, value) in shelves {
+            usage.documents += 1;
+            usage.bytes += key.len() + value.to_string().len();
+        }
+        usage
+    }
+}
+
 /// The usage of the whole collection if the write's shelf has the value `own`.
 fn usage_with(write: &ShelfWrite, own: Option<&Value>) -> Usage {
     let others = others(&write.before, &write.step.key).map(|(key, (_, value))| (key, value));
-    let own = own.map(|value| (&write.step.key, value));
-
-    let mut usage = Usage::default();
-    for (key, value) in others.chain(own) {
-        usage.documents += 1;
-        usage.bytes += key.len() + value.to_string().len();
-    }
-    usage
+    Usage::of(others.chain(own.map(|value| (&write.step.key, value))))
 }

@@ -1,5 +1,5 @@
-//! What a server says about its cluster is true: a peer that it agreed with has its earlier writes. And leaves do not
-//! keep a healthy cluster from trimming.
+//! What a server says about its cluster is true: it and a peer that it agreed with have each other's earlier writes.
+//! And leaves do not keep a healthy cluster from trimming.
 
 use std::time::Duration;
 
@@ -24,13 +24,13 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-/// Checks that the peer shows each write that the machine had acknowledged before they agreed.
+/// Checks that one side shows each write that the other had acknowledged before they agreed.
 fn check_claim(swarm: &Swarm, history: &History, claim: &SyncClaim, verdicts: &mut Verdicts) {
-    let SyncClaim { step, agreed, lookup } = claim;
+    let SyncClaim { step, agreed, author, lookup } = claim;
     let Ok(state) = &lookup.state else { return };
 
     for write in history.writes_to(step) {
-        if write.step.node != step.node || !write.has_changed_before(*agreed) {
+        if write.step.node != *author || !write.has_changed_before(*agreed) {
             continue;
         }
 

@@ -71,7 +71,7 @@ fn excuse(swarm: &Swarm, history: &History, read: &Read) -> Excuse {
     }
 
     // The edit of an outsider or a leaf is missing until its replay, or is listed.
-    if swarm.trims() && (swarm.has_leaves() || has_outsider(swarm, history)) {
+    if swarm.trims() && (lookup.is_on_leaf || has_outsider(swarm, history)) {
         return Some(LATE);
     }
     is_restricted_leaf(swarm, history, lookup.node, lookup.answered).then_some(LOST_RIGHT)

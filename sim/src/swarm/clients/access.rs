@@ -1,5 +1,6 @@
 //! Sends the requests of the [workload of access](crate::swarm::scenario::access).
 
+mod reader;
 mod requests;
 
 use std::collections::BTreeSet;
@@ -12,13 +13,12 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::set_up::{create, send};
-use super::{Client, feed, status, text};
+use super::{Client, status, text};
 use crate::harness::{Answer, Request, joined, rows};
 use crate::swarm::history::access::{Access, Agreement, Call, CallResponse};
 use crate::swarm::scenario::access::{AccessRequest, DESKS, GROUPS, KEYS, ROLES, Record, Route, USERS};
 use crate::swarm::scenario::{MARK_MAX, Step, Verb};
 
-const FOLLOWS_FOR: Duration = Duration::from_secs(7);
 const AGREEMENT_INTERVAL: Duration = Duration::from_millis(700);
 
 pub(super) async fn set_up(client: &Client) -> Result<(), String> {
@@ -144,41 +144,28 @@ async fn send_call(client: &Client, call: Call) {
         calls.len() - 1
     };
 
-    let response = if matches!(call.request, AccessRequest::Try { route: Route::Feed, .. }) {
-        follow(client, &call, &request).await
+    let response = if let AccessRequest::Try { route: Route::Feed, desk, .. } = call.request {
+        Box::pin(reader::follow(client, &call, request, desk)).await
+    } else if let AccessRequest::Try { route: Route::Pages, .. } = call.request {
+        Box::pin(reader::read_pages(client, &call, request)).await
     } else {
-        match Box::pin(request.ask(&client.site, call.node)).await {
-            Ok(answer) => Some(handle_answer(client, &call, &answer)),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Some(unsent(client)),
-            Err(_) => None,
-        }
+        ask(client, &call, &request).await
     };
     client.history.lock().access.calls[index].response = response;
+}
+
+async fn ask(client: &Client, call: &Call, request: &Request) -> Option<CallResponse> {
+    match Box::pin(request.ask(&client.site, call.node)).await {
+        Ok(answer) => Some(handle_answer(client, call, &answer)),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Some(unsent(client)),
+        Err(_) => None,
+    }
 }
 
 /// A request that has reached no server counts as refused for a reason that no promise concerns.
 fn unsent(client: &Client) -> CallResponse {
     const TOO_MANY_REQUESTS: u16 = 429;
-    CallResponse { at: client.now(), status: TOO_MANY_REQUESTS, keys: BTreeSet::new() }
-}
-
-/// Returns the keys that a reader of the feed holds in the end, if the feed is still open then.
-async fn follow(client: &Client, call: &Call, request: &Request) -> Option<CallResponse> {
-    let heard = request.listen(&client.site, call.node, FOLLOWS_FOR).await?;
-    if client.now() < call.sent + FOLLOWS_FOR {
-        return None;
-    }
-
-    let mut mirrored = Vec::new();
-    for event in feed::parse(&heard.text) {
-        match event.name.as_str() {
-            "reset" => mirrored.clear(),
-            "change" => mirrored.push(event.data),
-            _ => {}
-        }
-    }
-    let keys = keys_in(&client.history.lock().access, mirrored.iter());
-    Some(CallResponse { at: client.now(), status: 200, keys })
+    CallResponse::new(client.now(), TOO_MANY_REQUESTS)
 }
 
 /// Notes what the request has created.
@@ -194,12 +181,12 @@ fn handle_answer(client: &Client, call: &Call, answer: &Answer) -> CallResponse 
         }
     }
 
-    let mut response = CallResponse { at: client.now(), status: *status, keys: BTreeSet::new() };
+    let mut response = CallResponse::new(client.now(), *status);
     let AccessRequest::Try { route, key, .. } = call.request else { return response };
     match route {
         _ if *status != 200 => {}
         Route::Get | Route::FirstVersion | Route::Patch => response.keys.extend(route.keys(key)),
-        Route::List | Route::Query | Route::Feed => response.keys = keys_in(access, rows(&body["data"])),
+        Route::List | Route::Pages | Route::Query | Route::Feed => response.keys = keys_in(access, rows(&body["data"])),
         Route::Bulk => {
             let lines: Vec<Value> = text(body).lines().filter_map(|line| line.parse().ok()).collect();
             response.keys = keys_in(access, lines.iter().filter(|line| line["status"] == 200));

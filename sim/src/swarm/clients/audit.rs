@@ -92,6 +92,7 @@ async fn agreed(client: &Client, repaired_at: Instant) -> Result<Etags, NotInSyn
     for node in client.swarm.machines() {
         check_idle(client, node, repaired_at).await.map_err(|why| NotInSync { node, why })?;
         if !may_read(client, node) {
+            check_emptied(client, node).await.map_err(|why| NotInSync { node, why })?;
             continue;
         }
 
@@ -103,6 +104,14 @@ async fn agreed(client: &Client, repaired_at: Instant) -> Result<Etags, NotInSyn
         }
     }
     Ok(references.into_values().flat_map(|(_, etags)| etags).collect())
+}
+
+/// Fails if a leaf lists a document, although its user may not read any.
+async fn check_emptied(client: &Client, leaf: usize) -> Result<(), String> {
+    match etags(client, leaf, None, &COLLECTIONS).await.unwrap_or_default().first_key_value() {
+        Some((target, _)) => Err(format!("the leaf still lists {}", target.id())),
+        None => Ok(()),
+    }
 }
 
 /// Collections that the same machines hold.
@@ -146,7 +155,8 @@ fn compare_etags(held: &Etags, known: &Etags, first: usize) -> Result<(), String
 enum FinalRights {
     MayRead,
     MayNotRead,
-    Deactivated,
+    /// The user is deactivated, or the leaf's token is revoked.
+    SignedOut,
 }
 
 /// A server has no user, and may read everything.
@@ -155,8 +165,8 @@ fn final_rights(client: &Client, node: usize) -> FinalRights {
     let history = client.history.lock();
     let is_last = |setting: Setting| history.last_setting(user, &setting) == Some(&setting);
 
-    if is_last(Setting::Active(false)) {
-        FinalRights::Deactivated
+    if is_last(Setting::Active(false)) || is_last(Setting::LeafTokens(false)) {
+        FinalRights::SignedOut
     } else if is_last(Setting::Permissions { reads: false, edits: false }) {
         FinalRights::MayNotRead
     } else {
@@ -191,8 +201,10 @@ fn is_leaf_idle(client: &Client, leaf: usize, status: &Value, repaired_at: Insta
         FinalRights::MayRead => status["synced"] == true && is_status_recent(client, status, repaired_at),
         FinalRights::MayNotRead => status["waiting"] == 0 && *problem == "unreadable" && status["connected"] == true,
         // A leaf that has never signed in cannot sign out.
-        FinalRights::Deactivated => {
-            status["state"] == "signed_out" || (*problem == "user_inactive" && status["fetched"] == false)
+        FinalRights::SignedOut => {
+            let is_refused =
+                matches!(problem.as_str(), Some("user_inactive" | "token_revoked" | "token_deleted" | "token_unknown"));
+            status["state"] == "signed_out" || (is_refused && status["fetched"] == false)
         }
     }
 }
@@ -298,6 +310,12 @@ async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), NotInSync>
                 let why = format!("the deleted {} has the etag {etag:?}, and {known:?} on n{other}", target.id());
                 return Err(NotInSync { node, why });
             }
+        }
+
+        // A leaf need not hold a tombstone, but it must know that the document is gone.
+        for node in client.swarm.leaves().filter(|leaf| target.zone.is_none() && may_read(client, *leaf)) {
+            let state = reads::state(client, node, &request).await;
+            state.map_err(|why| NotInSync { node, why: format!("the deleted {} gets {why}", target.id()) })?;
         }
     }
     Ok(())

@@ -13,6 +13,7 @@ use crate::harness::{Command, Loss, Request, rows};
 use crate::primitives::shared::Shared;
 use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::OperatorAction;
+use crate::swarm::history::secrets::Setting;
 use crate::swarm::scenario::{Step, Verb};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,8 +25,8 @@ pub(super) struct Operator(Shared<Backups>);
 /// What the operator can restore from.
 #[derive(Default)]
 struct Backups {
-    /// The server that has written the backup file. A new cluster makes the file useless.
-    backup_of: Option<usize>,
+    /// The server that has written the backup file, and when. A new cluster makes the file useless.
+    backup_of: Option<(usize, Instant)>,
     /// When each machine's disk was last copied.
     copies: BTreeMap<usize, Instant>,
     /// How often the operator has restored the whole cluster.
@@ -62,9 +63,10 @@ impl Operator {
 
     async fn back_up(&self, client: &Client, node: usize) -> bool {
         let Ok(status) = client.get(node, "/api/cluster/status").await else { return false };
+        let began = client.now();
         let is_written = client.carry_out(Order::BackUp(node, status)).await;
         if is_written {
-            self.0.lock().backup_of = Some(node);
+            self.0.lock().backup_of = Some((node, began));
         }
         is_written
     }
@@ -72,7 +74,12 @@ impl Operator {
     /// Whether the backup file suits this server. A backup holds the documents of its own zone.
     fn has_backup_for(&self, client: &Client, node: usize) -> bool {
         let nodes = &client.swarm.scenario.nodes;
-        self.0.lock().backup_of.is_some_and(|source| nodes[source].zone == nodes[node].zone)
+        self.0.lock().backup_of.is_some_and(|(source, _)| nodes[source].zone == nodes[node].zone)
+    }
+
+    /// From when a server lacks its own writes if it starts from the backup file.
+    fn lacks_since(&self, node: usize) -> Instant {
+        self.0.lock().backup_of.filter(|(source, _)| *source == node).map_or(Instant::ZERO, |(_, written)| written)
     }
 
     /// Replaces a server with a new member, which starts empty or from the backup file.
@@ -84,7 +91,7 @@ impl Operator {
         }
 
         let old_id = id_of(client, node).await;
-        wipe(client, node).await;
+        wipe(client, node, if from_backup { self.lacks_since(node) } else { Instant::ZERO }).await;
         if from_backup {
             client.carry_out(Order::Restore { node, new_cluster: None }).await;
         }
@@ -100,9 +107,10 @@ impl Operator {
             return false;
         }
 
+        let lacks_since = self.lacks_since(node);
         let cluster = self.begin_cluster(client);
         for server in client.swarm.servers() {
-            wipe(client, server).await;
+            wipe(client, server, if server == node { lacks_since } else { Instant::ZERO }).await;
             client.carry_out(Order::Rename { node: server, cluster: cluster.clone() }).await;
         }
 
@@ -151,7 +159,7 @@ pub(super) async fn tidy_up(client: &Client) -> bool {
     has_acted |= force_leave_replaced(client).await;
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
-        if needs_new_token(&status) {
+        if needs_new_token(&status) && !is_disconnected(client, leaf) {
             has_acted |= reconnect(client, leaf, Connection::default()).await;
         }
     }
@@ -177,6 +185,12 @@ async fn force_leave_replaced(client: &Client) -> bool {
     has_acted
 }
 
+/// Whether the administrator has revoked the leaf's token on purpose.
+fn is_disconnected(client: &Client, leaf: usize) -> bool {
+    let revoked = Setting::LeafTokens(false);
+    client.swarm.owner(leaf).is_some_and(|user| client.history.lock().last_setting(user, &revoked).is_some())
+}
+
 fn needs_new_token(leaf_status: &Value) -> bool {
     rows(&leaf_status["warnings"]).any(|warning| warning["code"] == "restored")
         || matches!(leaf_status["problem"]["code"].as_str(), Some("other_cluster" | "token_unknown"))
@@ -187,16 +201,17 @@ async fn leave(client: &Client, node: usize) -> bool {
     if client.send(node, &request).await.is_err() {
         return false;
     }
-    wipe(client, node).await;
+    wipe(client, node, Instant::ZERO).await;
     command(client, Command::Release(node)).await;
     true
 }
 
-/// Kills a server and empties its disk. The server stays down until a [`Command::Release`].
-async fn wipe(client: &Client, node: usize) {
+/// Kills a server and empties its disk, which loses its writes from `lost_since` on. The server stays down until a
+/// [`Command::Release`].
+async fn wipe(client: &Client, node: usize, lost_since: Instant) {
     command(client, Command::Halt(node)).await;
     command(client, Command::ReplaceDisk(node)).await;
-    client.findings.lock().lose(Loss::new(node, Instant::ZERO, client.now()));
+    client.findings.lock().lose(Loss::new(node, lost_since, client.now()));
 }
 
 /// Asks the other servers in turn to force-leave the member `id`, until one does so or the faults end.

@@ -9,7 +9,7 @@
 
 use serde_json::Value;
 
-use super::{Client, collection_path, text};
+use super::{CausalToken, Client, collection_path, text};
 use crate::harness::{Answer, Request, path, rows};
 use crate::scenario::Target;
 use crate::scenario::bugs::PlantedBug;
@@ -27,20 +27,32 @@ pub(super) async fn read(client: &Client, id: usize, step: Step) {
     // The step's time serves as a coin toss.
     let omits_conflicts = !needs_conflicts && step.at_ms.is_multiple_of(2);
     let request = if omits_conflicts { Request::get(&path(&target)) } else { request_for(&target) };
-    let (request, causal_write_index) = client.with_options(&step, request);
+    let token = client.causal_token(&step, |write| Some(write.mark) == step.after);
+    let other_token = token.as_ref().and_then(|first| other_server_token(client, &step, first));
+    let request = client.with_options(&step, request, token.iter().chain(&other_token));
+    let [token_of, other_token_of] = [token, other_token].map(|token| token.map(|token| token.write));
 
     let lookup = lookup(client, step.node, &target, &request).await;
     let is_unknown = lookup.state.as_ref().is_ok_and(|state| state.status == 404);
 
     let index = {
         let reads = &mut client.history.lock().reads;
-        reads.push(Read { id, step: step.clone(), token_of: causal_write_index, lookup, is_denied_twice: false });
+        reads.push(Read { id, step: step.clone(), token_of, other_token_of, lookup, is_denied_twice: false });
         reads.len() - 1
     };
     if is_unknown && client.swarm.is_leaf(step.node) && step.collection == LEDGERS {
         let is_denied = is_denied_by_healthy_leaf(client, step.node, &request).await;
         client.history.lock().reads[index].is_denied_twice = is_denied;
     }
+}
+
+/// A client with parallel requests sends several tokens. The step's time serves as a die.
+fn other_server_token(client: &Client, step: &Step, first: &CausalToken) -> Option<CausalToken> {
+    if step.collection != LEDGERS || step.at_ms.is_multiple_of(3) || client.swarm.has_earlier_release() {
+        return None;
+    }
+    let server = client.history.lock().writes[first.write].step.node;
+    client.causal_token(step, |write| write.node != server)
 }
 
 async fn is_denied_by_healthy_leaf(client: &Client, leaf: usize, request: &Request) -> bool {

@@ -6,14 +6,17 @@ use std::time::Duration;
 use knot_server::accounts::Permission::{self, EditDocuments, ReadDocuments, UseSpaces, UseTokens};
 use serde_json::{Value, json};
 
-use super::set_up::renew_session;
-use super::{Client, text};
+use super::logins::WHO_AM_I;
+use super::set_up::{PASSWORD, User, renew_session};
+use super::{Client, shelves, text};
 use crate::harness::{Request, rows};
 use crate::scenario::bugs::PlantedBug;
 use crate::swarm::history::secrets::{RightsChange, Setting};
-use crate::swarm::scenario::{COLLECTIONS, Grant, Right, Step, Verb};
+use crate::swarm::scenario::{COLLECTIONS, Grant, Right, SHELVES, Step, Verb};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const OTHER_PASSWORD: &str = "another horse battery";
+const UNAUTHORIZED: u16 = 401;
 
 /// Sends a change of rights. While the faults last, it then polls the servers until all of them show the change.
 pub(super) async fn change(client: &Client, step: &Step) {
@@ -40,6 +43,9 @@ fn requested_setting(step: &Step) -> Setting {
         None => Setting::TokenGrants(step.grants.clone()),
         Some(Right::Group) => Setting::InGroup(has_right),
         Some(Right::Account) => Setting::Active(has_right),
+        Some(Right::Password) => Setting::Password(has_right),
+        Some(Right::Sessions) => Setting::Sessions(has_right),
+        Some(Right::LeafTokens) => Setting::LeafTokens(has_right),
         Some(Right::Edit) => Setting::Permissions { reads: true, edits: has_right },
         Some(Right::Read) => Setting::Permissions { reads: has_right, edits: has_right },
     }
@@ -80,8 +86,15 @@ fn permissions(client: &Client, mut on_documents: Vec<Permission>) -> Value {
     on_documents.into_iter().chain([UseSpaces, UseTokens]).map(|permission| permission.id()).collect()
 }
 
+/// Like [`token_grants`], but with the quota of the shelves.
+pub(super) fn role_grants(client: &Client, grants: &[Grant]) -> Value {
+    let with_quota =
+        |grant: &Value| if grant["collection"] == SHELVES { shelves::grant_with_quota() } else { grant.clone() };
+    rows(&token_grants(client, grants)).map(with_quota).collect()
+}
+
 /// `grants` as JSON, plus write access to the collections of the other workloads.
-pub(super) fn grants(client: &Client, grants: &[Grant]) -> Value {
+pub(super) fn token_grants(client: &Client, grants: &[Grant]) -> Value {
     let others = COLLECTIONS.into_iter().chain(client.swarm.settings.collections.iter().map(String::as_str));
     let others = others.map(|name| json!({ "collection": name, "prefix": "", "access": "write" }));
     others.chain(grants.iter().map(grant)).collect()
@@ -127,9 +140,15 @@ async fn requests_for(client: &Client, node: usize, user: usize, setting: &Setti
             let shown = client.get(node, &path).await.unwrap_or_default();
             share_requests(client, user, &shown[field], &value)
         }
-        Setting::RoleGrants(_) | Setting::Permissions { .. } | Setting::InGroup(_) | Setting::Active(_) => {
-            vec![put(&path)]
+        Setting::Sessions(_) => vec![Request::empty("DELETE", &format!("{path}/{field}"))],
+        Setting::LeafTokens(_) => {
+            rows(&value).map(|id| Request::empty("DELETE", &format!("{path}/{}", text(id)))).collect()
         }
+        Setting::RoleGrants(_)
+        | Setting::Permissions { .. }
+        | Setting::InGroup(_)
+        | Setting::Active(_)
+        | Setting::Password(_) => vec![put(&path)],
     }
 }
 
@@ -158,14 +177,42 @@ async fn is_everywhere(client: &Client, user: usize, setting: &Setting) -> bool 
         return true;
     }
 
-    let ApiField { path, field, value } = ApiField::new(client, user, setting);
-    let lists_tokens = matches!(setting, Setting::TokenGrants(_));
-    let request = if lists_tokens { Request::get(&path).by(&client.user(user).session) } else { Request::get(&path) };
-
     for server in client.swarm.servers() {
-        let Ok(body) = client.send(server, &request).await else { return false };
-        let records = if lists_tokens { rows(&body).collect() } else { vec![&body] };
-        if records.into_iter().any(|record| normalize_all(&record[field]) != normalize_all(&value)) {
+        if !is_shown(client, server, user, setting).await {
+            return false;
+        }
+    }
+    true
+}
+
+/// No route shows a password or a credential, so this tries them.
+async fn is_shown(client: &Client, server: usize, user: usize, setting: &Setting) -> bool {
+    let ApiField { path, field, value } = ApiField::new(client, user, setting);
+    let has_value = |record: &Value| normalize_all(&record[field]) == normalize_all(&value);
+    let User { email, session, leaf_tokens, .. } = client.user(user);
+    match setting {
+        Setting::Password(_) => {
+            let login = Request::json("POST", "/api/auth", &json!({ "email": email, field: value }));
+            client.send(server, &login).await.is_ok()
+        }
+        Setting::Sessions(_) => are_refused(client, server, &[session]).await,
+        Setting::LeafTokens(_) => are_refused(client, server, &leaf_tokens).await,
+        Setting::TokenGrants(_) => {
+            let tokens = client.send(server, &Request::get(&path).by(&session)).await;
+            tokens.is_ok_and(|tokens| rows(&tokens).all(has_value))
+        }
+        Setting::RoleGrants(_)
+        | Setting::Shares(_)
+        | Setting::Permissions { .. }
+        | Setting::InGroup(_)
+        | Setting::Active(_) => client.get(server, &path).await.is_ok_and(|record| has_value(&record)),
+    }
+}
+
+async fn are_refused(client: &Client, server: usize, credentials: &[String]) -> bool {
+    for credential in credentials {
+        let answer = client.ask(server, &Request::get(WHO_AM_I).by(credential)).await;
+        if !answer.is_ok_and(|answer| answer.status == UNAUTHORIZED) {
             return false;
         }
     }
@@ -200,9 +247,9 @@ impl ApiField {
         let account = format!("/api/users/{}", user.id);
 
         match setting {
-            Setting::RoleGrants(own) => Self { path: role, field: "grants", value: grants(client, own) },
+            Setting::RoleGrants(own) => Self { path: role, field: "grants", value: role_grants(client, own) },
             Setting::TokenGrants(own) => {
-                Self { path: "/api/tokens".to_owned(), field: "grants", value: grants(client, own) }
+                Self { path: "/api/tokens".to_owned(), field: "grants", value: token_grants(client, own) }
             }
             Setting::Shares(shares) => {
                 let shares = shares.iter().map(|share| {
@@ -219,6 +266,12 @@ impl ApiField {
             Setting::InGroup(true) => Self { path: account, field: "groups", value: json!([user.group]) },
             Setting::InGroup(false) => Self { path: account, field: "groups", value: json!([]) },
             Setting::Active(is_active) => Self { path: account, field: "active", value: json!(is_active) },
+            Setting::Password(true) => Self { path: account, field: "password", value: json!(PASSWORD) },
+            Setting::Password(false) => Self { path: account, field: "password", value: json!(OTHER_PASSWORD) },
+            Setting::Sessions(_) => Self { path: account, field: "sessions", value: Value::Null },
+            Setting::LeafTokens(_) => {
+                Self { path: "/api/tokens".to_owned(), field: "token_id", value: json!(user.token_ids[1..]) }
+            }
         }
     }
 }

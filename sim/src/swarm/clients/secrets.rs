@@ -44,21 +44,21 @@ async fn write_note(client: &Client, step: &Step) {
         let body = json!({ "text": secrets::text(number) });
         client.with_credential(step, Request::json("PUT", &path(client, step), &body))
     };
-    let (collection, key) = (step.collection.clone(), step.key.clone());
+    let readers = || Audience::Readers { collection: step.collection.clone(), key: step.key.clone(), replaced: None };
     let author = principal(client, step);
     // The draft's key already shows this secret.
-    add_secret(client, step.mark, Audience::Readers { collection: collection.clone(), key: key.clone() }, author);
+    add_secret(client, step.mark, readers(), author);
 
     let draft = secrets::DRAFTS + step.mark;
     if author.is_none() && client.swarm.has_step(|verb| verb == Verb::Share) {
-        add_secret(client, draft, Audience::EarlyReaders { collection, key, replaced: None }, None);
+        add_secret(client, draft, readers(), None);
         if !send_secret(client, step.node, draft, &put(draft)).await {
             return;
         }
     }
 
     if send_secret(client, step.node, step.mark, &put(step.mark)).await
-        && let Some(Secret { audience: Audience::EarlyReaders { replaced, .. }, .. }) =
+        && let Some(Secret { audience: Audience::Readers { replaced, .. }, .. }) =
             client.history.lock().secrets.get_mut(&draft)
     {
         *replaced = Some(client.now());

@@ -34,9 +34,11 @@ pub(super) struct User {
     pub(super) template: String,
     pub(super) session: String,
     pub(super) token: String,
-    /// The ids of the user's API token and of its leaves' tokens.
+    /// The id of the user's API token, and then those of its leaves' tokens.
     pub(super) token_ids: Vec<String>,
-    email: String,
+    /// The texts of the tokens of the user's leaves.
+    pub(super) leaf_tokens: Vec<String>,
+    pub(super) email: String,
 }
 
 pub(super) async fn set_up(client: &Client) -> Result<(), String> {
@@ -114,6 +116,8 @@ pub(super) async fn connect(client: &Client, leaf: usize, connection: Connection
     let sent = client.now();
     let token = create_token(client, user, &["leaf"], ttl_s).await?;
 
+    client.users.lock()[user].leaf_tokens.push(token.clone());
+
     let answered = client.now();
     if let Some(previous) = client.history.lock().credentials.leaf_token(leaf) {
         previous.replaced = Some(answered);
@@ -160,7 +164,7 @@ async fn create_user(client: &Client, number: usize) -> Result<User, String> {
 
     let mut role = json!({ "name": own_secret(), "permissions": rights::initial_permissions(client) });
     if client.swarm.settings.grants {
-        role["grants"] = rights::grants(client, &[]);
+        role["grants"] = rights::role_grants(client, &[]);
     }
     user.role = create(client, "role", role).await?;
 
@@ -192,7 +196,7 @@ async fn create_token(client: &Client, user: usize, scopes: &[&str], ttl_s: Opti
         token["expires_in_s"] = ttl_s.into();
     }
     if client.swarm.settings.grants {
-        token["grants"] = rights::grants(client, &[]);
+        token["grants"] = rights::token_grants(client, &[]);
     }
     let request = Request::json("POST", "/api/tokens", &token).by(&session);
     let created = client.send_with_retries(client.swarm.first_server(), &request).await?;

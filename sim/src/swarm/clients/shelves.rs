@@ -8,7 +8,7 @@ use super::set_up::{PASSWORD, create, send};
 use super::{Client, text};
 use crate::harness::{Answer, Request};
 use crate::swarm::history::shelves::{BYTES_MAX, DELETABLE, DOCUMENTS_MAX, NUMBER_MAX, ShelfWrite, Shelves, TAGS_MAX};
-use crate::swarm::scenario::{SHELVES, Step};
+use crate::swarm::scenario::{SHELVES, Step, Verb};
 
 /// Gives the shelves their schema, and creates and logs in the user with the quota.
 pub(super) async fn set_up(client: &Client) -> Result<(), String> {
@@ -16,9 +16,7 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     let schema = json!({ "required": ["n"], "properties": fields });
     send(client, "PUT", &format!("/api/collections/{SHELVES}/schema"), schema).await?;
 
-    let grant =
-        json!({ "collection": SHELVES, "access": "write", "max_documents": DOCUMENTS_MAX, "max_bytes": BYTES_MAX });
-    let role = create(client, "role", json!({ "name": "clerk", "grants": [grant] })).await?;
+    let role = create(client, "role", json!({ "name": "clerk", "grants": [grant_with_quota()] })).await?;
 
     let login = json!({ "email": "clerk@example.org", "password": PASSWORD });
     let mut user = login.clone();
@@ -29,6 +27,10 @@ pub(super) async fn set_up(client: &Client) -> Result<(), String> {
     let session = send(client, "POST", "/api/auth", login).await?;
     *client.quota_session.lock() = text(&session["token"]);
     Ok(())
+}
+
+pub(super) fn grant_with_quota() -> Value {
+    json!({ "collection": SHELVES, "access": "write", "max_documents": DOCUMENTS_MAX, "max_bytes": BYTES_MAX })
 }
 
 /// Writes a shelf between two lists of the collection. Records nothing if a response is missing.
@@ -47,6 +49,14 @@ pub(super) async fn stock(client: &Client, step: Step) {
 
     let Ok(after) = read_shelves(client, step.node).await else { return };
     client.history.lock().shelf_writes.push(ShelfWrite { step, at: client.now(), before, wanted, status, body, after });
+}
+
+/// Records what the first server holds in the end.
+pub(super) async fn audit(client: &Client) {
+    if client.swarm.has_step(|verb| verb == Verb::Stock) {
+        let shelves = read_shelves(client, client.swarm.first_server()).await.ok();
+        client.history.lock().final_shelves = shelves;
+    }
 }
 
 /// Returns the step's request and the value that it asks for, which is `None` for a delete.

@@ -10,30 +10,62 @@ use crate::harness::{path, rows};
 use crate::swarm::history::{CompletenessAnswer, SyncClaim, TrimCount};
 use crate::swarm::scenario::Step;
 
-/// Asks a machine when it last agreed with each peer, and reads the step's document on those peers.
+/// A server has announced a write to its leaves after this time.
+const ANNOUNCED_WITHIN: Duration = Duration::from_millis(500);
+
+/// Asks a machine when it last agreed with each peer, and reads the step's document on both sides.
 pub(super) async fn compare(client: &Client, step: Step) {
     let sent = client.now();
     let Some(status) = read_status(client, step.node).await else { return };
 
     let target = step.target();
+    let request = reads::request_for(&target);
+    let own = reads::lookup(client, step.node, &target, &request).await;
+
     let holders = client.swarm.holders(&target);
     let nodes = &client.swarm.scenario.nodes;
     for peer in rows(&status["peers"]) {
         let Some(node) = holders.iter().copied().find(|node| peer["name"] == nodes[*node].name) else { continue };
         let Some(agreed) = last_agreement(peer, sent) else { continue };
 
-        let lookup = reads::lookup(client, node, &target, &reads::request_for(&target)).await;
-        client.history.lock().claims.push(SyncClaim { step: step.clone(), agreed, lookup });
+        let theirs = reads::lookup(client, node, &target, &request).await;
+        let claims = &mut client.history.lock().claims;
+        claims.push(SyncClaim { step: step.clone(), agreed, author: step.node, lookup: theirs });
+
+        // An agreement rests on the peer's last report, so only a confirmation covers the peer's own writes.
+        if let Some(confirmed) = time_of(&peer["confirmed_ms_ago"], sent) {
+            let agreed = if own.is_on_leaf {
+                Instant::ZERO + confirmed.since(Instant::ZERO + ANNOUNCED_WITHIN)
+            } else {
+                confirmed
+            };
+            claims.push(SyncClaim { step: step.clone(), agreed, author: node, lookup: own.clone() });
+        }
     }
 
     for scope in rows(&status["completeness"]) {
         let zone = scope["scope"].as_str().and_then(|scope| scope.strip_prefix("zone:")).map(str::to_owned);
         let step = Step { zone, ..step.clone() };
         let is_complete = scope["state"] == "complete";
-        record(client, CompletenessAnswer { step: step.clone(), at: sent, is_list: false, is_complete, lookup: None })
-            .await;
+        let is_ready_with_data = step.zone.is_none() && is_ready_with_data(client, step.node).await;
+        let answer = CompletenessAnswer {
+            step: step.clone(),
+            at: sent,
+            is_list: false,
+            is_complete,
+            is_ready_with_data,
+            lookup: None,
+        };
+        record(client, answer).await;
         ask_list(client, step).await;
     }
+}
+
+/// Whether a server that may have started empty has received the first user, and is ready afterwards.
+async fn is_ready_with_data(client: &Client, server: usize) -> bool {
+    client.swarm.may_start_empty(server)
+        && client.get(server, &format!("/api/users/{}", client.user(0).id)).await.is_ok()
+        && client.get(server, "/readyz").await.is_ok()
 }
 
 /// Asks for a list of the step's collection, which has a flag unless the server is complete.
@@ -43,13 +75,17 @@ async fn ask_list(client: &Client, step: Step) {
     let Ok(page) = client.get(step.node, &path).await else { return };
 
     let is_complete = page["incomplete"] != true && page["unconfirmed"] != true;
-    record(client, CompletenessAnswer { step, at, is_list: true, is_complete, lookup: None }).await;
+    record(
+        client,
+        CompletenessAnswer { step, at, is_list: true, is_complete, is_ready_with_data: false, lookup: None },
+    )
+    .await;
 }
 
 /// Records an answer. If the server calls itself complete, this first reads the step's document there.
 async fn record(client: &Client, mut answer: CompletenessAnswer) {
     let has_writes = client.history.lock().writes_to(&answer.step).next().is_some();
-    if answer.is_complete && has_writes {
+    if (answer.is_complete || answer.is_ready_with_data) && has_writes {
         let target = answer.step.target();
         answer.lookup = Some(reads::lookup(client, answer.step.node, &target, &reads::request_for(&target)).await);
     }
@@ -72,10 +108,14 @@ async fn read_status(client: &Client, node: usize) -> Option<Value> {
     Some(json!({ "peers": [server] }))
 }
 
-/// When the peer last agreed or confirmed. The age counts from the request's start, so the result is never too late.
+/// When the peer last agreed or confirmed.
 pub(super) fn last_agreement(peer: &Value, sent: Instant) -> Option<Instant> {
-    let ms_ago = ["agreed_ms_ago", "confirmed_ms_ago"].iter().filter_map(|field| peer[field].as_u64()).min()?;
-    let since_start = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago))?;
+    time_of(&peer["agreed_ms_ago"], sent).max(time_of(&peer["confirmed_ms_ago"], sent))
+}
+
+/// The age counts from the request's start, so the result is never too late.
+fn time_of(ms_ago: &Value, sent: Instant) -> Option<Instant> {
+    let since_start = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(ms_ago.as_u64()?))?;
     Some(Instant::ZERO + since_start)
 }
 

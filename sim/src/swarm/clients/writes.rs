@@ -48,7 +48,8 @@ impl Prepared {
 /// Sends one attempt of an edit and records it, unless there is nothing to edit. `id` is the step's index.
 pub(super) async fn write(client: &Client, id: usize, step: Step) {
     let Some(Prepared { request, seen, body }) = prepare(client, &step).await else { return };
-    let (mut request, causal_write_index) = client.with_options(&step, request);
+    let token = client.causal_token(&step, |write| Some(write.mark) == step.after);
+    let mut request = client.with_options(&step, request, token.iter());
     if step.keyed {
         request = request.with("idempotency-key", &format!("edit-{}", step.mark));
     }
@@ -63,7 +64,7 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
             id,
             step: step.clone(),
             sent,
-            token_of: causal_write_index,
+            token_of: token.map(|token| token.write),
             seen,
             body,
             reply: None,

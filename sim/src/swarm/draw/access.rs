@@ -4,7 +4,7 @@
 //! a round lets the servers get in sync, and ends with each credential trying its rights. So the checker can usually tell
 //! which changes a server knows.
 //!
-//! Each seed uses only a few kinds of change, and mostly the same user and role, so that concurrent changes meet.
+//! Most changes concern the same user, role, token and share, so that concurrent ones meet.
 
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind};
@@ -19,15 +19,21 @@ const PAUSE_MS: u64 = 70;
 const FIRST_RIGHTS_MS: u64 = 4_000;
 const ROUND_MS: u64 = 7_500;
 const PARTITION_MS: u64 = 1_700;
+/// Such a partition suffices for a force-leave and a trim.
+const LONG_PARTITION_MS: u64 = 6_000;
+/// The servers are in sync again this long after a short partition.
+const IN_SYNC_AFTER_MS: u64 = 1_800;
 /// The last tries of a round begin this long before its end.
-const SWEEP_MS: u64 = 900;
+const SWEEP_MS: u64 = 1_900;
+/// User 0 may get its first rights back this long before the end of a round.
+const RESTORE_MS: u64 = 1_300;
 /// The user and the role that have the permissions of a manager.
 const MANAGER: usize = 2;
 const PATTERNS: [&str; 4] = ["desk.a", "desk.a", "desk.*", "*"];
 const PREFIXES: [&str; 5] = ["", "{user_id}:", "{user_id}:", "team:", "team:a"];
 const ROUTES: [Route; 9] = [
     Route::List,
-    Route::List,
+    Route::Pages,
     Route::Bulk,
     Route::Bulk,
     Route::Bulk,
@@ -63,10 +69,36 @@ enum Kind {
 /// The kinds of change that concern each other.
 const THEMES: [&[Kind]; 5] = [
     &[Kind::Role, Kind::AllRoles, Kind::Permission, Kind::Grant, Kind::AllGrants],
-    &[Kind::Share, Kind::Share, Kind::Unshare, Kind::Group, Kind::Grant, Kind::Active, Kind::Role],
+    &[Kind::Share, Kind::Share, Kind::Unshare, Kind::Unshare, Kind::Group, Kind::Grant, Kind::Active, Kind::Role],
     &[Kind::LogIn, Kind::LogIn, Kind::LogOut, Kind::EndSessions, Kind::Active, Kind::Password],
     &[Kind::Password, Kind::Password, Kind::Password, Kind::LogIn],
     &[Kind::Token, Kind::TokenGrant, Kind::Scopes, Kind::Active, Kind::Grant],
+];
+
+/// The pairs of changes that have a rule for their merge. In most rounds, the sides of the partition make one of each.
+const CONTESTS: [[Kind; 2]; 22] = [
+    [Kind::Role, Kind::Role],
+    [Kind::Role, Kind::AllRoles],
+    [Kind::Group, Kind::Group],
+    [Kind::Permission, Kind::Permission],
+    [Kind::Grant, Kind::Grant],
+    [Kind::Grant, Kind::Grant],
+    [Kind::Grant, Kind::AllGrants],
+    [Kind::Share, Kind::Share],
+    [Kind::Share, Kind::Unshare],
+    [Kind::Share, Kind::Unshare],
+    [Kind::Share, Kind::Grant],
+    [Kind::Active, Kind::Active],
+    [Kind::Active, Kind::LogIn],
+    [Kind::EndSessions, Kind::LogIn],
+    [Kind::Password, Kind::Password],
+    [Kind::Password, Kind::LogIn],
+    [Kind::Token, Kind::Scopes],
+    [Kind::Token, Kind::TokenGrant],
+    [Kind::Scopes, Kind::Scopes],
+    [Kind::TokenGrant, Kind::TokenGrant],
+    [Kind::Delete, Kind::Rename],
+    [Kind::Delete, Kind::Role],
 ];
 
 /// How long this many rounds take, from the start of the run.
@@ -78,6 +110,10 @@ pub(super) const fn duration_ms(rounds: u64) -> u64 {
 pub(super) fn add(swarm: &mut Swarm) {
     let mut generator = Generator::new(swarm.scenario.seed);
     generator.add_first_rights(swarm.first_server());
+
+    if swarm.scenario.bounds.force_leave_after_ms.is_some() {
+        generator.partition_ms = LONG_PARTITION_MS;
+    }
 
     let servers: Vec<usize> = swarm.servers().collect();
     for begins_ms in (0..).map(duration_ms).take_while(|at_ms| at_ms + ROUND_MS <= swarm.scenario.quiet_at_ms) {
@@ -94,8 +130,9 @@ struct Generator {
     permission: Capability,
     /// How often the manager sends a change, in place of the admin token.
     manager_per_mille: u64,
-    /// In some rounds, up to three servers make only this kind of change, all to the same record.
-    contested: Option<Kind>,
+    partition_ms: u64,
+    /// When the round began, if it is one of [`CONTESTS`].
+    contest_ms: Option<u64>,
     /// The time and the server of the next step.
     at_ms: u64,
     node: usize,
@@ -111,7 +148,7 @@ impl Generator {
         let mut kinds: Vec<Kind> = theme.iter().flat_map(|kind| [*kind].repeat(draw.index(3))).collect();
         let other_theme = *draw.pick(&THEMES);
         kinds.extend([*draw.pick(other_theme), Kind::Rename]);
-        if draw.chance(350) {
+        if draw.chance(450) {
             kinds.push(Kind::Delete);
         }
 
@@ -129,7 +166,8 @@ impl Generator {
             grants,
             permission,
             manager_per_mille,
-            contested: None,
+            partition_ms: PARTITION_MS,
+            contest_ms: None,
             at_ms: SET_UP_MS,
             node: 0,
             passwords: [0; USERS],
@@ -146,6 +184,9 @@ impl Generator {
         }
         self.push(None, AccessRequest::SetMembership { user: 1, of: Record::Group(0), on: true });
         self.push(None, AccessRequest::SetGrant { of: Record::Role(0), grant: self.grants[0].clone(), on: true });
+        if self.draw.chance(400) {
+            self.push(None, AccessRequest::SetGrant { of: Record::Role(0), grant: self.grants[1].clone(), on: true });
+        }
 
         if self.manager_per_mille > 0 {
             for permission in Capability::ALL {
@@ -159,7 +200,8 @@ impl Generator {
 
         self.create_token(0);
         self.create_token(0);
-        for _ in 0..self.draw.between(2, 6) {
+        self.share(0);
+        for _ in 0..self.draw.between(0, 4) {
             let kind = *self.draw.pick(&self.kinds);
             self.add_change(kind);
         }
@@ -173,58 +215,98 @@ impl Generator {
             self.add_try(Route::Feed);
         }
 
-        self.contested = self.draw.chance(400).then(|| *self.draw.pick(&self.kinds));
+        let contests: Vec<[Kind; 2]> =
+            (0..*self.draw.pick(&[0, 1, 2, 2, 3])).map(|_| *self.draw.pick(&CONTESTS)).collect();
+        self.contest_ms = (!contests.is_empty()).then_some(begins_ms);
         let mut writers = servers.to_vec();
         self.draw.shuffle(&mut writers);
-        writers.truncate(if self.contested.is_some() { 3 } else { *self.draw.pick(&[1, 2, 2, 2, 3]) });
+        writers.truncate(if contests.is_empty() { *self.draw.pick(&[1, 1, 2, 3]) } else { 3 });
         let mut faults = Vec::new();
         for &writer in &writers[1..] {
             let right = servers.iter().copied().filter(|server| *server != writer).collect();
             let partition = FaultKind::Partition { left: vec![writer], right, one_way: false };
-            faults.push(Fault::new(begins_ms, Some(PARTITION_MS), partition));
+            faults.push(Fault::new(begins_ms, Some(self.partition_ms), partition));
         }
 
         let earlier = self.passwords;
-        for writer in writers {
+        for (side, writer) in writers.into_iter().enumerate() {
             self.passwords = earlier;
-            self.add_changes(writer, begins_ms);
+            self.node = writer;
+            self.at_ms = begins_ms + 3 * PAUSE_MS;
+            self.add_changes(contests.iter().map(|kinds| kinds[side % 2]).collect());
+        }
+
+        // A later change builds on what the merge has left.
+        let in_sync_ms = begins_ms + PARTITION_MS + IN_SYNC_AFTER_MS;
+        if let Some(kinds) = contests.first().filter(|_| self.draw.chance(400)) {
+            self.at_ms = in_sync_ms;
+            let kind = *self.draw.pick(&[kinds[0], kinds[1], Kind::Rename]);
+            self.add_change(kind);
         }
 
         // A restart loads the rights from the disk.
-        if self.draw.chance(200) {
+        if self.draw.chance(350) {
             let crash = FaultKind::Crash { node: *self.draw.pick(servers), power: self.draw.chance(500), moves: false };
-            faults.push(Fault::new(begins_ms + PARTITION_MS + self.draw.between(0, 1_500), Some(100), crash));
+            faults.push(Fault::new(self.draw.between(begins_ms + PARTITION_MS, in_sync_ms + 500), Some(100), crash));
         }
+        self.contest_ms = None;
         self.add_sweep(servers, begins_ms + ROUND_MS - SWEEP_MS);
+        if self.draw.chance(600) {
+            self.at_ms = begins_ms + ROUND_MS - RESTORE_MS;
+            self.restore_rights();
+        }
         faults
     }
 
-    fn add_changes(&mut self, server: usize, begins_ms: u64) {
-        self.node = server;
-        self.at_ms = begins_ms + 3 * PAUSE_MS;
-        for _ in 0..self.draw.between(1, 6) {
-            let kind = self.contested.unwrap_or_else(|| *self.draw.pick(&self.kinds));
+    /// Makes these changes, some of them twice, or else a few of the seed's own kinds. A try follows each.
+    fn add_changes(&mut self, mut kinds: Vec<Kind>) {
+        if kinds.is_empty() {
+            kinds.extend((0..self.draw.between(1, 6)).map(|_| *self.draw.pick(&self.kinds)));
+        } else if self.draw.chance(300) {
+            kinds.push(*self.draw.pick(&kinds));
+        }
+
+        for kind in kinds {
             self.add_change(kind);
             let route = *self.draw.pick(&ROUTES);
             self.add_try(route);
         }
     }
 
+    /// A user without any right would hide the mistakes of later rounds.
+    fn restore_rights(&mut self) {
+        self.push(None, AccessRequest::SetActive { user: 0, on: true });
+        self.push(None, AccessRequest::SetMembership { user: 0, of: Record::Role(0), on: true });
+        self.push(None, AccessRequest::SetGrant { of: Record::Role(0), grant: self.grants[0].clone(), on: true });
+        self.push(None, AccessRequest::LogIn { user: 0, password: self.passwords[0] });
+    }
+
     /// Lets the users log in and try their rights. These requests change no right, so they can overlap.
     fn add_sweep(&mut self, servers: &[usize], begins_ms: u64) {
-        for number in 0..14 {
-            self.at_ms = begins_ms + 10 * number;
-            self.node = *self.draw.pick(servers);
-            let route = *self.draw.pick(&ROUTES);
-            self.add_try(route);
-        }
-
-        let mut passwords = vec![self.passwords[0]];
-        if self.kinds.contains(&Kind::Password) {
-            passwords = vec![0, 1, 2];
-        }
+        self.at_ms = begins_ms;
+        self.node = *self.draw.pick(servers);
+        let passwords =
+            if self.earlier(is_password_change).is_some() { vec![0, 1, 2] } else { vec![self.passwords[0]] };
         for password in passwords {
             self.push(None, AccessRequest::LogIn { user: 0, password });
+        }
+
+        // These credentials try all documents of the usual desk. The others try random routes.
+        let tries_ms = self.at_ms + PAUSE_MS;
+        let tokens = self.steps.iter().filter(|step| step.access.as_ref().is_some_and(is_token)).take(2);
+        let tokens: Vec<Option<u32>> = tokens.map(|step| Some(step.mark)).collect();
+        for &server in servers {
+            self.node = server;
+            for credential in [self.session(0), self.session(1)].into_iter().chain(tokens.iter().copied()) {
+                for route in [Route::List, Route::Bulk] {
+                    self.at_ms = tries_ms;
+                    self.push(credential, AccessRequest::Try { route, desk: 0, key: 0 });
+                }
+            }
+            for _ in 0..3 {
+                let route = *self.draw.pick(&ROUTES);
+                self.add_try(route);
+            }
         }
     }
 
@@ -251,13 +333,11 @@ impl Generator {
             }
             Kind::EndSessions => AccessRequest::EndSessions { user },
             Kind::Password => return self.change_password(),
-            Kind::Token if on => return self.create_token(user),
+            Kind::Token if on && self.contest_ms.is_none() => return self.create_token(user),
             Kind::Token | Kind::TokenGrant | Kind::Scopes => return self.change_token(kind),
             Kind::Share => return self.share(user),
             Kind::Unshare => {
-                let Some(share) = self.earlier(|request| matches!(request, AccessRequest::Share { .. })) else {
-                    return;
-                };
+                let Some(share) = self.earlier(is_share) else { return };
                 AccessRequest::Delete { record: Record::Share(share.mark) }
             }
             Kind::Rename => AccessRequest::Rename { record: self.record() },
@@ -287,7 +367,6 @@ impl Generator {
     fn change_token(&mut self, kind: Kind) {
         let has_grants =
             |request: &AccessRequest| matches!(request, AccessRequest::CreateToken { grants: Some(_), .. });
-        let is_token = |request: &AccessRequest| matches!(request, AccessRequest::CreateToken { .. });
         let Some(token) = self.earlier(if kind == Kind::TokenGrant { has_grants } else { is_token }) else { return };
 
         let record = Record::Token(token.mark);
@@ -306,8 +385,23 @@ impl Generator {
 
     /// The giver tries to share the documents of the usual grants, whether it may or not.
     fn share(&mut self, giver: usize) {
-        let with = *self.draw.pick(&[Record::User(1), Record::User(1), Record::Group(0), Record::User(MANAGER)]);
-        let grant = Grant { shares: false, pattern: DESKS[0].to_owned(), ..self.grant() };
+        let mut with = *self.draw.pick(&[
+            Record::User(1),
+            Record::User(1),
+            Record::Group(0),
+            Record::Group(0),
+            Record::User(MANAGER),
+        ]);
+        let mut grant = Grant { shares: false, pattern: DESKS[0].to_owned(), ..self.grant() };
+
+        // A contest concerns the share that its revocations name.
+        if self.contest_ms.is_some()
+            && let Some(Step { access: Some(AccessRequest::Share { with: receiver, grant: shared }), .. }) =
+                self.earlier(is_share)
+        {
+            with = receiver;
+            grant.prefix = shared.prefix;
+        }
         self.push_as(giver, AccessRequest::Share { with, grant });
     }
 
@@ -330,7 +424,7 @@ impl Generator {
 
     /// The number of a user or role.
     fn usual_number(&mut self) -> usize {
-        if self.contested.is_some() { 0 } else { *self.draw.pick(&[0, 0, 0, 0, 0, 0, 1, 1, MANAGER]) }
+        if self.contest_ms.is_some() { 0 } else { *self.draw.pick(&[0, 0, 0, 0, 0, 0, 1, 1, MANAGER]) }
     }
 
     fn record(&mut self) -> Record {
@@ -354,9 +448,12 @@ impl Generator {
         TokenScope::ALL.into_iter().filter(|_| self.draw.chance(450)).collect()
     }
 
-    /// A random earlier step with such a request.
+    /// A random earlier step with such a request. In a contest, it is the last one before the partition.
     fn earlier(&mut self, is_wanted: fn(&AccessRequest) -> bool) -> Option<Step> {
         let wanted: Vec<&Step> = self.steps.iter().filter(|step| step.access.as_ref().is_some_and(is_wanted)).collect();
+        if let Some(begins_ms) = self.contest_ms {
+            return wanted.into_iter().rfind(|step| step.at_ms < begins_ms).cloned();
+        }
         (!wanted.is_empty()).then(|| wanted[self.draw.index(wanted.len())].clone())
     }
 
@@ -379,7 +476,7 @@ impl Generator {
     }
 
     fn push_as(&mut self, user: usize, request: AccessRequest) {
-        let token = self.earlier(|request| matches!(request, AccessRequest::CreateToken { .. }));
+        let token = self.earlier(is_token);
         let credential = if self.draw.chance(80) { token.map(|step| step.mark) } else { self.session(user) };
         if credential.is_some() {
             self.push(credential, request);
@@ -396,4 +493,16 @@ impl Generator {
         });
         self.at_ms += PAUSE_MS;
     }
+}
+
+const fn is_token(request: &AccessRequest) -> bool {
+    matches!(request, AccessRequest::CreateToken { .. })
+}
+
+const fn is_share(request: &AccessRequest) -> bool {
+    matches!(request, AccessRequest::Share { .. })
+}
+
+const fn is_password_change(request: &AccessRequest) -> bool {
+    matches!(request, AccessRequest::SetPassword { .. })
 }

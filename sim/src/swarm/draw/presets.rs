@@ -272,8 +272,9 @@ pub(super) fn access(seed: u64) -> Swarm {
     let draw = &mut Draw::new(seed, "access");
     let topology = Topology { servers: *draw.pick(&[2, 3]), leaves: 0, zones: &["gb"] };
     let mut swarm = machines(seed, topology, access::duration_ms(draw.between(2, 4)));
-    if draw.chance(200) {
+    if draw.chance(250) {
         shorten_retention(&mut swarm, draw);
+        swarm.scenario.bounds.force_leave_after_ms = draw.chance(500).then_some(1_000);
     }
     access::add(&mut swarm);
     swarm

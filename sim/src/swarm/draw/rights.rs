@@ -24,6 +24,7 @@ use crate::swarm::scenario::{Credential, Grant, NOTES, Right, SET_UP_MS, Step, S
 const SECRET_INTERVAL_MS: u64 = 350;
 /// The time from the write of a note to the next peek.
 const PEEK_DELAY_MS: u64 = 100;
+const LOGIN_TAKES_MS: u64 = 250;
 /// The mean time between two changes of a user's rights.
 const CHANGE_INTERVAL_MS: u64 = 8_000;
 
@@ -82,31 +83,88 @@ fn add_peek(requests: &mut Requests<'_>, at_ms: u64, server: usize, notes: &[Ste
 /// Switches the access to one set of notes at the start of some periods, while mostly leaves write such notes.
 pub(super) fn add_brief(requests: &mut Requests<'_>, periods_ms: &[Range<u64>]) {
     let usual = grant(&mut requests.draw);
-    let collection = if usual.pattern == "todos" { "todos" } else { "app.a" };
     let users = requests.swarm.users().count();
+    if users > 1 && requests.draw.chance(600) {
+        switch_share(requests, periods_ms, &usual);
+    } else {
+        switch_grants(requests, periods_ms, &usual);
+    }
 
-    for (number, period_ms) in periods_ms.iter().enumerate() {
-        for (user, verb) in requests.swarm.users().flat_map(|user| [(user, Verb::Grant), (user, Verb::GrantTokens)]) {
-            // A user begins with all access.
-            let access = if number == 0 { 0 } else { requests.draw.index(12) };
-            let grants = if access < 3 { vec![Grant { writes: access == 0, ..usual.clone() }] } else { Vec::new() };
-            if access < 4 {
-                let server = requests.server();
-                requests.add_plain(Step { user, grants, ..Step::new(period_ms.start, server, verb) });
-            }
-        }
-
+    for period_ms in periods_ms {
         for _ in 0..3 {
             let at_ms = requests.draw.between(period_ms.start, period_ms.end);
             let mut note = note(requests, at_ms);
             let prefix = usual.prefix.replace("{user_id}", &format!("u{}", requests.draw.index(users)));
             note.key = format!("{prefix}mark{}z", note.mark);
-            collection.clone_into(&mut note.collection);
+            collection_of(&usual).clone_into(&mut note.collection);
             note.node = requests.swarm.leaves().find(|_| requests.draw.chance(500)).unwrap_or(note.node);
 
             let server = requests.server();
             add_peek(requests, at_ms + 5 * PEEK_DELAY_MS, server, std::slice::from_ref(&note));
             requests.add_plain(note);
+        }
+    }
+}
+
+/// Each user begins with all access.
+fn switch_grants(requests: &mut Requests<'_>, periods_ms: &[Range<u64>], usual: &Grant) {
+    for (number, period_ms) in periods_ms.iter().enumerate() {
+        for (user, verb) in requests.swarm.users().flat_map(|user| [(user, Verb::Grant), (user, Verb::GrantTokens)]) {
+            if number == 0 || requests.draw.chance(330) {
+                let grants = if number == 0 { vec![writable(usual)] } else { any_access(&mut requests.draw, usual) };
+                let server = requests.server();
+                requests.add_plain(Step { user, grants, ..Step::new(period_ms.start, server, verb) });
+            }
+        }
+    }
+}
+
+/// User 0 has the notes only while its giver shares them, which begins after the first periods.
+fn switch_share(requests: &mut Requests<'_>, periods_ms: &[Range<u64>], usual: &Grant) {
+    let server = requests.swarm.first_server();
+    let giver = requests.swarm.giver_of(0);
+    let all = Grant { prefix: String::new(), ..writable(usual) };
+    let sharing = Grant { shares: true, ..writable(usual) };
+    requests.add_plain(Step { grants: vec![all], ..Step::new(SET_UP_MS, server, Verb::GrantTokens) });
+    requests.add_plain(Step { user: giver, grants: vec![sharing], ..Step::new(SET_UP_MS, server, Verb::Grant) });
+
+    let shared = Grant { pattern: collection_of(usual).to_owned(), ..usual.clone() };
+    for period_ms in &periods_ms[2..] {
+        if requests.draw.chance(500) {
+            let grants = any_access(&mut requests.draw, &shared);
+            let server = requests.server();
+            requests.add_plain(Step { grants, ..Step::new(period_ms.start, server, Verb::Share) });
+        }
+    }
+}
+
+/// Write access, read access or none.
+fn any_access(draw: &mut Draw, grant: &Grant) -> Vec<Grant> {
+    match draw.index(5) {
+        0 | 1 => vec![writable(grant)],
+        2 | 3 => vec![Grant { writes: false, ..grant.clone() }],
+        _ => Vec::new(),
+    }
+}
+
+fn writable(grant: &Grant) -> Grant {
+    Grant { writes: true, ..grant.clone() }
+}
+
+/// One collection that the grant covers.
+fn collection_of(grant: &Grant) -> &'static str {
+    if grant.pattern == "todos" { "todos" } else { "app.a" }
+}
+
+/// Gives each period a note, and lets the user of each leaf log in there.
+pub(super) fn add_notes_and_logins(requests: &mut Requests<'_>, periods_ms: &[Range<u64>]) {
+    for period_ms in periods_ms {
+        let at_ms = requests.draw.between(period_ms.start, period_ms.end);
+        let note = note(requests, at_ms);
+        requests.add_plain(note);
+
+        for leaf in requests.swarm.leaves() {
+            requests.add_plain(Step::new(period_ms.end - LOGIN_TAKES_MS, leaf, Verb::LogInToLeaf));
         }
     }
 }
@@ -175,7 +233,8 @@ fn right_to_withdraw(requests: &mut Requests<'_>) -> Option<Right> {
 /// just before the next change. Most of those grants allow sharing, but the giver tries the others too.
 pub(super) fn add_shares(swarm: &mut Swarm) {
     let draw = &mut Draw::new(swarm.scenario.seed, "swarm shares");
-    if !swarm.settings.grants || swarm.users().count() < 2 || draw.chance(250) {
+    let has_shares = swarm.has_step(|verb| verb == Verb::Share);
+    if !swarm.settings.grants || swarm.users().count() < 2 || has_shares || draw.chance(250) {
         return;
     }
 
@@ -203,8 +262,8 @@ pub(super) fn add_shares(swarm: &mut Swarm) {
 fn shares_from(draw: &mut Draw, grants: &[Grant]) -> Vec<Grant> {
     let mut shares: Vec<Grant> = Vec::new();
     for grant in grants.iter().take(draw.index(3)) {
-        // A share names one collection. All other patterns match `app.a`.
-        let pattern = if grant.pattern == "todos" { "todos" } else { "app.a" }.to_owned();
+        // A share names one collection.
+        let pattern = collection_of(grant).to_owned();
         shares.retain(|other| other.pattern != pattern || other.prefix != grant.prefix);
         shares.push(Grant { writes: draw.chance(500), shares: false, pattern, prefix: grant.prefix.clone() });
     }

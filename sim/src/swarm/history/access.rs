@@ -41,6 +41,8 @@ pub(crate) struct CallResponse {
     pub(crate) status: u16,
     /// The keys that a `try` has read or written.
     pub(crate) keys: BTreeSet<&'static str>,
+    /// Those of them whose latest edit a feed has not delivered.
+    pub(crate) stale_keys: BTreeSet<&'static str>,
 }
 
 /// A server has said that it and a peer each hold what the other held at the time `since`.
@@ -65,6 +67,12 @@ impl Access {
             return Some(user);
         }
         self.owner(creation.credential?)
+    }
+}
+
+impl CallResponse {
+    pub(crate) const fn new(at: Instant, status: u16) -> Self {
+        Self { at, status, keys: BTreeSet::new(), stale_keys: BTreeSet::new() }
     }
 }
 

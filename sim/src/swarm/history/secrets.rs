@@ -33,11 +33,7 @@ pub(crate) enum Audience {
     Readers {
         collection: String,
         key: String,
-    },
-    /// An earlier text of a note. A share from after the time `replaced` does not show it.
-    EarlyReaders {
-        collection: String,
-        key: String,
+        /// For an earlier text of the note: when that was replaced. A later share does not show it.
         replaced: Option<Instant>,
     },
     /// The user, while it is in its group.
@@ -91,6 +87,12 @@ pub(crate) enum Setting {
     },
     InGroup(bool),
     Active(bool),
+    /// Whether the user has the first password.
+    Password(bool),
+    /// Whether the earlier sessions go on.
+    Sessions(bool),
+    /// Whether the tokens of the user's leaves are valid.
+    LeafTokens(bool),
 }
 
 impl Principal {
@@ -114,8 +116,8 @@ impl Secret {
     /// Names the secret in the log and in a violation.
     pub(crate) fn name(&self, number: u32) -> String {
         match &self.audience {
-            Audience::Readers { collection, key } => format!("{collection}/{key}"),
-            Audience::EarlyReaders { collection, key, .. } => format!("the draft of {collection}/{key}"),
+            Audience::Readers { collection, key, .. } if number >= DRAFTS => format!("the draft of {collection}/{key}"),
+            Audience::Readers { collection, key, .. } => format!("{collection}/{key}"),
             Audience::Team(user) => format!("{} (for the group of user {user})", text(number)),
             Audience::User(user) => format!("{} (for user {user})", text(number)),
             Audience::Nobody => format!("{} (for no user)", text(number)),
@@ -124,6 +126,11 @@ impl Secret {
 }
 
 impl Setting {
+    /// Whether it makes the user's leaves sign out.
+    pub(crate) const fn signs_out(&self) -> bool {
+        matches!(self, Self::Active(false) | Self::LeafTokens(false))
+    }
+
     pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }

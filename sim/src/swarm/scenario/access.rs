@@ -124,7 +124,7 @@ pub(crate) enum TokenScope {
     Desk(usize),
 }
 
-/// How a client gets at documents. No write changes them.
+/// How a client gets at documents. Its writes change nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Route {
@@ -133,8 +133,11 @@ pub(crate) enum Route {
     FirstVersion,
     Patch,
     List,
+    /// Lists one document at a time.
+    Pages,
     Query,
-    /// Applies the feed for several seconds, while the rights can change.
+    /// Applies the feed for several seconds, while the rights can change. With an odd mark, the reader disconnects for a
+    /// while. Shortly before the end, the administrator edits all documents.
     Feed,
     Bulk,
 }
@@ -194,7 +197,7 @@ impl Route {
     pub(crate) fn keys(self, key: usize) -> &'static [&'static str] {
         match self {
             Self::Get | Self::FirstVersion | Self::Patch => &KEYS[key..=key],
-            Self::List | Self::Query | Self::Feed | Self::Bulk => &KEYS,
+            Self::List | Self::Pages | Self::Query | Self::Feed | Self::Bulk => &KEYS,
         }
     }
 }

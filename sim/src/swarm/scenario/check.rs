@@ -152,8 +152,7 @@ impl Swarm {
             return Err(format!("{} is not in the document's zone", node.name));
         }
 
-        let applies =
-            if is_leaf { applies_to_leaves(step) } else { !matches!(step.action, Verb::Reconnect | Verb::Deselect) };
+        let applies = if is_leaf { applies_to_leaves(step) } else { !needs_leaf(step.action) };
         if !applies {
             return Err(format!("{} does not apply to {}", step.action.name(), node.name));
         }
@@ -185,9 +184,16 @@ impl Swarm {
             return Err("the right `account` cannot be combined with restore_cluster".to_owned());
         }
 
+        if verb == Verb::Return && step.right.is_some_and(|right| !right.can_return()) {
+            return Err("sessions and leaf_tokens cannot be returned".to_owned());
+        }
+        let connects = |verb: Verb| matches!(verb, Verb::Reconnect | Verb::Deselect | Verb::RestoreCluster);
+        if step.right == Some(Right::LeafTokens) && self.has_step(connects) {
+            return Err("the right `leaf_tokens` cannot be combined with a new token for a leaf".to_owned());
+        }
+
         // The oracle knows each user's first tokens, and changes their grants with the first session.
-        let needs_permissions = step.right.is_some_and(|right| right != Right::Group)
-            || matches!(verb, Verb::Reconnect | Verb::Deselect | Verb::RestoreCluster);
+        let needs_permissions = step.right.is_some_and(|right| right != Right::Group) || connects(verb);
         if self.settings.grants && needs_permissions {
             return Err(format!("this {name} cannot be combined with grants = true"));
         }
@@ -276,9 +282,13 @@ fn check_document(step: &Step) -> Result<(), String> {
     Ok(())
 }
 
+const fn needs_leaf(verb: Verb) -> bool {
+    matches!(verb, Verb::Reconnect | Verb::Deselect | Verb::LogInToLeaf)
+}
+
 fn applies_to_leaves(step: &Step) -> bool {
     if step.action.collections().is_empty() {
-        return matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk | Verb::Reconnect | Verb::Deselect);
+        return needs_leaf(step.action) || matches!(step.action, Verb::CopyDisk | Verb::RestoreDisk);
     }
     !matches!(step.action, Verb::Peek | Verb::History | Verb::Issue | Verb::Listen)
         && !step.concerns_logins()

@@ -168,6 +168,8 @@ pub(crate) enum Verb {
     Withdraw,
     /// Restores a [`Right`] of the user.
     Return,
+    /// Uses the user's last session on a leaf, and logs in there again with the first password.
+    LogInToLeaf,
     /// Grants a [`Revocable`].
     Give,
     Revoke,
@@ -244,6 +246,12 @@ pub(crate) enum Right {
     Read,
     /// All rights: the user is deactivated.
     Account,
+    /// The first password: the administrator sets another.
+    Password,
+    /// The sessions that the user has at the moment.
+    Sessions,
+    /// The tokens of the user's leaves.
+    LeafTokens,
 }
 
 /// Access to the documents whose collection matches `pattern` and whose key starts with `prefix`.
@@ -376,6 +384,7 @@ impl Verb {
             Self::Share => ("share", &[]),
             Self::Withdraw => ("withdraw", &[]),
             Self::Return => ("return", &[]),
+            Self::LogInToLeaf => ("log_in_to_leaf", &[]),
             Self::Give => ("give", &[RIGHTS]),
             Self::Revoke => ("revoke", &[RIGHTS]),
             Self::Access => ("access", &[]),
@@ -453,6 +462,12 @@ impl Step {
         let id = u32::try_from(id).expect("the number of requests is limited");
         let at_us = self.at_ms.saturating_mul(1_000);
         Operation { id, at_us, node: self.node, action: Action::Own, replicas: self.w, target: self.target() }
+    }
+}
+
+impl Right {
+    pub(crate) const fn can_return(self) -> bool {
+        !matches!(self, Self::Sessions | Self::LeafTokens)
     }
 }
 

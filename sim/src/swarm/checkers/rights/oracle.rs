@@ -47,7 +47,9 @@ impl<'a> Oracle<'a> {
     /// Whether the credential may read or write a secret with this audience.
     pub(super) fn allows(&self, principal: Principal, audience: &Audience, access: Access) -> bool {
         let user = principal.user();
-        if !self.may_have(user, &Setting::Active(true)) {
+        let is_disconnected =
+            matches!(principal, Principal::Leaf { .. }) && !self.may_have(user, &Setting::LeafTokens(true));
+        if is_disconnected || !self.may_have(user, &Setting::Active(true)) {
             return false;
         }
 
@@ -55,10 +57,7 @@ impl<'a> Oracle<'a> {
             Audience::Nobody => false,
             Audience::User(owner) => *owner == user,
             Audience::Team(owner) => *owner == user && self.may_have(user, &Setting::InGroup(true)),
-            Audience::Readers { collection, key } if self.swarm.settings.grants => {
-                self.is_granted(principal, &NoteAccess { collection, key, access, replaced: None })
-            }
-            Audience::EarlyReaders { collection, key, replaced } => {
+            Audience::Readers { collection, key, replaced } if self.swarm.settings.grants => {
                 let replaced = replaced.filter(|_| self.can_order_drafts());
                 self.is_granted(principal, &NoteAccess { collection, key, access, replaced })
             }
@@ -126,7 +125,12 @@ impl<'a> Oracle<'a> {
             Setting::RoleGrants(grants) | Setting::TokenGrants(grants) | Setting::Shares(grants) => {
                 grants.iter().any(predicate)
             }
-            Setting::Permissions { .. } | Setting::InGroup(_) | Setting::Active(_) => false,
+            Setting::Permissions { .. }
+            | Setting::InGroup(_)
+            | Setting::Active(_)
+            | Setting::Password(_)
+            | Setting::Sessions(_)
+            | Setting::LeafTokens(_) => false,
         })
     }
 

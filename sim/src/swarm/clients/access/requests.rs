@@ -83,8 +83,9 @@ fn attempt(access: &Access, route: Route, desk: usize, key: usize) -> Option<Req
         Route::FirstVersion => Request::get(&format!("{document}?at={}", access.first_versions.get(&(desk, key))?)),
         Route::Patch => Request::json("PATCH", &document, &json!({})).with("content-type", MERGE_PATCH),
         Route::List => Request::get(&format!("/api/documents/{collection}?values=false")),
+        Route::Pages => Request::get(&format!("/api/documents/{collection}?values=false&limit=1")),
         Route::Query => Request::get(&format!("/api/documents/{collection}?where=version.eq.2&order=version.desc")),
-        Route::Feed => Request::get(&format!("/api/changes?collection={collection}")),
+        Route::Feed => Request::get(&format!("/api/changes?collection={collection}&values=true")),
         Route::Bulk => bulk(access, desk, &json!({})),
     })
 }

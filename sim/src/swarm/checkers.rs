@@ -9,6 +9,7 @@ mod access;
 mod accounts;
 mod administration;
 mod applied;
+mod availability;
 mod clocks;
 mod completeness;
 mod credentials;
@@ -64,6 +65,7 @@ type Excuse = Option<&'static str>;
 pub(crate) enum Promise {
     InSync,
     SettlesInTime,
+    Available,
     Kept,
     Once,
     Applied,
@@ -140,8 +142,9 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     }
 
     settling::check(swarm, history, &mut verdicts);
+    availability::check(swarm, history, &mut verdicts);
     kept::check(swarm, history, &mut verdicts);
-    once::check(history, &mut verdicts);
+    once::check(swarm, history, &mut verdicts);
     applied::check(history, &mut verdicts);
     deletes::check(swarm, history, &mut verdicts);
     replicas::check(swarm, history, &mut verdicts);
@@ -185,7 +188,7 @@ impl Promise {
             Self::Removed | Self::Conflicts => has(Verb::Remove),
             Self::Limits => swarm.settings.nodes_max.is_some() && (has(Verb::Remove) || has(Verb::Extend)),
             Self::HeldBy => swarm.steps.iter().any(|step| step.w > 0),
-            Self::OwnWrites | Self::TokenArrives | Self::StaysVisible => uses(LEDGERS),
+            Self::OwnWrites | Self::TokenArrives | Self::StaysVisible | Self::Available => uses(LEDGERS),
             Self::TokenShows => swarm.steps.iter().any(|step| step.after.is_some() && step.collection == LEDGERS),
             Self::NeverEarly | Self::ExpiresInTime | Self::DeadlineKept => has(Verb::Renew),
             Self::Totals => has(Verb::Increment),
@@ -214,6 +217,7 @@ impl Promise {
         match self {
             Self::InSync => ("in sync", Invariant::Convergence),
             Self::SettlesInTime => ("settles in time", Invariant::Convergence),
+            Self::Available => ("available", Invariant::Answered),
             Self::Kept => ("kept or listed", Invariant::AcknowledgedKept),
             Self::Once => ("at most once", Invariant::NoPhantom),
             Self::Applied => ("applied", Invariant::AcknowledgedKept),

@@ -248,7 +248,8 @@ async fn follow(client: &Client, followed: &Followed, step: &Step) {
             Box::pin(window::follow(client, step)).await;
         }
     };
-    tokio::join!(feed::follow(client, step.node, &step.collection, step.view), window);
+    let lasting = feed::FOLLOWS_FOR + Duration::from_millis(step.mark.into());
+    tokio::join!(feed::follow(client, step.node, &step.collection, step.view, lasting), window);
     followed.lock().remove(&reader);
 }
 

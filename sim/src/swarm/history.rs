@@ -183,6 +183,8 @@ pub(crate) struct ListedEdit {
 pub(crate) struct Application {
     pub(crate) entry: ListedEdit,
     pub(crate) before: DocumentState,
+    /// A client has set [`marks::LATER`] there since the listing.
+    pub(crate) has_later_write: bool,
     /// The document and its listed edits on the same machine, a moment later.
     pub(crate) after: Lookup,
 }
@@ -272,6 +274,7 @@ pub(crate) struct FeedSession {
     pub(crate) view: View,
     pub(crate) node: usize,
     pub(crate) at: Instant,
+    pub(crate) ended: Instant,
     pub(crate) events: Vec<FeedEvent>,
 }
 

@@ -18,6 +18,7 @@ use crate::edits::{self, Base, Expected};
 const ARBITRARY_PER_MILLE: u64 = 250;
 /// A history uses only this many kinds of board edit, so that they meet often.
 const KIND_COUNTS: [usize; 3] = [4, 8, 50];
+const NEIGHBOURS_PER_MILLE: u64 = 400;
 const SNAPSHOT_PER_MILLE: u64 = 250;
 
 /// Checks one history of up to `edits` edits on two to four replicas.
@@ -25,7 +26,12 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
     let mut draw = Draw::new(seed, "laws");
     let replicas = vec![Replica { document: LoggedDocument::new(), writes: Vec::new() }; 2 + draw.index(3)];
     let mut kinds: Vec<usize> = (0..board::KINDS.len()).collect();
-    draw.shuffle(&mut kinds);
+    // Neighbours in the list edit the same place.
+    if draw.chance(NEIGHBOURS_PER_MILLE) {
+        kinds.rotate_left(draw.index(board::KINDS.len()));
+    } else {
+        draw.shuffle(&mut kinds);
+    }
     kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KIND_COUNTS) });
 
     let model = Model::default();

@@ -66,15 +66,15 @@ impl Source {
     /// Its share of the processor time, relative to the others.
     pub(super) const fn weight(self) -> u32 {
         match self {
-            Self::Incidents => 24,
-            Self::Swarm => 16,
-            Self::Access => 10,
-            Self::Trimming => 9,
-            Self::Tiny | Self::Store => 7,
-            Self::Returns => 6,
-            Self::Leaves | Self::Grants | Self::Expiry | Self::Away => 3,
-            Self::Engines | Self::Components | Self::Laws | Self::Retries => 2,
-            Self::Automerge | Self::Servers => 1,
+            Self::Incidents => 33,
+            Self::Access => 13,
+            Self::Swarm => 11,
+            Self::Store => 8,
+            Self::Trimming => 7,
+            Self::Tiny | Self::Returns => 5,
+            Self::Away | Self::Components => 3,
+            Self::Leaves | Self::Expiry | Self::Laws => 2,
+            Self::Grants | Self::Engines | Self::Retries | Self::Automerge | Self::Servers => 1,
         }
     }
 

@@ -88,6 +88,9 @@ impl Case<'_> {
         if let AccessRequest::LogIn { user, password } = call.request {
             return self.compare(has_succeeded, oracle.may_log_in(user, password), "the login");
         }
+        if let AccessRequest::SignUp { invitation } = call.request {
+            return self.compare(has_succeeded, oracle.may_sign_up(invitation), "the sign-up");
+        }
         let Some(credential) = call.credential else { return };
         if let AccessRequest::Try { route, desk, key } = call.request {
             self.compare(response.status != UNAUTHORIZED, oracle.is_valid(credential), "the credential");

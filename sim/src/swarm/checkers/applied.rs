@@ -1,5 +1,5 @@
 //! Applying a listed edit brings back the acknowledged edits that only the list held, and removes its entry. It counts
-//! nothing twice, and an entry for single fields takes nothing from a ledger.
+//! nothing twice, keeps what was written after the listing, and takes nothing from a ledger unless it is a whole version.
 //!
 //! A *mark* is the number of an edit, which the edit leaves in its document. The documents called *ledgers* only grow.
 
@@ -27,7 +27,11 @@ pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
 }
 
 fn wrong_value(history: &History, application: &Application, after: &DocumentState) -> Option<String> {
-    let Application { entry, before, .. } = application;
+    let Application { entry, before, has_later_write, .. } = application;
+    if *has_later_write && after.value[marks::LATER] != true {
+        return Some("a write from after the listing is gone".to_owned());
+    }
+
     for write in history.writes.iter().filter(|write| entry.has_same_document(&write.step)) {
         let step = &write.step;
         let field = marks::field(step.mark);

@@ -4,14 +4,10 @@
 //! The documents called *leases* expire unless a client renews them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::{Promise, Verdicts, may_drop_data};
 use crate::swarm::history::{DocumentState, FeedSession, FinalState, History};
 use crate::swarm::scenario::{LEASES, Swarm, View};
-
-/// A session has ended after this time, even if its connection was slow.
-const SESSION_MAX: Duration = Duration::from_secs(10);
 
 /// The etags of a collection's documents, by key.
 type Etags<'a> = BTreeMap<&'a str, &'a str>;
@@ -86,7 +82,7 @@ fn apply<'a>(etags: &mut Etags<'a>, session: &'a FeedSession) {
 fn check_expiries(swarm: &Swarm, history: &History, session: &FeedSession, verdicts: &mut Verdicts) {
     let is_lease = session.collection == LEASES;
     // A machine also reports a document that it drops because of a purge, a restore or a lost right.
-    let may_drop = may_drop_data(swarm, history, session.node, session.at + SESSION_MAX);
+    let may_drop = may_drop_data(swarm, history, session.node, session.ended);
 
     for event in session.events.iter().filter(|event| event.data["deleted"] == true) {
         if (event.data["expired"] == true) == is_lease {

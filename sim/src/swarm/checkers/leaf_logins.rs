@@ -57,7 +57,8 @@ impl Case<'_> {
         let Some((index, status)) = self.login.resumed else { return };
         let issued = self.history.leaf_logins[index].answered;
 
-        let ends_sessions = |change: &RightsChange| !matches!(change.setting, Setting::Active(true));
+        let ends_sessions =
+            |change: &RightsChange| !matches!(change.setting, Setting::Active(true) | Setting::Password(true));
         let is_ended =
             self.changes.iter().any(|change| issued < change.sent && ends_sessions(change) && self.has_arrived(change));
         self.judge(status, is_ended, true, "an earlier session", verdicts);

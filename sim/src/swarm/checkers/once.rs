@@ -9,13 +9,22 @@
 //! has the marks of other edits. A retry sends the same body, perhaps to a server that lacks those edits and takes them
 //! as new.
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, name};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, may_drop_data, name};
 use crate::swarm::history::{DocumentState, FinalState, History, Write};
-use crate::swarm::scenario::{Step, Verb};
+use crate::swarm::scenario::{Step, Swarm, Verb};
 
-pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
-    let Some(end) = history.settled() else { return };
+/// The statuses with which a machine refuses an edit because of its document.
+const EDIT_REFUSALS: [u16; 5] = [404, 409, 410, 412, 422];
+
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let edits = history.edits();
+    for attempts in edits.values() {
+        for retry in attempts {
+            check_retry(swarm, history, attempts, retry, verdicts);
+        }
+    }
+
+    let Some(end) = history.settled() else { return };
     for (target, state) in &end.documents {
         for (&mark, &times) in &state.marks {
             if let Some(attempts) = edits.get(&(target.clone(), mark)) {
@@ -26,6 +35,18 @@ pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
             }
         }
     }
+}
+
+/// A machine that has acknowledged an attempt answers its retry with success, and without a change.
+fn check_retry(swarm: &Swarm, history: &History, attempts: &[&Write], retry: &Write, verdicts: &mut Verdicts) {
+    let node = retry.step.node;
+    let is_held = attempts.iter().any(|first| first.step.node == node && first.has_changed_before(retry.sent));
+    let Some(reply) = retry.reply.as_ref().filter(|_| is_held) else { return };
+
+    let holds = !reply.changed && !EDIT_REFUSALS.contains(&reply.status);
+    let excuse = may_drop_data(swarm, history, node, reply.at).then_some("the machine may have dropped the key");
+    let what = format!("the retry {} gets {}, with changed: {}", name(retry), reply.status, reply.changed);
+    verdicts.judge(Promise::Once, holds, excuse, reply.at, node, &what);
 }
 
 /// An edit whose mark is in the final value of its document.

@@ -1,7 +1,7 @@
 //! A read shows the earlier writes of its own machine, and the write of its causal token. Once the cluster is in sync,
 //! no server waits for a token any more.
 //!
-//! Only ledgers keep every edit, so their reads are judged. So are those of a job that exists and was created once.
+//! Only ledgers and jobs keep every edit that no client has deleted, so their reads are judged.
 //!
 //! A *mark* is the number of an edit. The edit leaves it in its document, so a value shows which edits it holds.
 //!
@@ -23,11 +23,8 @@ use crate::swarm::scenario::{JOBS, LEDGERS, Step, Swarm, Verb};
 const BACKOFF_MS: u64 = 500;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
-    for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
-        check_ledger_read(swarm, history, read, verdicts);
-    }
-    for read in history.reads.iter().filter(|read| read.step.collection == JOBS) {
-        check_job_read(swarm, history, read, verdicts);
+    for read in history.reads.iter().filter(|read| [LEDGERS, JOBS].contains(&read.step.collection.as_str())) {
+        check_read(swarm, history, read, verdicts);
     }
 
     if !swarm.has_earlier_release() {
@@ -42,25 +39,16 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-fn check_ledger_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verdicts) {
-    for write in history.writes_to(&read.step) {
+fn check_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verdicts) {
+    let must_stay = |write: &&Write| write.step.action.leaves_mark() && !history.is_deleted(&write.step);
+    for write in history.writes_to(&read.step).filter(must_stay) {
         if write.step.node == read.lookup.node && write.has_changed_before(read.lookup.sent) {
             check_shown(swarm, history, Promise::OwnWrites, write, &read.lookup, verdicts);
         }
     }
 
-    for index in read.token_of.into_iter().chain(read.other_token_of) {
-        check_shown(swarm, history, Promise::TokenShows, &history.writes[index], &read.lookup, verdicts);
-    }
-}
-
-fn check_job_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verdicts) {
-    let Some(index) = read.token_of else { return };
-    let write = &history.writes[index];
-
-    let exists = read.lookup.state.as_ref().is_ok_and(|state| state.exists());
-    let creations = history.writes_to(&read.step).filter(|write| write.step.action == Verb::Create).count();
-    if exists && creations <= 1 && write.step.action == Verb::Set {
+    let tokens = read.token_of.into_iter().chain(read.other_token_of);
+    for write in tokens.map(|index| &history.writes[index]).filter(must_stay) {
         check_shown(swarm, history, Promise::TokenShows, write, &read.lookup, verdicts);
     }
 }

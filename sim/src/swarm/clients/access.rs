@@ -172,11 +172,15 @@ fn unsent(client: &Client) -> CallResponse {
 fn handle_answer(client: &Client, call: &Call, answer: &Answer) -> CallResponse {
     let Answer { status, body, .. } = answer;
     let access = &mut client.history.lock().access;
-    if let Some(token) = body["token"].as_str() {
+    // The oracle knows nothing of the users who sign up.
+    if let Some(token) = body["token"].as_str().filter(|_| !matches!(call.request, AccessRequest::SignUp { .. })) {
         access.credentials.insert(call.mark, token.to_owned());
     }
-    for (field, record) in [("token_id", Record::Token(call.mark)), ("share_id", Record::Share(call.mark))] {
-        if let Some(id) = body[field].as_str() {
+    if let (AccessRequest::Invite {}, Some(code)) = (&call.request, body["code"].as_str()) {
+        access.invitations.insert(call.mark, code.to_owned());
+    }
+    for record in [Record::Token(call.mark), Record::Share(call.mark), Record::Invitation(call.mark)] {
+        if let Some(id) = body[format!("{}_id", requests::kind(record))].as_str() {
             access.ids.insert(record, id.to_owned());
         }
     }
@@ -185,7 +189,7 @@ fn handle_answer(client: &Client, call: &Call, answer: &Answer) -> CallResponse 
     let AccessRequest::Try { route, key, .. } = call.request else { return response };
     match route {
         _ if *status != 200 => {}
-        Route::Get | Route::FirstVersion | Route::Patch => response.keys.extend(route.keys(key)),
+        Route::Get | Route::FirstVersion | Route::History | Route::Patch => response.keys.extend(route.keys(key)),
         Route::List | Route::Pages | Route::Query | Route::Feed => response.keys = keys_in(access, rows(&body["data"])),
         Route::Bulk => {
             let lines: Vec<Value> = text(body).lines().filter_map(|line| line.parse().ok()).collect();

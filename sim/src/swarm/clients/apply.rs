@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
+use super::writes::MERGE_PATCH;
 use super::{Client, reads};
-use crate::harness::Request;
+use crate::harness::{Request, path};
 use crate::scenario::Target;
+use crate::swarm::history::marks::LATER;
 use crate::swarm::history::{Application, FinalState, ListedEdit};
+use crate::swarm::scenario::LEASES;
 
 /// A leaf has sent an edit within this time, and has heard whether the cluster refuses it.
 const SYNCS_WITHIN: Duration = Duration::from_millis(700);
@@ -30,11 +35,16 @@ async fn apply(client: &Client, entry: &ListedEdit, target: &Target) -> Option<(
     let read = reads::request_for(target);
     let before = reads::state(client, node, &read).await.ok()?;
 
+    // The entry's number serves as a coin toss.
+    let later = Request::json("PATCH", &path(target), &json!({ LATER: true })).with("content-type", MERGE_PATCH);
+    let may_write = number % 2 == 1 && before.exists() && target.collection != LEASES;
+    let has_later_write = may_write && client.send(node, &later).await.is_ok();
+
     let list = if client.swarm.is_leaf(node) { "leaf/refused" } else { "cluster/unplaced" };
     client.send(node, &Request::empty("POST", &format!("/api/{list}/{number}/apply"))).await.ok()?;
     tokio::time::sleep(SYNCS_WITHIN).await;
 
     let after = reads::lookup(client, node, target, &read).await;
-    client.history.lock().applications.push(Application { entry: entry.clone(), before, after });
+    client.history.lock().applications.push(Application { entry: entry.clone(), before, has_later_write, after });
     Some(())
 }

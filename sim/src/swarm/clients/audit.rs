@@ -375,7 +375,7 @@ async fn finish_feeds(client: &Client) -> Result<(), NotInSync> {
 
 async fn finish_feed(client: &Client, node: usize, collection: &str, view: View) -> Result<(), NotInSync> {
     for _ in 0..FEED_TRIES {
-        if feed::follow(client, node, collection, view).await {
+        if feed::follow(client, node, collection, view, feed::FOLLOWS_FOR).await {
             return Ok(());
         }
     }

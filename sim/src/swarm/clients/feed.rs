@@ -9,9 +9,8 @@ use crate::swarm::scenario::View;
 
 pub(super) const FOLLOWS_FOR: Duration = Duration::from_millis(1_500);
 
-/// Follows the feed for [`FOLLOWS_FOR`], and records its events. Returns whether the reader has reached the end of the
-/// snapshot.
-pub(super) async fn follow(client: &Client, node: usize, collection: &str, view: View) -> bool {
+/// Follows the feed for a while, and records its events. Returns whether the reader has reached the end of the snapshot.
+pub(super) async fn follow(client: &Client, node: usize, collection: &str, view: View, lasting: Duration) -> bool {
     let selection = match view {
         // The edit with the number 2 can set the field `m2`.
         View::Matching => "&values=true&where=m2.eq.true",
@@ -24,10 +23,11 @@ pub(super) async fn follow(client: &Client, node: usize, collection: &str, view:
     }
 
     let at = client.now();
-    let heard = request.listen(&client.site, node, FOLLOWS_FOR).await;
+    let heard = request.listen(&client.site, node, lasting).await;
     let events = heard.map(|heard| parse(&heard.text)).unwrap_or_default();
     let is_complete = events.iter().any(|event| event.name == "snapshot-end");
-    client.history.lock().feeds.push(FeedSession { collection: collection.to_owned(), view, node, at, events });
+    let session = FeedSession { collection: collection.to_owned(), view, node, at, ended: client.now(), events };
+    client.history.lock().feeds.push(session);
     is_complete
 }
 

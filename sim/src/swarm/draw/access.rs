@@ -31,7 +31,7 @@ const RESTORE_MS: u64 = 1_300;
 const MANAGER: usize = 2;
 const PATTERNS: [&str; 4] = ["desk.a", "desk.a", "desk.*", "*"];
 const PREFIXES: [&str; 5] = ["", "{user_id}:", "{user_id}:", "team:", "team:a"];
-const ROUTES: [Route; 9] = [
+const ROUTES: [Route; 10] = [
     Route::List,
     Route::Pages,
     Route::Bulk,
@@ -41,6 +41,7 @@ const ROUTES: [Route; 9] = [
     Route::Get,
     Route::Patch,
     Route::FirstVersion,
+    Route::History,
 ];
 
 /// A kind of change.
@@ -76,7 +77,7 @@ const THEMES: [&[Kind]; 5] = [
 ];
 
 /// The pairs of changes that have a rule for their merge. In most rounds, the sides of the partition make one of each.
-const CONTESTS: [[Kind; 2]; 22] = [
+const CONTESTS: [[Kind; 2]; 23] = [
     [Kind::Role, Kind::Role],
     [Kind::Role, Kind::AllRoles],
     [Kind::Group, Kind::Group],
@@ -84,6 +85,7 @@ const CONTESTS: [[Kind; 2]; 22] = [
     [Kind::Grant, Kind::Grant],
     [Kind::Grant, Kind::Grant],
     [Kind::Grant, Kind::AllGrants],
+    [Kind::AllGrants, Kind::AllGrants],
     [Kind::Share, Kind::Share],
     [Kind::Share, Kind::Unshare],
     [Kind::Share, Kind::Unshare],
@@ -130,6 +132,8 @@ struct Generator {
     permission: Capability,
     /// How often the manager sends a change, in place of the admin token.
     manager_per_mille: u64,
+    /// User 0 has the permission to manage users, and invites guests.
+    invites: bool,
     partition_ms: u64,
     /// When the round began, if it is one of [`CONTESTS`].
     contest_ms: Option<u64>,
@@ -152,12 +156,16 @@ impl Generator {
             kinds.push(Kind::Delete);
         }
 
-        let grants = [(); 2].map(|()| Grant {
+        let mut grants = [(); 2].map(|()| Grant {
             writes: true,
             shares: true,
             pattern: (*draw.pick(&PATTERNS)).to_owned(),
             prefix: (*draw.pick(&PREFIXES)).to_owned(),
         });
+        if draw.chance(500) {
+            grants[1].pattern = grants[0].pattern.clone();
+        }
+        let invites = draw.chance(250);
         let permission = *draw.pick(&Capability::ALL);
         let manager_per_mille = *draw.pick(&[0, 0, 600]);
         Self {
@@ -166,6 +174,7 @@ impl Generator {
             grants,
             permission,
             manager_per_mille,
+            invites,
             partition_ms: PARTITION_MS,
             contest_ms: None,
             at_ms: SET_UP_MS,
@@ -201,6 +210,10 @@ impl Generator {
         self.create_token(0);
         self.create_token(0);
         self.share(0);
+        if self.invites {
+            self.push(None, AccessRequest::SetPermission { role: 0, permission: Capability::ManageUsers, on: true });
+            self.push_as(0, AccessRequest::Invite {});
+        }
         for _ in 0..self.draw.between(0, 4) {
             let kind = *self.draw.pick(&self.kinds);
             self.add_change(kind);
@@ -210,7 +223,7 @@ impl Generator {
     /// Returns the faults of the round.
     fn add_round(&mut self, servers: &[usize], begins_ms: u64) -> Vec<Fault> {
         self.at_ms = begins_ms;
-        for _ in 0..self.draw.index(3) {
+        for _ in 0..self.draw.between(1, 4) {
             self.node = *self.draw.pick(servers);
             self.add_try(Route::Feed);
         }
@@ -291,6 +304,10 @@ impl Generator {
             self.push(None, AccessRequest::LogIn { user: 0, password });
         }
 
+        if self.invites {
+            self.use_invitation();
+        }
+
         // These credentials try all documents of the usual desk. The others try random routes.
         let tries_ms = self.at_ms + PAUSE_MS;
         let tokens = self.steps.iter().filter(|step| step.access.as_ref().is_some_and(is_token)).take(2);
@@ -344,6 +361,17 @@ impl Generator {
             Kind::Delete => AccessRequest::Delete { record: self.record() },
         };
         self.push_as_manager(request);
+    }
+
+    /// Also creates the invitation for the next round.
+    fn use_invitation(&mut self) {
+        if let Some(Step { mark: invitation, .. }) = self.earlier(|request| *request == AccessRequest::Invite {}) {
+            if self.draw.chance(200) {
+                self.push(None, AccessRequest::Delete { record: Record::Invitation(invitation) });
+            }
+            self.push(None, AccessRequest::SignUp { invitation });
+        }
+        self.push_as(0, AccessRequest::Invite {});
     }
 
     fn change_password(&mut self) {
@@ -409,14 +437,14 @@ impl Generator {
         let is_credential = |request: &AccessRequest| {
             matches!(request, AccessRequest::LogIn { .. } | AccessRequest::CreateToken { .. })
         };
-        let credential = if self.draw.chance(500) {
+        let credential = if self.draw.chance(if route == Route::Feed { 750 } else { 500 }) {
             let user = self.draw.index(2);
             self.session(user)
         } else {
             self.earlier(is_credential).map(|step| step.mark)
         };
 
-        let desk = usize::from(self.draw.chance(200));
+        let desk = usize::from(self.draw.chance(120));
         let request = AccessRequest::Try { route, desk, key: self.draw.index(KEYS.len()) };
         let tries_permission = self.permission == Capability::ViewCluster && self.draw.chance(400);
         self.push(credential, if tries_permission { AccessRequest::ViewCluster {} } else { request });
@@ -440,6 +468,9 @@ impl Generator {
     /// Up to two grants for different documents.
     fn grant_list(&mut self, may_share: bool) -> Vec<Grant> {
         let mut grants: Vec<Grant> = (0..*self.draw.pick(&[0, 1, 1, 2, 2])).map(|_| self.grant()).collect();
+        if let Some(first) = grants.first_mut().filter(|_| self.draw.chance(300)) {
+            first.prefix.clone_from(&self.grants[1].prefix);
+        }
         grants.dedup_by(|one, other| (&one.pattern, &one.prefix) == (&other.pattern, &other.prefix));
         grants.into_iter().map(|grant| Grant { shares: grant.shares && may_share, ..grant }).collect()
     }

@@ -27,7 +27,8 @@ pub(super) fn add(swarm: &mut Swarm) {
     // With grants, the oracle of rights knows only the first token of a leaf.
     for leaf in swarm.leaves().collect::<Vec<_>>() {
         if !swarm.settings.grants && draw.chance(700) {
-            add_leaf_token(swarm, draw, leaf);
+            let issued_ms = draw.between(SET_UP_MS, SET_UP_MS + 12_000);
+            add_leaf_token(swarm, draw, leaf, issued_ms);
         }
     }
     if draw.chance(400) {
@@ -51,8 +52,7 @@ fn add_credential(swarm: &mut Swarm, draw: &mut Draw, key: &str, ttl_s: Option<u
 }
 
 /// Gives a leaf a token that expires. Sometimes the next token comes before the faults end.
-fn add_leaf_token(swarm: &mut Swarm, draw: &mut Draw, leaf: usize) {
-    let issued_ms = draw.between(SET_UP_MS, SET_UP_MS + 12_000);
+pub(super) fn add_leaf_token(swarm: &mut Swarm, draw: &mut Draw, leaf: usize, issued_ms: u64) {
     let ttl_s = draw.between(3, 9);
     swarm.steps.push(Step { ttl_s: Some(ttl_s), ..Step::new(issued_ms, leaf, Verb::Reconnect) });
     for second in 1..=ttl_s {

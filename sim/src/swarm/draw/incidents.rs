@@ -133,15 +133,16 @@ fn add_edit(requests: &mut Requests<'_>, mut step: Step, verbs: &[Verb]) {
             step.at_ms += requests.draw.between(20, 120);
         }
     }
-    if step.collection != LEDGERS {
+    if step.collection == BOARDS {
         return;
     }
 
     // The first request for a status lets the machine ask its peers, and the second has their answers.
     let (action, node, count) = match requests.draw.index(10) {
-        0..3 => (Verb::Read, step.node, 3),
+        0..3 if step.collection == LEDGERS => (Verb::Read, step.node, 3),
+        0 => (Verb::Read, step.node, 1),
         3 => (Verb::Read, requests.machine(&step.target()), 2),
-        4 => (Verb::Status, requests.machine(&step.target()), 2),
+        4 if step.collection == LEDGERS => (Verb::Status, requests.machine(&step.target()), 2),
         _ => return,
     };
     for _ in 0..count {
@@ -165,7 +166,7 @@ fn add_other_workloads(requests: &mut Requests<'_>, slots: &[Range<u64>]) {
     }
 }
 
-/// One reader resumes its feed in every second slot. Another one misses all but the start, and resumes in the audit.
+/// One reader resumes its feed in every second slot. Another one stays connected, or misses all but the start.
 fn add_feeds(requests: &mut Requests<'_>, slots: &[Range<u64>], usual_node: usize) {
     let mut collections = [LEDGERS, JOBS];
     requests.draw.shuffle(&mut collections);
@@ -180,8 +181,10 @@ fn add_feeds(requests: &mut Requests<'_>, slots: &[Range<u64>], usual_node: usiz
             requests.add_plain(follow(collections[0], slot.start, node));
         }
     }
-    if requests.draw.chance(500) {
-        requests.add_plain(follow(collections[1], slots[0].start, usual_node));
+    if requests.draw.chance(600) {
+        let longer_ms = if requests.draw.chance(500) { requests.swarm.scenario.quiet_at_ms - SET_UP_MS } else { 0 };
+        let mark = u32::try_from(longer_ms).expect("a run is short");
+        requests.add_plain(Step { mark, ..follow(collections[1], slots[0].start, usual_node) });
     }
 }
 

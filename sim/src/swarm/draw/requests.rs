@@ -127,8 +127,13 @@ impl<'a> Requests<'a> {
         let retries = if step.keyed { self.draw.index(3) } else { 0 };
         let mut attempts = vec![step.clone()];
         for _ in 0..retries {
-            let at_ms = self.retry_time(step.at_ms);
-            attempts.push(Step { at_ms, node: self.machine(target), ..step.clone() });
+            // A proxy can repeat a request while the first attempt still waits for the disk.
+            if self.draw.chance(200) {
+                attempts.push(step.clone());
+            } else {
+                let at_ms = self.retry_time(step.at_ms);
+                attempts.push(Step { at_ms, node: self.machine(target), ..step.clone() });
+            }
         }
 
         // A key belongs to one user, and a leaf always acts as its owner. The owner of the first leaf therefore sends

@@ -15,6 +15,8 @@ pub(crate) struct Access {
     pub(crate) common_role: String,
     /// The text of each session and token, by the mark of its creation.
     pub(crate) credentials: BTreeMap<u32, String>,
+    /// The code of each invitation, by the mark of its creation.
+    pub(crate) invitations: BTreeMap<u32, String>,
     /// The hash of each document's first change, by the indexes of its desk and key.
     pub(crate) first_versions: BTreeMap<(usize, usize), String>,
     /// In the order of sending. It lacks the requests that have reached no server.

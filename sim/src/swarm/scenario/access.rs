@@ -20,7 +20,7 @@ pub(crate) const KEYS: [&str; 6] = ["u0:x", "u1:x", "u2:x", "team:a", "team:b", 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum AccessRequest {
-    /// Adds or removes one role or group.
+    /// Adds or removes one role or group. This and the other requests for one right sometimes rename the record too.
     SetMembership {
         user: usize,
         of: Record,
@@ -59,7 +59,7 @@ pub(crate) enum AccessRequest {
     Rename {
         record: Record,
     },
-    /// Deletes a user, role or group, or revokes a token or share.
+    /// Deletes a user, role or group, or revokes a token, share or invitation.
     Delete {
         record: Record,
     },
@@ -86,6 +86,12 @@ pub(crate) enum AccessRequest {
         with: Record,
         grant: Grant,
     },
+    /// Invites a user without any role.
+    Invite {},
+    /// Uses the invitation that the step with this mark has created.
+    SignUp {
+        invitation: u32,
+    },
     /// Tries one document of a desk, or all of them if the route takes a collection. Both numbers are indexes.
     Try {
         route: Route,
@@ -104,6 +110,7 @@ pub(crate) enum Record {
     Group(usize),
     Token(u32),
     Share(u32),
+    Invitation(u32),
 }
 
 /// The permissions that the workload gives and takes.
@@ -131,6 +138,7 @@ pub(crate) enum Route {
     Get,
     /// Reads a version from before all shares.
     FirstVersion,
+    History,
     Patch,
     List,
     /// Lists one document at a time.
@@ -163,7 +171,7 @@ impl AccessRequest {
             | Self::SetPassword { user, .. } => *user < USERS,
             Self::SetScopes { scopes, .. } | Self::CreateToken { scopes, .. } => are_scopes(scopes),
             Self::Try { desk, key, .. } => *desk < DESKS.len() && *key < KEYS.len(),
-            Self::LogOut {} | Self::ViewCluster {} => true,
+            Self::LogOut {} | Self::Invite {} | Self::SignUp { .. } | Self::ViewCluster {} => true,
         }
     }
 }
@@ -174,7 +182,7 @@ impl Record {
             Self::User(number) => number < USERS,
             Self::Role(number) => number < ROLES,
             Self::Group(number) => number < GROUPS,
-            Self::Token(_) | Self::Share(_) => true,
+            Self::Token(_) | Self::Share(_) | Self::Invitation(_) => true,
         }
     }
 }
@@ -196,7 +204,7 @@ impl Route {
     /// The keys that a request with this route and key asks for.
     pub(crate) fn keys(self, key: usize) -> &'static [&'static str] {
         match self {
-            Self::Get | Self::FirstVersion | Self::Patch => &KEYS[key..=key],
+            Self::Get | Self::FirstVersion | Self::History | Self::Patch => &KEYS[key..=key],
             Self::List | Self::Pages | Self::Query | Self::Feed | Self::Bulk => &KEYS,
         }
     }

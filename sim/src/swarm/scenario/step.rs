@@ -108,7 +108,7 @@ pub(crate) enum Verb {
     Read,
     /// Looks for the document by the last element of its array.
     Query,
-    /// Resumes the collection's feed for a moment.
+    /// Resumes the collection's feed for a moment, and for as many more milliseconds as the mark says.
     Follow,
     /// Asks a machine when it last agreed with its peers, and then reads the document there.
     Status,

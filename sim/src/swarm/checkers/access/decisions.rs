@@ -199,6 +199,12 @@ impl<'a> Decisions<'a> {
                 own.into_iter().chain(self.whole_grants(token, grants.as_deref().unwrap_or_default())).collect()
             }
             AccessRequest::Share { .. } => self.share(call, true).into_iter().collect(),
+            AccessRequest::Invite {} => {
+                vec![Assignment::one(Flag::Exists(Record::Invitation(call.mark)), true).named()]
+            }
+            AccessRequest::SignUp { invitation } => {
+                vec![Assignment::one(Flag::Exists(Record::Invitation(invitation)), false).named()]
+            }
             AccessRequest::Rename { .. }
             | AccessRequest::LogIn { .. }
             | AccessRequest::LogOut {}

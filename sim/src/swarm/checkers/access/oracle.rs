@@ -63,6 +63,16 @@ impl Oracle<'_> {
         self.may_act(user) & self.is_password(user, password)
     }
 
+    /// This knows only what forbids a sign-up, because an invitation also needs its inviter's other rights.
+    pub(super) fn may_sign_up(&self, invitation: u32) -> Known {
+        let inviter = self.access.creation(invitation).and_then(|call| self.access.owner(call.credential?));
+        let may_invite =
+            |user: usize| self.may_act(user) & self.has(user, Ability::Permission(Capability::ManageUsers));
+        self.is_on(&Flag::Exists(Record::Invitation(invitation)))
+            & inviter.map_or(Known::Yes, may_invite)
+            & Known::Unknown
+    }
+
     pub(super) fn is_valid(&self, credential: u32) -> Known {
         let Some(user) = self.access.owner(credential) else { return Known::Unknown };
         if self.is_token(credential) {
@@ -198,16 +208,21 @@ impl Oracle<'_> {
     }
 
     fn is_shared(&self, user: usize, collection: &str, key: &str, level: Level) -> Known {
+        let receives = |receiver: Record| {
+            if let Record::User(own) = receiver { (own == user).into() } else { self.is_member(user, receiver) }
+        };
+        self.is_shared_with(receives, collection, key, level)
+    }
+
+    fn is_shared_with(&self, receives: impl Fn(Record) -> Known, collection: &str, key: &str, level: Level) -> Known {
         Known::any(self.decisions.flags().map(|flag| {
             let Flag::Share(giver, receiver, area, own_level) = flag else { return Known::No };
             if *own_level != level || !area.covers(collection, key) {
                 return Known::No;
             }
 
-            let receives =
-                if let Record::User(own) = receiver { (*own == user).into() } else { self.is_member(user, *receiver) };
             let writes = self.is_on(&Flag::Share(*giver, *receiver, area.clone(), Level::Write));
-            receives & self.is_on(flag) & self.may_act(*giver) & self.may_share(*giver, area, writes)
+            receives(*receiver) & self.is_on(flag) & self.may_act(*giver) & self.may_share(*giver, area, writes)
         }))
     }
 
@@ -261,6 +276,19 @@ impl Oracle<'_> {
                 let covers = self.holds_all(sender, |ability| is_added & self.gives(role, user, ability));
                 self.manages_user(sender, user) & covers
             }
+            AccessRequest::SetMembership { user, of: group @ Record::Group(_), on: true } => {
+                let is_added = !self.is_on(&Flag::Member(user, group)) & self.is_on(&Flag::Exists(group));
+                let is_group = |receiver: Record| is_added & (receiver == group).into();
+                let covers_shares = self.holds_all(sender, |ability| match ability {
+                    Ability::Document { collection, key, level } => {
+                        self.is_shared_with(is_group, collection, key, level)
+                            & !self.is_shared(sender, collection, key, level)
+                    }
+                    Ability::Permission(_) => Known::No,
+                });
+                self.manages_user(sender, user) & covers_shares
+            }
+            AccessRequest::Invite {} => self.has(sender, Ability::Permission(Capability::ManageUsers)),
             // The sender could log in as the user.
             AccessRequest::SetPassword { user, .. } => {
                 let covers_shares = self.holds_all(sender, |ability| match ability {

@@ -13,10 +13,10 @@ use crate::swarm::history::FeedEvent;
 use crate::swarm::history::access::{Call, CallResponse};
 use crate::swarm::scenario::access::KEYS;
 
-const FOLLOWS_FOR: Duration = Duration::from_secs(7);
+const FOLLOWS_FOR: Duration = Duration::from_millis(5_500);
 /// A reader that disconnects does so at the first of these times, and resumes at the second.
-const DISCONNECTED: [Duration; 2] = [Duration::from_millis(150), Duration::from_millis(4_500)];
-const EDITED_AFTER: Duration = Duration::from_secs(6);
+const DISCONNECTED: [Duration; 2] = [Duration::from_millis(150), Duration::from_millis(3_600)];
+const EDITED_AFTER: Duration = Duration::from_millis(4_600);
 /// A server has sent an edit to its readers within this time.
 const DELIVERED_WITHIN: Duration = Duration::from_millis(700);
 

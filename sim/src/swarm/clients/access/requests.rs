@@ -22,11 +22,22 @@ pub(super) fn build(access: &Access, call: &Call) -> Option<Request> {
 fn without_credential(access: &Access, call: &Call) -> Option<Request> {
     let put = |record: Record, body: Value| Some(Request::json("PUT", &record_path(access, record)?, &body));
     let post = |path: &str, body: Value| Some(Request::json("POST", path, &body));
-    let list_name = |list: &str, on: bool| format!("{}_{list}", if on { "add" } else { "remove" });
+    let new_name = |record: Record| {
+        let field = if matches!(record, Record::User(_)) { "username" } else { "name" };
+        (field, json!(format!("renamed{}", call.mark)))
+    };
+    // The mark serves as a die.
+    let put_right = |record: Record, mut body: Value| {
+        if call.mark.is_multiple_of(3) {
+            let (field, name) = new_name(record);
+            body[field] = name;
+        }
+        put(record, body)
+    };
 
     match call.request {
         AccessRequest::SetMembership { user, of, on } => {
-            put(Record::User(user), json!({ list_name(&format!("{}s", kind(of)), on): [access.ids.get(&of)?] }))
+            put_right(Record::User(user), json!({ list_name(&format!("{}s", kind(of)), on): [access.ids.get(&of)?] }))
         }
         AccessRequest::SetRoles { user, ref roles } => {
             let ids = roles.iter().map(|role| &access.ids[&Record::Role(*role)]).chain([&access.common_role]);
@@ -34,14 +45,14 @@ fn without_credential(access: &Access, call: &Call) -> Option<Request> {
         }
         AccessRequest::SetActive { user, on } => put(Record::User(user), json!({ "active": on })),
         AccessRequest::SetPermission { role, permission, on } => {
-            put(Record::Role(role), json!({ list_name("permissions", on): [permission_id(permission)] }))
+            put_right(Record::Role(role), json!({ list_name("permissions", on): [permission_id(permission)] }))
         }
-        AccessRequest::SetGrant { of, ref grant, on } => put(with_grants(access, of)?, grant_change(grant, on)),
+        AccessRequest::SetGrant { of, ref grant, on } => put_right(with_grants(access, of)?, grant_change(grant, on)),
         AccessRequest::SetGrants { of, ref grants } => put(with_grants(access, of)?, json!({ "grants": list(grants) })),
         AccessRequest::SetScopes { token, ref scopes } => put(Record::Token(token), json!({ "scopes": names(scopes) })),
         AccessRequest::Rename { record } => {
-            let field = if matches!(record, Record::User(_)) { "username" } else { "name" };
-            put(record, json!({ field: format!("renamed{}", call.mark) }))
+            let (field, name) = new_name(record);
+            put(record, json!({ field: name }))
         }
         AccessRequest::Delete { record } => Some(Request::empty("DELETE", &record_path(access, record)?)),
         AccessRequest::LogIn { user, password: number } => {
@@ -70,9 +81,19 @@ fn without_credential(access: &Access, call: &Call) -> Option<Request> {
             body[kind(with)] = access.ids.get(&with)?.as_str().into();
             post("/api/shares", body)
         }
+        AccessRequest::Invite {} => post("/api/invitations", json!({ "note": "guest", "roles": [], "groups": [] })),
+        AccessRequest::SignUp { invitation } => {
+            let (name, code) = (format!("guest{}", call.mark), access.invitations.get(&invitation)?);
+            post("/api/auth/signup", json!({ "username": name, "password": password(0), "invitation": code }))
+        }
         AccessRequest::Try { route, desk, key } => attempt(access, route, desk, key),
         AccessRequest::ViewCluster {} => Some(Request::get("/api/cluster")),
     }
+}
+
+/// The field that adds to a list, or removes from it.
+fn list_name(list: &str, on: bool) -> String {
+    format!("{}_{list}", if on { "add" } else { "remove" })
 }
 
 fn attempt(access: &Access, route: Route, desk: usize, key: usize) -> Option<Request> {
@@ -81,6 +102,7 @@ fn attempt(access: &Access, route: Route, desk: usize, key: usize) -> Option<Req
     Some(match route {
         Route::Get => Request::get(&document),
         Route::FirstVersion => Request::get(&format!("{document}?at={}", access.first_versions.get(&(desk, key))?)),
+        Route::History => Request::get(&format!("{document}/history")),
         Route::Patch => Request::json("PATCH", &document, &json!({})).with("content-type", MERGE_PATCH),
         Route::List => Request::get(&format!("/api/documents/{collection}?values=false")),
         Route::Pages => Request::get(&format!("/api/documents/{collection}?values=false&limit=1")),
@@ -135,13 +157,14 @@ fn permission_id(capability: Capability) -> u16 {
     permission.id()
 }
 
-const fn kind(record: Record) -> &'static str {
+pub(super) const fn kind(record: Record) -> &'static str {
     match record {
         Record::User(_) => "user",
         Record::Role(_) => "role",
         Record::Group(_) => "group",
         Record::Token(_) => "token",
         Record::Share(_) => "share",
+        Record::Invitation(_) => "invitation",
     }
 }
 

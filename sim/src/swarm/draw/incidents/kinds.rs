@@ -3,14 +3,18 @@
 use std::ops::Range;
 
 use crate::draw::Draw;
-use crate::scenario::{Fault, FaultKind};
+use crate::scenario::{Fault, FaultKind, Target};
+use crate::swarm::draw::credentials::add_leaf_token;
 use crate::swarm::draw::faults::{is_compatible, isolation};
-use crate::swarm::scenario::{Right, Step, Swarm, Verb};
+use crate::swarm::draw::requests::global;
+use crate::swarm::scenario::{JOBS, Right, SET_UP_MS, Step, Swarm, Verb};
 
 /// The operator's actions of two incidents begin at least this far apart.
 pub(super) const ACTIONS_APART_MS: u64 = 120;
 /// How long a machine is down for a plain restart.
 const RESTART_MS: u64 = 100;
+const RECREATIONS: u64 = 12;
+const RECREATION_COMMIT_MS: u64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -20,8 +24,12 @@ enum Kind {
     /// Both sides of a partition force-leave each other.
     MutualRemoval,
     Outage,
-    /// The machine restarts behind a partition, so that it has only its disk to go by.
-    LonelyRestart,
+    /// The machine restarts behind a partition or on a full disk.
+    HinderedRestart,
+    /// The machine is partitioned, and has another fault while it catches up.
+    HinderedReturn,
+    /// Clients create deleted documents again while a slow disk stores their purge.
+    Recreations,
     /// The machine is down, and returns only after the other servers have gone down.
     Relay,
     /// Several brief outages.
@@ -46,6 +54,7 @@ enum Kind {
     Failover,
     /// A leaf drops a collection, and adds it again.
     Deselection,
+    TokenExpiry,
 }
 
 /// Each kind with its weight.
@@ -54,7 +63,7 @@ const SERVER_KINDS: [(Kind, usize); 16] = [
     (Kind::Split, 3),
     (Kind::MutualRemoval, 2),
     (Kind::Outage, 3),
-    (Kind::LonelyRestart, 3),
+    (Kind::HinderedRestart, 4),
     (Kind::Relay, 2),
     (Kind::Flapping, 1),
     (Kind::Blackout, 1),
@@ -67,8 +76,15 @@ const SERVER_KINDS: [(Kind, usize); 16] = [
     (Kind::Replacement, 2),
     (Kind::Leave, 2),
 ];
-const LEAF_KINDS: [(Kind, usize); 4] =
-    [(Kind::ClusterRestore, 6), (Kind::LostRight, 16), (Kind::Failover, 5), (Kind::Deselection, 2)];
+const TRIMMING_KINDS: [(Kind, usize); 4] =
+    [(Kind::Isolation, 5), (Kind::HinderedReturn, 6), (Kind::MutualRemoval, 3), (Kind::Recreations, 2)];
+const LEAF_KINDS: [(Kind, usize); 5] = [
+    (Kind::ClusterRestore, 6),
+    (Kind::LostRight, 16),
+    (Kind::Failover, 5),
+    (Kind::Deselection, 2),
+    (Kind::TokenExpiry, 2),
+];
 /// A right that is listed twice is lost twice as often.
 const RIGHTS: [Right; 9] = [
     Right::Edit,
@@ -87,6 +103,9 @@ pub(super) fn add(swarm: &mut Swarm, draw: &mut Draw, slots: &[Range<u64>], usua
     let mut weighted = SERVER_KINDS.to_vec();
     if swarm.has_leaves() {
         weighted.extend(LEAF_KINDS);
+    }
+    if swarm.trims() {
+        weighted.extend(TRIMMING_KINDS);
     }
     if swarm.settings.retires {
         weighted.extend([(Kind::Flapping, 12), (Kind::Split, 6)]);
@@ -145,7 +164,9 @@ impl Incident {
             Kind::Split => self.add_split(swarm, server),
             Kind::MutualRemoval => self.add_mutual_removal(swarm, server),
             Kind::Outage => self.add_fault(swarm, outage(node, draw)),
-            Kind::LonelyRestart => self.add_lonely_restart(swarm, draw),
+            Kind::HinderedRestart => self.add_hindered_restart(swarm, draw),
+            Kind::HinderedReturn => self.add_hindered_return(swarm, draw),
+            Kind::Recreations => self.add_recreations(swarm, server),
             Kind::Relay => self.add_relay(swarm, server, draw),
             Kind::Flapping => self.add_flapping(swarm, draw),
             Kind::Blackout => {
@@ -160,6 +181,7 @@ impl Incident {
             }
             Kind::Rotation => self.add_rotation(swarm, server),
             Kind::LostRight => self.add_lost_right(swarm, server, draw),
+            Kind::TokenExpiry => add_leaf_token(swarm, draw, swarm.machines().end - 1, self.period_ms.start),
             Kind::Failover => self.add_failover(swarm, server),
             Kind::Deselection => {
                 let leaf = swarm.machines().end - 1;
@@ -216,10 +238,37 @@ impl Incident {
         }
     }
 
-    fn add_lonely_restart(&self, swarm: &mut Swarm, draw: &mut Draw) {
-        self.add_fault(swarm, isolation(swarm, self.node));
+    fn add_hindered_restart(&self, swarm: &mut Swarm, draw: &mut Draw) {
+        let node = self.node;
+        self.add_fault(swarm, if draw.chance(650) { isolation(swarm, node) } else { FaultKind::DiskFull { node } });
         let at_ms = self.rest_from(draw.between(0, 70)).period_ms.start;
         Self { node: self.node, period_ms: at_ms..at_ms + RESTART_MS }.add_fault(swarm, outage(self.node, draw));
+    }
+
+    fn add_hindered_return(&self, swarm: &mut Swarm, draw: &mut Draw) {
+        let node = self.node;
+        self.add_fault(swarm, isolation(swarm, node));
+
+        let at_ms = self.period_ms.end + draw.between(0, 2_000);
+        let kind = if draw.chance(500) { FaultKind::DiskFull { node } } else { outage(node, draw) };
+        Self { node, period_ms: at_ms..at_ms + draw.between(RESTART_MS, 2_000) }.add_fault(swarm, kind);
+    }
+
+    /// One of the creations probably waits for the disk when the purge comes.
+    fn add_recreations(&self, swarm: &mut Swarm, server: usize) {
+        let deleted_ms = self.period_ms.start;
+        let due_ms = deleted_ms + swarm.scenario.bounds.history_ms.unwrap_or_default();
+        let slow = Self { node: server, period_ms: due_ms..due_ms + RECREATIONS * RECREATION_COMMIT_MS };
+        slow.add_fault(swarm, FaultKind::SlowDisk { node: server, commit_ms: RECREATION_COMMIT_MS });
+
+        for number in 0..RECREATIONS {
+            let job = Target { key: format!("again{number}"), ..global(JOBS, 0) };
+            let again_ms = due_ms + number * RECREATION_COMMIT_MS;
+            let steps = [(1, SET_UP_MS, Verb::Create), (2, deleted_ms, Verb::Delete), (3, again_ms, Verb::Create)];
+            swarm
+                .steps
+                .extend(steps.map(|(mark, at_ms, verb)| Step { mark, ..Step::new(at_ms, server, verb).on(&job) }));
+        }
     }
 
     fn add_relay(&self, swarm: &mut Swarm, server: usize, draw: &mut Draw) {

@@ -778,6 +778,8 @@ impl Repair {
 
             // The other hints are questions, and need room for a reply.
             _ if cx.is_congested(session) => return cx.stats.dropped("request of a peer that does not read"),
+            // The root lacks the edits that await their replay, so it would confirm too much. The peer asks again.
+            Hint::AskRoot { .. } if cx.replica.has_awaited_replay_since(now) => return,
             Hint::AskRoot { number } => Hint::Root { number, root: cx.replica.index().root(scope) },
             Hint::AskMore { request, rest } => Hint::Answer { request, answer: hints::news(cx, scope, rest) },
             Hint::Ask { request, may_wait: true, .. } if self.pulls.is_catching_up(scope, now) => {

@@ -106,6 +106,8 @@ impl Feed {
                 tombstones.note(&summary);
                 changes.push(CatalogEntry::new(summary));
             }
+            let dropped = tombstones.take_dropped(handle, &changes).await?;
+            changes.extend(dropped);
             if !page.has_more && tombstones.check_at <= Instant::now() {
                 changes.extend(tombstones.take_purged(handle, purges).await?);
             }
@@ -182,14 +184,27 @@ impl Tombstones {
         let mut purged = Vec::new();
         if purges != self.purges_seen {
             self.purges_seen = purges;
-            for id in handle.purged_among(&Vec::from_iter(self.deleted_at.keys().cloned())).await? {
-                let deleted_at = self.deleted_at.remove(&id);
-                purged.push(CatalogEntry { id, fingerprint: None, deleted_at });
-            }
+            purged = self.take_absent(handle, self.deleted_at.keys().cloned().collect()).await?;
         }
 
         self.check_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(self.deleted_at.len() as u64);
         Ok(purged)
+    }
+
+    /// Removes and returns the deletes among `changes` that have left no tombstone. A server reports such a delete, with
+    /// the etag of the live document, when it drops a document that another server has purged.
+    async fn take_dropped(&mut self, handle: &Handle, changes: &[CatalogEntry]) -> Result<Vec<CatalogEntry>, Stopped> {
+        let deleted = changes.iter().filter(|change| change.deleted_at.is_some());
+        self.take_absent(handle, deleted.map(|change| change.id.clone()).collect()).await
+    }
+
+    async fn take_absent(&mut self, handle: &Handle, ids: Vec<DocumentId>) -> Result<Vec<CatalogEntry>, Stopped> {
+        let mut absent = Vec::new();
+        for id in handle.purged_among(&ids).await? {
+            let deleted_at = self.deleted_at.remove(&id);
+            absent.push(CatalogEntry { id, fingerprint: None, deleted_at });
+        }
+        Ok(absent)
     }
 }
 

@@ -302,7 +302,8 @@ impl Host {
             // The next start salvages the rest.
             Err(RunError::Storage(StorageError::Corrupt(why))) => self.on_corruption(&why),
             Err(RunError::Panicked(why)) => self.violation(Invariant::NoPanic, why),
-            Ok(_) | Err(_) => {}
+            Err(error) => tracing::warn!("the server exits: {error}"),
+            Ok(_) => {}
         }
     }
 

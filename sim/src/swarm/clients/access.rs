@@ -106,8 +106,8 @@ pub(super) async fn audit(client: &Client) {
 pub(super) async fn watch_agreements(client: &Client) -> Infallible {
     let mut watchers = JoinSet::<Infallible>::new();
     if client.swarm.has_step(|verb| verb == Verb::Access) {
-        // Each answer concerns both sides.
-        for server in client.swarm.servers().skip(1) {
+        // A confirmation concerns both sides, but earlier releases give none.
+        for server in client.swarm.servers().skip(usize::from(!client.swarm.settings.mixed_versions)) {
             watchers.spawn(poll_agreements(client.clone(), server));
         }
     }
@@ -124,11 +124,11 @@ async fn poll_agreements(client: Client, server: usize) -> Infallible {
         let sent = client.now();
         let sync = client.get(server, "/api/cluster/sync").await.unwrap_or_default();
         for row in rows(&sync["peers"]) {
-            if let Some(peer) = nodes.iter().position(|node| row["name"] == node.name)
-                && let Some(since) = status::last_agreement(row, sent)
-            {
-                let agreement = Agreement { servers: [server, peer], since, seen: client.now() };
-                client.history.lock().access.agreements.push(agreement);
+            let Some(peer) = nodes.iter().position(|node| row["name"] == node.name) else { continue };
+            let times = [status::last_agreement(row, sent), status::last_confirmation(row, sent)];
+            for (servers, since) in [[server, peer], [peer, server]].into_iter().zip(times) {
+                let agreement = since.map(|since| Agreement { servers, since, seen: client.now() });
+                client.history.lock().access.agreements.extend(agreement);
             }
         }
         tokio::time::sleep(AGREEMENT_INTERVAL).await;

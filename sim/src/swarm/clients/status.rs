@@ -32,8 +32,7 @@ pub(super) async fn compare(client: &Client, step: Step) {
         let claims = &mut client.history.lock().claims;
         claims.push(SyncClaim { step: step.clone(), agreed, author: step.node, lookup: theirs });
 
-        // An agreement rests on the peer's last report, so only a confirmation covers the peer's own writes.
-        if let Some(confirmed) = time_of(&peer["confirmed_ms_ago"], sent) {
+        if let Some(confirmed) = last_confirmation(peer, sent) {
             let agreed = if own.is_on_leaf {
                 Instant::ZERO + confirmed.since(Instant::ZERO + ANNOUNCED_WITHIN)
             } else {
@@ -108,9 +107,15 @@ async fn read_status(client: &Client, node: usize) -> Option<Value> {
     Some(json!({ "peers": [server] }))
 }
 
-/// When the peer last agreed or confirmed.
+/// The peer has all writes that the asked machine had at this time.
 pub(super) fn last_agreement(peer: &Value, sent: Instant) -> Option<Instant> {
-    time_of(&peer["agreed_ms_ago"], sent).max(time_of(&peer["confirmed_ms_ago"], sent))
+    time_of(&peer["agreed_ms_ago"], sent).max(last_confirmation(peer, sent))
+}
+
+/// The asked machine also has all writes that the peer had at this time. An agreement does not prove that, because it
+/// rests on the peer's last report.
+pub(super) fn last_confirmation(peer: &Value, sent: Instant) -> Option<Instant> {
+    time_of(&peer["confirmed_ms_ago"], sent)
 }
 
 /// The age counts from the request's start, so the result is never too late.

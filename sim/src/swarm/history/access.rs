@@ -47,7 +47,7 @@ pub(crate) struct CallResponse {
     pub(crate) stale_keys: BTreeSet<&'static str>,
 }
 
-/// A server has said that it and a peer each hold what the other held at the time `since`.
+/// A server has said that the second of two servers holds what the first held at the time `since`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Agreement {
     pub(crate) servers: [usize; 2],

@@ -48,11 +48,9 @@ impl Spread {
         let is_erratic = swarm.has_clone() || swarm.scenario.faults.iter().any(|fault| fault.kind.damages().is_some());
         if let Some(acknowledged) = acknowledged.filter(|_| !is_erratic) {
             spread.add_certain(history, node, sent, acknowledged);
-            for &Agreement { servers: [one, other], since, seen } in &history.access.agreements {
-                for (from, to) in [(one, other), (other, one)] {
-                    if spread.is_certain(from, since, since) && !spread.is_certain(to, seen + APPLIED_WITHIN, seen) {
-                        spread.add_certain(history, to, since, seen + APPLIED_WITHIN);
-                    }
+            for &Agreement { servers: [from, to], since, seen } in &history.access.agreements {
+                if spread.is_certain(from, since, since) && !spread.is_certain(to, seen + APPLIED_WITHIN, seen) {
+                    spread.add_certain(history, to, since, seen + APPLIED_WITHIN);
                 }
             }
         }

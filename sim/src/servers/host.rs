@@ -9,7 +9,7 @@ use knot_engine::{Instant, NodeKey, Table, Wall, Write, membership};
 use knot_server::config::{Settings, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
-use knot_server::storage::{JournaledStorage, Storage, StorageError};
+use knot_server::storage::{DeferredStart, JournaledStorage, Storage, StorageError};
 use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, run_server};
 use tokio::sync::{Notify, oneshot, watch};
@@ -418,7 +418,7 @@ impl Host {
             }
         };
 
-        let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
+        let storage: Arc<dyn Storage> = Arc::new(DeferredStart::new(Arc::new(WatchedStorage { storage, on_commit })));
         self.machine.lock().storage = Some(Arc::downgrade(&storage));
         if let Some(leaf_state) = &self.leaf_state {
             leaf_state.lock().storage = Some(Arc::downgrade(&storage));

@@ -235,6 +235,13 @@ impl Handle {
         self.token_waiters.await_tokens(&self.channels, context, tokens).await
     }
 
+    /// Fails if this server no longer holds what [`Handle::await_tokens`] has waited for. It can adopt a base that lacks
+    /// those writes at any moment, so call this after a read.
+    #[doc(hidden)]
+    pub async fn confirm_tokens(&self, context: &CausalContext) -> Result<(), CausalError> {
+        causal::confirm_tokens(&self.channels, context).await
+    }
+
     /// Returns a token that covers the tokens and the finished edits of `context`.
     pub async fn issue_token(&self, context: &CausalContext) -> Result<IssuedToken, Stopped> {
         causal::issue_token(&self.channels, context).await

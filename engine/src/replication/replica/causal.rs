@@ -176,14 +176,10 @@ impl<D: Document> Replica<D> {
     fn document_holds(&mut self, key: DocKey, state: &CoveredState, now: Instant, stats: &mut Stats) -> bool {
         let Some(record) = self.index().record(&key) else { return false };
         // A damaged document refuses reads, and must not block requests for other documents.
-        if self.index().is_hidden(&key) {
+        if etag(&record.heads).0.starts_with(&state.etag) || self.index().is_hidden(&key) {
             return true;
         }
-
-        // A read waits for the rows that replace the indexed ones, and a peer's base can lack the token's changes.
-        let has_state = etag(&record.heads).0.starts_with(&state.etag)
-            || state.dots.iter().all(|dot| self.awaited.was_held(key, dot, record.sequence));
-        if has_state && !self.store.is_replacing(&key) {
+        if state.dots.iter().all(|dot| self.awaited.was_held(key, dot, record.sequence)) {
             return true;
         }
 

@@ -340,6 +340,20 @@ fn open_tokens(
     Ok(OpenedTokens { received, missing })
 }
 
+/// See [`Handle::confirm_tokens`](super::Handle::confirm_tokens).
+pub(super) async fn confirm_tokens(channels: &Channels, context: &CausalContext) -> Result<(), CausalError> {
+    let mut missing = context.state().received.clone();
+    let is_held = move |engine: &mut ServerEngine, now| {
+        // Only a change that awaits its replay can have left its document.
+        if !engine.has_awaited_replay_since(now) {
+            return true;
+        }
+        engine.remove_held(&mut missing, now);
+        missing.is_empty()
+    };
+    if channels.look(is_held).await? { Ok(()) } else { Err(CausalError::Behind) }
+}
+
 /// Seals the token for a response. It waits up to [`WAIT_MAX`] for logs to load, and then omits their documents.
 pub(super) async fn issue_token(channels: &Channels, context: &CausalContext) -> Result<IssuedToken, Stopped> {
     if let Some(token) = context.state().sealed.clone() {

@@ -102,6 +102,10 @@ impl Catalog {
         }
     }
 
+    pub(super) fn ids(&self) -> Vec<DocumentId> {
+        self.0.values().flat_map(BTreeMap::values).map(|entry| entry.id.clone()).collect()
+    }
+
     pub(super) fn is_empty(&self, synced: SyncSet<'_>, bucket: Bucket) -> bool {
         self.within(synced, bucket).next().is_none()
     }

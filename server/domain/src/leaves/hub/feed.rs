@@ -92,6 +92,7 @@ impl Feed {
         let handle = store.handle();
         let mut stream = handle.changes(0);
         let mut tombstones = Tombstones { deleted_at: BTreeMap::new(), purges_seen: 0, check_at: Instant::now() };
+        let mut has_missed_deletes = false;
         loop {
             let purges = handle.history_status().await?.purged_documents;
             let page = stream.next_page(knob!("hub_feed_page", PAGE)).await?;
@@ -106,14 +107,16 @@ impl Feed {
                 tombstones.note(&summary);
                 changes.push(CatalogEntry::new(summary));
             }
-            let dropped = tombstones.take_dropped(handle, &changes).await?;
-            changes.extend(dropped);
             if !page.has_more && tombstones.check_at <= Instant::now() {
                 changes.extend(tombstones.take_purged(handle, purges).await?);
             }
             self.publish(changes, !page.has_more);
+            has_missed_deletes |= page.may_miss_deletes;
 
             if !page.has_more {
+                if std::mem::take(&mut has_missed_deletes) {
+                    self.remove_purged(handle, &mut tombstones).await?;
+                }
                 sleep(ROUND_PAUSE).await;
                 // An update only ends the wait. The next page must still include it.
                 let cursor = stream.cursor();
@@ -121,6 +124,15 @@ impl Feed {
                 stream.seek(cursor);
             }
         }
+    }
+
+    /// Checks the whole catalog. A returning server can purge a tombstone as soon as it arrives, so the feed may never
+    /// have reported its delete.
+    async fn remove_purged(&self, handle: &Handle, tombstones: &mut Tombstones) -> Result<(), Stopped> {
+        let ids = self.catalog().ids();
+        let purged = tombstones.take_absent(handle, &ids).await?;
+        self.publish(purged, true);
+        Ok(())
     }
 
     fn publish(&self, changes: Vec<CatalogEntry>, is_loaded: bool) {
@@ -184,23 +196,17 @@ impl Tombstones {
         let mut purged = Vec::new();
         if purges != self.purges_seen {
             self.purges_seen = purges;
-            purged = self.take_absent(handle, self.deleted_at.keys().cloned().collect()).await?;
+            purged = self.take_absent(handle, &Vec::from_iter(self.deleted_at.keys().cloned())).await?;
         }
 
         self.check_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(self.deleted_at.len() as u64);
         Ok(purged)
     }
 
-    /// Removes and returns the deletes among `changes` that have left no tombstone. A server reports such a delete, with
-    /// the etag of the live document, when it drops a document that another server has purged.
-    async fn take_dropped(&mut self, handle: &Handle, changes: &[CatalogEntry]) -> Result<Vec<CatalogEntry>, Stopped> {
-        let deleted = changes.iter().filter(|change| change.deleted_at.is_some());
-        self.take_absent(handle, deleted.map(|change| change.id.clone()).collect()).await
-    }
-
-    async fn take_absent(&mut self, handle: &Handle, ids: Vec<DocumentId>) -> Result<Vec<CatalogEntry>, Stopped> {
+    /// Returns the entries that remove those of these documents that the server no longer has.
+    async fn take_absent(&mut self, handle: &Handle, ids: &[DocumentId]) -> Result<Vec<CatalogEntry>, Stopped> {
         let mut absent = Vec::new();
-        for id in handle.purged_among(&ids).await? {
+        for id in handle.purged_among(ids).await? {
             let deleted_at = self.deleted_at.remove(&id);
             absent.push(CatalogEntry { id, fingerprint: None, deleted_at });
         }

@@ -322,13 +322,15 @@ fn has_operator_removed(swarm: &Swarm, history: &History) -> bool {
     history.force_leaves > 0 || swarm.has_step(|verb| verb == Verb::ForceLeave) || !history.losses.is_empty()
 }
 
-/// Whether the machine can have had a reason to drop data by `until`: a trim or purge, a lost disk, or a lost right.
+/// Whether the machine can have had a reason to drop data by `until`: a trim or purge, a lost disk, a lost right, or a
+/// dropped collection.
 fn may_drop_data(swarm: &Swarm, history: &History, node: usize, until: Instant) -> bool {
     // A leaf also drops what its cluster has lost.
     let concerns_machine = |loss: &Loss| loss.node == node || (swarm.is_leaf(node) && !swarm.is_leaf(loss.node));
     swarm.trims()
         || history.losses.iter().any(|loss| concerns_machine(loss) && loss.until <= until)
         || is_restricted_leaf(swarm, history, node, until)
+        || has_dropped_jobs(history, node)
 }
 
 /// Whether the machine can have listed the write, and then lost that entry with its disk at or after `from`.

@@ -13,7 +13,8 @@
 //! the write whose causal token a request has sent.
 
 use super::{
-    Excuse, LISTED, LOST_DISK, LOST_RIGHT, Promise, Verdicts, at_ms, is_restricted_leaf, may_have_lost_entry, name,
+    Excuse, LISTED, LOST_DISK, LOST_RIGHT, Promise, Verdicts, at_ms, has_dropped_jobs, is_restricted_leaf,
+    may_have_lost_entry, name,
 };
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{History, Lookup, Read, Write, marks};
@@ -40,6 +41,10 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 }
 
 fn check_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verdicts) {
+    if read.step.collection == JOBS && has_dropped_jobs(history, read.lookup.node) {
+        return;
+    }
+
     let must_stay = |write: &&Write| write.step.action.leaves_mark() && !history.is_deleted(&write.step);
     for write in history.writes_to(&read.step).filter(must_stay) {
         if write.step.node == read.lookup.node && write.has_changed_before(read.lookup.sent) {

@@ -148,6 +148,30 @@ fn a_revocation_ends_a_share_that_a_partitioned_server_has_created_too() {
 }
 
 #[test]
+fn a_share_after_a_revocation_outlasts_a_replacement_that_lost_to_the_revocation() {
+    let mut servers = two_servers(None);
+    let [ann, bob] = ["ann", "bob"].map(|name| User::new(&servers[0].client(), name, &[], &[OWN]));
+    let on = |server: &Server, user: &User| server.client().with_token(user.client.token());
+    let first = share(&ann.client, "bob", "read", "{user_id}:");
+    cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
+
+    servers[0].kill();
+    let replacement = share(&on(&servers[1], &ann), "bob", "write", "{user_id}:");
+    servers[1].kill();
+    servers[0].restart();
+    on(&servers[0], &ann).delete(&first).expect(200);
+    let later = share(&on(&servers[0], &ann), "bob", "write", "{user_id}:");
+    // A server that learns only of the revocation marks the replacement as revoked.
+    assert_ne!(later, replacement);
+
+    servers[1].restart();
+    cluster::wait_until_equal(&servers, cluster::JOIN_TIMEOUT);
+    for (number, server) in servers.iter().enumerate() {
+        on(server, &bob).put(&path(&format!("todos/{}:{number}", ann.id)), &json!({})).expect(201);
+    }
+}
+
+#[test]
 fn a_restore_into_a_running_cluster_brings_back_no_revoked_share() {
     let server = standalone();
     let [ann, bob] = ["ann", "bob"].map(|name| User::new(&server.client(), name, &[], &[OWN]));

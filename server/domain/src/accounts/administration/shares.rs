@@ -33,6 +33,10 @@ use crate::unicode::folded;
 const SHARES_MAX: usize = 1_024;
 /// The most shares from one giver to one receiver, so that one user cannot use up the limit of another.
 const PAIR_SHARES_MAX: usize = 64;
+/// How far the counter of a share's id rises after a revocation. Until another server learns of the revocation, it can
+/// replace the share, and each replacement takes the next counter. Those records lose to the revocation, so a later share
+/// must not be one of them.
+const COUNTER_STEP_AFTER_REVOCATION: u32 = 256;
 /// Concurrent revocations share an fsync.
 const REVOCATIONS_AT_ONCE: usize = 16;
 
@@ -94,7 +98,8 @@ impl Shares {
         }
 
         self.mark_revoked(&replaced).await?;
-        share.id = self.next_id(&share).await?;
+        let step = if replaced.is_empty() { COUNTER_STEP_AFTER_REVOCATION } else { 1 };
+        share.id = self.next_id(&share, step).await?;
         share.created_at = self.clock.now();
         let mut document = share.document();
         document[DECISION] = self.decide(&share, share.grant.access()).await?.into();
@@ -172,15 +177,15 @@ impl Shares {
         Ok(self.store.merge(SHARES, &share.id, revocation(self.clock.now())).await?)
     }
 
-    /// The id for a new share: its hash, and a counter above that of the last record with this hash.
-    async fn next_id(&self, share: &DocumentShare) -> Result<String, AccountError> {
+    /// The id for a new share: its hash, and a counter `step` above that of the last record with this hash.
+    async fn next_id(&self, share: &DocumentShare, step: u32) -> Result<String, AccountError> {
         let hash = share.right();
         let prefix = hash.clone();
         let query =
             self.store.handle().query(move |engine, _| engine.list_backwards(&Scope::Global, SHARES, &prefix, None, 1));
         let last = query.await?.pop();
         let last_counter = last.and_then(|last| u32::from_str_radix(last.id.key().get(RIGHT_DIGITS..)?, 16).ok());
-        let counter = last_counter.map_or(0, |counter| counter.saturating_add(1));
+        let counter = last_counter.map_or(0, |counter| counter.saturating_add(step));
         Ok(format!("{hash}{counter:08x}"))
     }
 

@@ -420,15 +420,8 @@ impl Membership {
 
         let state = MemberState { status: Status::Left, retired: true, ..entry.state() };
         let accuser = Some(self.core.me.record.node);
-        let is_connected = entry.is_open();
         // The new status comes from `state`. The standing only adds the accuser.
         self.install(state, Standing { accuser, ..Standing::ALIVE }, now);
-
-        // If the member has removed this node too, neither probes the other, and their open stream keeps both from
-        // dialing. They would never meet again.
-        if is_connected && !self.core.evicted().contains(who) {
-            self.send_digest(*who, true, now);
-        }
         Ok(())
     }
 

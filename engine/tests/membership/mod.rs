@@ -180,6 +180,25 @@ fn a_failed_member_can_be_made_to_leave_and_a_live_one_only_by_force() {
 }
 
 #[test]
+fn connected_members_meet_again_after_each_has_heard_that_the_other_was_removed() {
+    for seed in 0..20 {
+        let mut world = joined(seed, 4, 1);
+        // 2 reaches only 0, and 3 reaches only 1.
+        world.mute = vec![(2, 1), (1, 2), (2, 3), (3, 2), (3, 0), (0, 3)];
+        for (remover, removed) in [(2, 1), (3, 0)] {
+            let removed = world.nodes[removed].id;
+            assert_eq!(world.with(remover, |machine, now| machine.force_leave(&removed, true, now)), Ok(()));
+        }
+        world.run(secs(1));
+        world.crash(2, true);
+        world.crash(3, true);
+
+        let have_met = |world: &World| [world.status(0, 1), world.status(1, 0)] == [Some(Status::Alive); 2];
+        assert!(world.run_until(secs(60), have_met).is_some(), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_restart_elsewhere_is_the_same_member() {
     let mut world = joined(13, 6, 2);
     world.crash(3, false);

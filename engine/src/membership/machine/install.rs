@@ -245,8 +245,22 @@ impl Membership {
                     self.schedule_reap(node, self.core.config.left_retention, standing, now);
                     self.core.timers.disarm(&Timer::Connect(node));
                     self.mesh.clear_stream_request(&node);
+                    if standing.accuser.is_some() {
+                        self.let_refute_removal(node, now);
+                    }
                 }
             }
+        }
+    }
+
+    /// Tells a connected member that it was removed by force.
+    ///
+    /// If the member takes this node for removed too, neither probes the other, and their open stream keeps both from
+    /// dialing. They would never meet again.
+    fn let_refute_removal(&mut self, node: NodeId, now: Instant) {
+        let is_connected = self.core.table.get(&node).is_some_and(Entry::is_open);
+        if is_connected && !self.core.evicted().contains(&node) {
+            self.send_digest(node, true, now);
         }
     }
 

@@ -251,6 +251,20 @@ impl SegmentStore {
         self.log.checkpoint()
     }
 
+    /// A store that is short of space takes only deletes and the like. A running compaction can hold their part of the
+    /// reserve for a while, so they help it along instead of failing.
+    fn commit_once_there_is_room(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        let was_short = self.log.reserve.is_short();
+        let mut outcome = self.commit_with_retries(batches);
+        while was_short && matches!(outcome, Err(StorageError::Full)) {
+            if !lock(&self.schedule).advance_compaction(&self.log, self.now()) {
+                break;
+            }
+            outcome = self.commit_with_retries(batches);
+        }
+        outcome
+    }
+
     /// A commit that starts a segment needs descriptors. Without them it waits, and is then refused as on a full disk.
     fn commit_with_retries(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
         let mut pauses_left = self.log.tuning.descriptor_pauses;
@@ -299,7 +313,7 @@ impl SegmentStore {
 impl Storage for SegmentStore {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
         let before = self.log.committed_bytes();
-        self.commit_with_retries(batches)?;
+        self.commit_once_there_is_room(batches)?;
         self.keep_pace(self.log.committed_bytes() - before);
 
         if self.log.tuning.time_per_commit.is_some() {

@@ -136,6 +136,15 @@ impl Schedule {
         }
     }
 
+    /// Runs one step of the running compaction. Returns false if there is none.
+    pub(super) fn advance_compaction(&mut self, log: &Log, now: Duration) -> bool {
+        let is_compacting = self.is_compacting();
+        if is_compacting {
+            self.step(log, now);
+        }
+        is_compacting
+    }
+
     fn on_error(&mut self, log: &Log, error: &StorageError, now: Duration) {
         self.task = None;
 

@@ -326,6 +326,14 @@ impl Writer<'_> {
         if !self.choices.either() {
             return self.set(register, value);
         }
+
+        // A conflict of equal values is not listed, so it may stay.
+        let mut nodes = register.values.iter().chain(&register.lost);
+        let is_unlisted =
+            nodes.all(|node| fits(self.operations, node, value) && !node.registers.iter().any(has_conflict));
+        if is_unlisted && self.choices.either() {
+            return;
+        }
         self.dismiss(register);
         for (index, child) in register.values[0].registers.iter().enumerate() {
             match child_value(child, index, value) {

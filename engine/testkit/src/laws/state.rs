@@ -148,10 +148,8 @@ impl Evaluator<'_> {
                     root.registers.push(Register::empty(&root.sets, old.key));
                     root.registers.len() - 1
                 });
-                // A write to the field resolves its conflict. Without one, it does not concern the old document.
-                if !old.lost.is_empty() {
-                    root.registers[at].sets.extend(old.sets);
-                }
+                // A write to the field resolves its conflict. It does not concern the old document's other values.
+                root.registers[at].sets.extend(old.lost.iter().flat_map(|node| &node.sets));
                 root.registers[at].lost.extend(old.lost);
             }
         }

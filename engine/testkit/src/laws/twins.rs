@@ -41,21 +41,38 @@ impl Writer<'_> {
         if !candidates.iter().any(is_mandatory) {
             options.push(Vec::new());
         }
+
+        // A value that is put back where it was removed may be that element again.
+        let removed: Vec<Id> = (0..operations.len()).filter(|id| self.is_put_back(*id, array, source)).collect();
+        if !removed.is_empty() {
+            let with_removed: Vec<Vec<Id>> = options.iter().map(|twins| [&removed[..], twins].concat()).collect();
+            options.extend(with_removed);
+        }
         options.swap_remove(self.choices.index(options.len()))
     }
 
     /// Whether operation `id` concurrently inserted a like element into a like array.
     fn may_be_twin(&self, id: Id, array: &Node, source: &Source) -> bool {
+        let write = self.operations[id].write;
+        write != self.write && !self.has_seen(write) && self.is_like_insertion(id, array, source)
+    }
+
+    /// Whether operation `id` inserted a like element, which this writer has seen removed.
+    fn is_put_back(&self, id: Id, array: &Node, source: &Source) -> bool {
+        let is_shown = array.shown().any(|element| element.sets.contains(&id));
+        self.has_seen(self.operations[id].write) && !is_shown && self.is_like_insertion(id, array, source)
+    }
+
+    fn has_seen(&self, write: usize) -> bool {
+        (self.seen >> write) & 1 == 1
+    }
+
+    /// Whether operation `id` inserted a like element into a like array, and no shown element stands for it.
+    fn is_like_insertion(&self, id: Id, array: &Node, source: &Source) -> bool {
         let operations = &*self.operations;
         let other = &operations[id];
         let has_like_source = other.source.as_ref().is_some_and(|theirs| operations.are_alike(theirs, source));
         if !has_like_source {
-            return false;
-        }
-
-        // `seen` has one bit for each write.
-        let is_concurrent = other.write != self.write && (self.seen >> other.write) & 1 == 0;
-        if !is_concurrent {
             return false;
         }
 

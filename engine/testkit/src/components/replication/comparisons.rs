@@ -57,14 +57,14 @@ struct Comparisons {
     /// The documents by their storage keys, which are equal on all servers.
     by_key: BTreeMap<Bytes, DocumentId>,
     held: [Held; 2],
-    /// Each server's heads at the time of its pending comparisons.
-    asked: [BTreeMap<u32, PendingComparison>; 2],
+    /// The answers that each server must get to its pending comparisons.
+    expected: [BTreeMap<u32, Differences>; 2],
     /// The heads in pending requests, restricted to those known to the responder.
     wanted: [BTreeMap<u32, Vec<DocumentHeads>>; 2],
 }
 
-/// A pending comparison: its key prefix, and the heads that the sender had under it.
-struct PendingComparison {
+/// A comparison: its key prefix, and the heads that the sender had under it.
+struct Comparison {
     key_prefix: Bytes,
     heads: BTreeMap<DocumentId, Vec<ChangeHash>>,
 }
@@ -85,7 +85,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         written,
         by_key: BTreeMap::new(),
         held: [Held::new(), Held::new()],
-        asked: [BTreeMap::new(), BTreeMap::new()],
+        expected: [BTreeMap::new(), BTreeMap::new()],
         wanted: [BTreeMap::new(), BTreeMap::new()],
     };
     for side in [0, 1] {
@@ -195,8 +195,7 @@ impl Comparisons {
         match frame {
             Frame::Compare { request, scope, prefix, sums } => self.check_compare(from, *request, scope, prefix, sums),
             Frame::Differences { request, differences } => {
-                let Some(asked) = self.asked[to].remove(request) else { return Ok(()) };
-                let expected = self.differences(from, &asked);
+                let Some(expected) = self.expected[to].remove(request) else { return Ok(()) };
                 let summary = |all: &Differences| (all.documents.len(), all.deeper.clone(), all.whole.clone());
                 check!(*differences == expected, summary(differences), summary(&expected))
             }
@@ -227,7 +226,10 @@ impl Comparisons {
         let heads = self.heads_below(from, &key_prefix);
         let count = sums.iter().map(|sum| sum.count).sum::<u64>();
         check!(count == heads.len() as u64, count, heads.len())?;
-        self.asked[from].insert(request, PendingComparison { key_prefix, heads });
+
+        // The peer answers at once. It may get more changes before its answer is forwarded.
+        let differences = self.differences(1 - from, &Comparison { key_prefix, heads });
+        self.expected[from].insert(request, differences);
         Ok(())
     }
 
@@ -263,7 +265,7 @@ impl Comparisons {
     }
 
     /// The answer that server `side` must give to a comparison.
-    fn differences(&self, side: usize, theirs: &PendingComparison) -> Differences {
+    fn differences(&self, side: usize, theirs: &Comparison) -> Differences {
         let mut differences = Differences::default();
         let mut listed_bytes = 0;
         for child in 0..CHILDREN {

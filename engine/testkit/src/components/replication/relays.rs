@@ -24,8 +24,9 @@ use crate::node::{Peer, TestNode, ZONE};
 const MEMBERS: [u64; 2] = [33, 80];
 /// Up to this many members of a zone get direct pushes.
 const DIRECT_MAX: usize = 16;
-/// The number of branches at each level of the tree.
-const FANOUT: usize = 6;
+/// A member has up to three children for each digit that its id shares with others, and a span on each side of them.
+/// More than four such digits are unlikely among so few members.
+const FANOUT: usize = 3 * 4 + 2;
 /// Extra direct pushes for an edit that waits for replicas.
 const SPARE: usize = 2;
 /// Of this many seeds, one checks the queue's limit on bytes, and one its limit on length.

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::checker::settle_bound;
 use crate::models::network::Links;
-use crate::scenario::{Action, Scenario, words};
+use crate::scenario::{Action, Scenario, Tuning, words};
 
 /// A later start is listed as an event.
 const LATE_START_MS: u64 = 1_000;
@@ -50,11 +50,15 @@ impl Explanation {
     /// Describes a scenario without running it.
     #[must_use]
     pub fn of(scenario: &Scenario) -> Self {
+        Self::with_tuning(scenario, &Tuning::default())
+    }
+
+    pub(crate) fn with_tuning(scenario: &Scenario, tuning: &Tuning) -> Self {
         let mut events = late_starts(scenario);
         events.extend(scenario.faults.iter().map(|fault| Event {
             at_ms: fault.at_ms,
             for_ms: fault.for_ms,
-            text: words::fault(fault, &scenario.nodes),
+            text: words::fault(fault, &scenario.nodes, tuning),
         }));
         events.sort_by_key(|event| event.at_ms);
 

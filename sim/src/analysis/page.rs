@@ -10,7 +10,8 @@ use knot_engine::Faults;
 use self::data::{Budget, Data};
 use crate::analysis::plan::Plan;
 use crate::results::report::Report;
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, Tuning};
+use crate::search::input::Input;
 use crate::search::level::Level;
 
 /// The size limit of a page.
@@ -57,12 +58,16 @@ impl Page<'_> {
     /// Renders the page, sampling events to fit [`BYTES_MAX`].
     #[must_use]
     pub fn html(&self) -> String {
-        self.html_with_file(self.scenario.to_toml().ok().as_deref())
+        self.render(self.scenario.to_toml().ok().as_deref(), &Tuning::default())
     }
 
-    /// Like [`Self::html`], for a run whose scenario `file` has more than its [`Scenario`], such as knobs.
-    pub(crate) fn html_with_file(&self, file: Option<&str>) -> String {
-        let data = self.json_that_fits(file);
+    /// Like [`Self::html`], for a run whose input has more than its [`Scenario`], such as knobs.
+    pub(crate) fn html_with_input(&self, input: &Input) -> String {
+        self.render(input.to_toml().ok().as_deref(), input.tuning())
+    }
+
+    fn render(&self, file: Option<&str>, tuning: &Tuning) -> String {
+        let data = self.json_that_fits(file, tuning);
 
         // Fill the template in one pass, in template order, so that inserted text is never expanded.
         let mut rest = TEMPLATE;
@@ -81,15 +86,15 @@ impl Page<'_> {
     }
 
     /// Serializes the run with ever fewer events, until it fits into the page or too few would remain.
-    fn json_that_fits(&self, file: Option<&str>) -> String {
+    fn json_that_fits(&self, file: Option<&str>, tuning: &Tuning) -> String {
         let room = BYTES_MAX.saturating_sub(TEMPLATE.len() + STYLE.len() + SCRIPT.len() + 4 * self.name.len());
         let mut budget = Budget::default();
-        let mut data = json(&Data::new(self, file, budget));
+        let mut data = json(&Data::new(self, file, tuning, budget));
         while data.len() > room
             && let Some(smaller) = budget.smaller()
         {
             budget = smaller;
-            data = json(&Data::new(self, file, budget));
+            data = json(&Data::new(self, file, tuning, budget));
         }
         data
     }

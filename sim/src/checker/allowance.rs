@@ -11,13 +11,15 @@ use knot_engine::{Retention, membership};
 use super::Facts;
 use crate::models::network::RETRANSMIT;
 use crate::models::tap::ChangeNo;
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{Bounds, FaultKind, Scenario};
 
 /// A stream whose peer is gone breaks after this time.
 const STREAM_GIVES_UP: Duration = Duration::from_secs(20);
 /// The waits that can precede a repair: a pull from before the healing expires (4 s), the backoff after it passes
 /// (4 s), the roots are announced (2 s), and the pull yields to a nearer server (5 s).
 const REPAIR_BEGINS_WITHIN: Duration = Duration::from_secs(15);
+/// A pull whose request the peer has dropped expires (4 s), and backs off (4 s).
+const DROPPED_REQUEST_COSTS: Duration = Duration::from_secs(8);
 /// Three mismatches of the roots, and a tick, start the next repair.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(2);
 /// An attempt to connect times out (5 s), and backs off (5 s).
@@ -68,6 +70,10 @@ pub(crate) fn to_catch_up(facts: &Facts, scenario: &Scenario, nodes: &[usize], v
     if !bounds.has_default_queues() || !bounds.keeps_orphans() {
         // A small queue refuses the rest of a window, which then needs another repair.
         per_window += REPAIR_INTERVAL;
+    }
+    if bounds.serves_per_peer < Bounds::default().serves_per_peer {
+        // The first requests of two pulls can be more than the peer serves at once.
+        per_window += DROPPED_REQUEST_COSTS;
     }
     let window_bytes = bounds.window_bytes.min(bounds.incoming_bytes).min(bounds.persist_bytes).max(1) as u64;
     let windows = nodes.len() as u64 + bytes / window_bytes;

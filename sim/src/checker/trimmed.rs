@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use knot_engine::documents::{Document, DocumentId};
+use knot_engine::documents::{Conflict, Document, DocumentId};
 use knot_engine::{ChangeHash, Stats, Unplaced};
 
 use super::account::Accounting;
@@ -97,6 +97,7 @@ struct FinalDocument<'a> {
     present: BTreeSet<ChangeNo>,
     /// The writes visible in its final value.
     fields: Vec<u32>,
+    conflicts: &'a [Conflict],
     /// The changes that a later put or delete has seen, or that led to a value that the cluster also wrote.
     overwritten: BTreeSet<ChangeNo>,
     /// The changes of its final state that no delete of that state has seen.
@@ -113,7 +114,7 @@ impl<'a> FinalDocument<'a> {
         facts: &'a Facts,
         edits: &Edits,
         target: &Target,
-        seen: &Seen,
+        seen: &'a Seen,
         heads: &[ChangeHash],
         unplaced: &'a [Unplaced],
     ) -> Self {
@@ -149,6 +150,7 @@ impl<'a> FinalDocument<'a> {
             undeleted: &present - &facts.tap.ancestry(&final_deletes),
             present,
             fields: seen.value.iter().flat_map(written_fields).collect(),
+            conflicts: &seen.conflicts,
             overwritten: facts.tap.ancestry(overwritten_heads),
             non_deletes,
             replays,
@@ -220,8 +222,19 @@ impl<'a> FinalDocument<'a> {
         }
 
         let mut listed = self.unplaced.iter().flat_map(|entry| &entry.value).flat_map(written_fields);
-        listed.any(|id| id == write.id)
-            || replays.any(|replay| contains(&self.facts.tap.change(replay).bytes, field(write.id).as_bytes()))
+        listed.any(|id| id == write.id) || replays.any(|replay| self.carries(replay, write))
+    }
+
+    /// Whether a replay has the field of `write`. Its bytes do not show an edit that it has turned into a conflict.
+    fn carries(&self, replay: ChangeNo, write: &Operation) -> bool {
+        let change = self.facts.tap.change(replay);
+        let name = field(write.id);
+        if contains(&change.bytes, name.as_bytes()) {
+            return true;
+        }
+
+        let is_conflict = self.conflicts.iter().any(|conflict| conflict.pointer.strip_prefix('/') == Some(&name));
+        change.write == Some(write.id) && (is_conflict || self.overwritten.contains(&replay))
     }
 }
 

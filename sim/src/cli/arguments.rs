@@ -57,7 +57,7 @@ impl ShapeArgs {
 
 pub(super) fn parse_minutes(text: &str) -> Result<Duration, String> {
     let minutes: f64 = text.parse().map_err(|_| "expected a number, such as 10 or 0.5".to_owned())?;
-    let lasting = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
+    let lasting = Duration::try_from_secs_f64(minutes.max(0.0) * 60.0).map_err(|_| "is too long".to_owned())?;
     if lasting.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(lasting) }
 }
 

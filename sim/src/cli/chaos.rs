@@ -89,8 +89,12 @@ pub(super) fn perform(args: &ChaosArgs) -> Result<Exit, CliError> {
         return Err(CliError::Usage("--require-cases needs the swarm; add it to --only".to_owned()));
     }
 
+    if args.plant.is_some_and(|bugs| bugs.in_swarm.is_some()) && !sources.iter().any(|source| source.is_swarm()) {
+        return Err(CliError::Usage("only the swarm and its presets reach this bug; add one to --only".to_owned()));
+    }
+
     let out = args.out.clone().unwrap_or_else(page::default_folder);
-    std::fs::create_dir_all(&out).map_err(|source| write_error(&out, source))?;
+    create_writable_folder(&out).map_err(|source| write_error(&out, source))?;
     let junit = JunitFile::create(&args.junit.clone().unwrap_or_else(|| out.join("junit.xml")), "chaos")?;
     let chaos = Chaos {
         sources: read_kept(args.keep.as_deref(), sources)?,
@@ -103,11 +107,13 @@ pub(super) fn perform(args: &ChaosArgs) -> Result<Exit, CliError> {
     };
 
     eprintln!("seed {}, {} threads", chaos.seed, chaos.jobs);
-    let reporter = Reporter { chaos: &chaos, out: &out, progress: ProgressLine::new() };
+    let reporter = Reporter { chaos: &chaos, out: &out, keep: args.keep.as_deref(), progress: ProgressLine::new() };
     let findings = chaos.run(&reporter);
     reporter.progress.clear();
     if let Some(folder) = &args.keep {
-        write_kept(folder, &findings)?;
+        for (source, inputs) in &findings.kept {
+            write_kept(folder, *source, inputs)?;
+        }
     }
 
     let failed = reporter.explain_all(&findings.failures, Duration::from_secs(args.shrink_seconds.into()));
@@ -136,12 +142,17 @@ fn read_kept(folder: Option<&Path>, sources: &[Source]) -> Result<BTreeMap<Sourc
     Ok(all)
 }
 
-fn write_kept(folder: &Path, findings: &Findings) -> Result<(), CliError> {
-    for (source, inputs) in &findings.kept {
-        let written = KeptRuns::open(folder, *source).and_then(|kept| kept.replace(inputs));
-        written.map_err(|source| CliError::Kept { folder: folder.to_owned(), source })?;
-    }
-    Ok(())
+fn write_kept(folder: &Path, source: Source, inputs: &[Input]) -> Result<(), CliError> {
+    let written = KeptRuns::open(folder, source).and_then(|kept| kept.replace(inputs));
+    written.map_err(|source| CliError::Kept { folder: folder.to_owned(), source })
+}
+
+/// Fails before the search if the folder could not take a failure.
+fn create_writable_folder(folder: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(folder)?;
+    let probe = folder.join(format!(".knot-sim-{}", std::process::id()));
+    std::fs::write(&probe, "")?;
+    std::fs::remove_file(probe)
 }
 
 fn write_error(path: &Path, source: std::io::Error) -> CliError {
@@ -152,6 +163,7 @@ fn write_error(path: &Path, source: std::io::Error) -> CliError {
 struct Reporter<'a> {
     chaos: &'a Chaos,
     out: &'a Path,
+    keep: Option<&'a Path>,
     progress: ProgressLine,
 }
 
@@ -177,6 +189,15 @@ impl Listener for Reporter<'_> {
         };
         let saved = saved.unwrap_or_else(|error| error.to_string());
         self.progress.print_above(&format!("{}: {}\n  {saved}", failure.source.name(), failure.violation));
+    }
+
+    /// An error does not end the search. The last attempt, after the campaign, decides the exit code.
+    fn on_kept(&self, source: Source, inputs: &[Input]) {
+        if let Some(folder) = self.keep
+            && let Err(error) = write_kept(folder, source, inputs)
+        {
+            self.progress.print_above(&error.to_string());
+        }
     }
 }
 

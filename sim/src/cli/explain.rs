@@ -27,7 +27,7 @@ pub(super) struct ExplainArgs {
 
 pub(super) fn perform(args: &ExplainArgs) -> Result<Exit, CliError> {
     let selection = args.run.pick()?;
-    let explanation = Explanation::of(&selection.input.flattened());
+    let explanation = Explanation::with_tuning(&selection.input.flattened(), selection.input.tuning());
     if args.json {
         let Selection { name, about, .. } = &selection;
         print_json(&json!({ "name": name, "about": about, "explanation": explanation }))?;

@@ -56,7 +56,7 @@ pub(super) fn render_page(
         replay: &replay,
         shrink: (!report.violations.is_empty()).then_some(&shrink),
     };
-    write_file(path, &page.html_with_file(selection.input.to_toml().ok().as_deref()))
+    write_file(path, &page.html_with_input(&selection.input))
 }
 
 /// The text that reports a failure: its violations, followed by the [`hints`].

@@ -83,7 +83,7 @@ fn write_page(selection: &Selection, shrunk: &FailedRun, path: &Path) -> Result<
         replay: &format!("{} > small.toml; knot-sim replay small.toml{options}", selection.command_line("shrink")),
         shrink: None,
     };
-    write_file(path, &page.html_with_file(shrunk.input.to_toml().ok().as_deref()))
+    write_file(path, &page.html_with_input(&shrunk.input))
 }
 
 /// The comment at the top of the minimized file: the violation, and the `options` that reproduce it.

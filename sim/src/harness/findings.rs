@@ -88,7 +88,8 @@ impl Findings {
             violations.push(Violation { invariant: Invariant::Canary, at_us, node: 0, detail });
         }
 
-        let faults: u64 = scenario.faults.iter().map(|fault| fault.begins_at_ms().count() as u64).sum();
+        // A fault whose mark has not come does not count.
+        let faults = recording.faults.len() as u64;
         Report {
             seed: scenario.seed,
             nodes: scenario.nodes.len(),

@@ -121,6 +121,7 @@ pub enum FaultKind {
         /// The server that crashes.
         node: usize,
         /// A power cut: unsynced data is lost and connections time out.
+        #[serde(default)]
         power: bool,
         /// Restarts at a new address.
         #[serde(default)]
@@ -133,6 +134,7 @@ pub enum FaultKind {
         /// Which storage operation after the fault starts, counted from 1.
         operation: u64,
         /// Whether the machine also loses power, and with it unsynced data.
+        #[serde(default)]
         power: bool,
     },
     /// A graceful leave and restart.
@@ -193,6 +195,7 @@ pub enum FaultKind {
         /// The index of the affected server.
         node: usize,
         /// Whether the machine loses power at the end.
+        #[serde(default)]
         power: bool,
     },
     /// Reads from the disk fail.

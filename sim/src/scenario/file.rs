@@ -1,7 +1,7 @@
 //! Scenarios as TOML.
 
 use super::check::NODES_MAX;
-use super::{Defaults, Fault, Scenario, Tuning};
+use super::{Defaults, Fault, FaultKind, Scenario, Tuning};
 
 /// Why a scenario file was refused.
 #[derive(Debug, thiserror::Error)]
@@ -12,6 +12,16 @@ pub enum ScenarioError {
     /// The file parses but breaks a rule. The text names the entry.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl ScenarioError {
+    /// Adds the line to an error of a parsed table, if reading its `text` directly meets the same error.
+    pub(crate) fn with_line_in(self, text: &str) -> Self {
+        match (&self, toml::from_str::<Scenario>(text)) {
+            (Self::Toml(error), Err(located)) if located.message() == error.message() => Box::new(located).into(),
+            _ => self,
+        }
+    }
 }
 
 impl Scenario {
@@ -27,9 +37,27 @@ impl Scenario {
 
     /// Parses a scenario and rejects unknown keys, but does not validate the values.
     pub(crate) fn parse(text: &str) -> Result<Self, ScenarioError> {
-        let expanded = with_groups_expanded(text).map_err(ScenarioError::Invalid)?;
-        let mut scenario: Self = toml::from_str(expanded.as_deref().unwrap_or(text)).map_err(Box::new)?;
-        check_keys(text, &scenario.faults).map_err(ScenarioError::Invalid)?;
+        Self::from_table(text.parse().map_err(Box::new)?, |_| Vec::new()).map_err(|error| error.with_line_in(text))
+    }
+
+    /// Like [`Self::parse`]. `removed_keys` gives the keys that the caller has taken out of a fault of this kind.
+    pub(super) fn from_table(
+        mut file: toml::Table,
+        removed_keys: fn(&FaultKind) -> Vec<&'static str>,
+    ) -> Result<Self, ScenarioError> {
+        if file.contains_key("swarm") {
+            let why = "it has the table [swarm]; run such a file with `knot-sim replay FILE --seed N`";
+            return Err(ScenarioError::Invalid(why.to_owned()));
+        }
+
+        expand_groups(&mut file).map_err(ScenarioError::Invalid)?;
+        let faults = file.get("faults").and_then(toml::Value::as_array).into_iter().flatten();
+        for (index, entry) in faults.enumerate() {
+            let in_entry = |why| ScenarioError::Invalid(format!("[[faults]] number {index}: {why}"));
+            check_fault_keys(entry, removed_keys).map_err(in_entry)?;
+        }
+
+        let mut scenario: Self = file.try_into().map_err(Box::new)?;
         scenario.operations.sort_by_key(|operation| operation.at_us);
         Ok(scenario)
     }
@@ -43,15 +71,9 @@ impl Scenario {
     }
 }
 
-/// Rewrites the text so that each node with a `count` becomes that many nodes. Returns `None` if no node has one: the
-/// caller then parses the original text, and errors keep their line numbers.
-fn with_groups_expanded(text: &str) -> Result<Option<String>, String> {
-    let mut file: toml::Table = text.parse().unwrap_or_default();
-    let Some(toml::Value::Array(nodes)) = file.get_mut("nodes") else { return Ok(None) };
-    if nodes.iter().all(|node| node.get("count").is_none()) {
-        return Ok(None);
-    }
-
+/// Replaces each node that has a `count` with that many nodes.
+fn expand_groups(file: &mut toml::Table) -> Result<(), String> {
+    let Some(toml::Value::Array(nodes)) = file.get_mut("nodes") else { return Ok(()) };
     for (index, mut node) in std::mem::take(nodes).into_iter().enumerate() {
         let Some(count) = node.as_table_mut().and_then(|node| node.remove("count")) else {
             nodes.push(node);
@@ -63,7 +85,7 @@ fn with_groups_expanded(text: &str) -> Result<Option<String>, String> {
         };
         nodes.extend(group);
     }
-    Ok(Some(file.to_string()))
+    Ok(())
 }
 
 /// Returns `count` numbered copies of `template`, or `None` if it has no name or `count` is not within `1..=room`.
@@ -84,26 +106,24 @@ fn expand_group(template: &toml::Value, count: &toml::Value, room: usize) -> Opt
     Some(group)
 }
 
-/// Rejects unknown fault keys, which serde cannot do for a flattened enum.
-fn check_keys(text: &str, faults: &[Fault]) -> Result<(), String> {
+/// Rejects an entry that is no fault, or has an unknown key. Serde cannot find those in a flattened enum.
+fn check_fault_keys(entry: &toml::Value, removed_keys: fn(&FaultKind) -> Vec<&'static str>) -> Result<(), String> {
     const COMMON_KEYS: [&str; 5] = ["at_ms", "for_ms", "every_ms", "times", "kind"];
 
-    let file: toml::Table = text.parse().unwrap_or_default();
-    let entries = file.get("faults").and_then(toml::Value::as_array).into_iter().flatten();
-    for (index, (entry, fault)) in entries.zip(faults).enumerate() {
-        // Serializing the parsed fault shows which keys its kind has.
-        let Ok(toml::Value::Table(serialized)) = toml::Value::try_from(&fault.kind) else { continue };
-        let mut known = COMMON_KEYS.to_vec();
-        known.extend(serialized.keys().map(String::as_str).filter(|key| *key != "kind"));
-        known.extend(fault.kind.optional_keys().iter().filter(|key| !serialized.contains_key(**key)));
+    let Fault { kind, .. } = entry.clone().try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
 
-        let mut keys = entry.as_table().into_iter().flat_map(toml::Table::keys);
-        if let Some(unknown) = keys.find(|key| !known.contains(&key.as_str())) {
-            let kind = fault.kind.name();
-            return Err(format!("[[faults]] number {index}: unknown key `{unknown}`; {kind} has {}", known.join(", ")));
-        }
+    // Serializing the parsed fault shows which keys its kind has.
+    let Ok(toml::Value::Table(serialized)) = toml::Value::try_from(&kind) else { return Ok(()) };
+    let mut known = COMMON_KEYS.to_vec();
+    known.extend(serialized.keys().map(String::as_str).filter(|key| *key != "kind"));
+    known.extend(kind.optional_keys().iter().filter(|key| !serialized.contains_key(**key)));
+    known.extend(removed_keys(&kind));
+
+    let mut keys = entry.as_table().into_iter().flat_map(toml::Table::keys);
+    match keys.find(|key| !known.contains(&key.as_str())) {
+        Some(unknown) => Err(format!("unknown key `{unknown}`; {} has {}", kind.name(), known.join(", "))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl Level {
         };
 
         if !awaited.all(is_reachable) {
-            missing.push("at_mark");
+            missing.push(if self == Self::Engines { "at_mark with a mark outside the engine" } else { "at_mark" });
         }
         if self == Self::Processes && !tuning.knobs.is_empty() {
             missing.push("knobs");

@@ -61,14 +61,20 @@ impl FaultOptions {
     /// The keys in a file.
     pub(super) const KEYS: &[&str] = &["at_mark", "hit", "room_bytes", "damage", "reads"];
 
-    /// The keys that are set and concern files, each with the kind of fault that takes it.
+    /// The keys that concern files, each with the kind of fault that takes it.
+    const DISK_KEYS: [(&str, &str); 3] =
+        [("room_bytes", "disk_full"), ("damage", "bit_rot"), ("reads", "misdirected_write")];
+
+    /// The keys that a fault of this kind takes.
+    fn keys_of(kind: &FaultKind) -> Vec<&'static str> {
+        let own = Self::DISK_KEYS.into_iter().filter(|(_, name)| *name == kind.name());
+        own.map(|(key, _)| key).chain(["at_mark", "hit"]).collect()
+    }
+
+    /// Those of [`Self::DISK_KEYS`] that are set.
     pub(super) fn disk_keys(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        let keys = [
-            ("room_bytes", "disk_full", self.room_bytes.is_some()),
-            ("damage", "bit_rot", !is_default(&self.damage)),
-            ("reads", "misdirected_write", self.reads),
-        ];
-        keys.into_iter().filter(|(.., is_set)| *is_set).map(|(key, kind, _)| (key, kind))
+        let are_set = [self.room_bytes.is_some(), !is_default(&self.damage), self.reads];
+        Self::DISK_KEYS.into_iter().zip(are_set).filter(|(_, is_set)| *is_set).map(|(key, _)| key)
     }
 
     fn check(&self, fault: &Fault) -> Result<(), String> {
@@ -96,13 +102,14 @@ impl FaultOptions {
 impl Tuning {
     /// Parses a scenario file, and validates the tuning. It does not validate the values of the scenario.
     pub(crate) fn parse(text: &str) -> Result<(Scenario, Self), ScenarioError> {
-        let mut file: toml::Table = text.parse().map_err(Box::new)?;
-        let whole = file.clone();
+        Self::from_table(text.parse().map_err(Box::new)?).map_err(|error| error.with_line_in(text))
+    }
+
+    /// Like [`Self::parse`], but its errors name no line.
+    pub(crate) fn from_table(mut file: toml::Table) -> Result<(Scenario, Self), ScenarioError> {
         let knobs = file.remove(KNOBS).map(toml::Value::try_into).transpose().map_err(Box::new)?.unwrap_or_default();
         let options = take_options(&mut file)?;
-
-        // In the original text, errors keep their line numbers.
-        let scenario = if file == whole { Scenario::parse(text)? } else { Scenario::parse(&file.to_string())? };
+        let scenario = Scenario::from_table(file, FaultOptions::keys_of)?;
 
         let mut tuning = Self { knobs, options: BTreeMap::new() };
         for (fault, options) in scenario.faults.iter().zip(&options) {
@@ -208,6 +215,8 @@ mod tests {
             ("900, for_ms = 500", "900", "at_mark needs for_ms"),
             ("hit = 2", "room_bytes = 9", "room_bytes requires the kind disk_full"),
             ("901", "900", "must differ in at_ms"),
+            ("node = 0, ", "", "number 1: missing field `node`"),
+            ("hit = 2", "hits = 2", "node, power, at_mark, hit"),
         ] {
             let error = Tuning::parse(&TUNED.replacen(from, to, 1)).unwrap_err().to_string();
             assert!(error.contains(expected), "{expected:?} is not in {error}");

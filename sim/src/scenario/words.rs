@@ -1,12 +1,16 @@
 //! Formats faults, times and rates for reports.
 
-use super::{Action, Fault, FaultKind, NodeSpec, Packets};
+use super::{Action, Damage, Fault, FaultKind, FaultOptions, NodeSpec, Packets, Tuning};
 
 /// Describes a fault and how often it recurs, such as "the disk of n1 is full; 3 times, every 2 s".
 #[must_use]
-pub(crate) fn fault(fault: &Fault, nodes: &[NodeSpec]) -> String {
-    let describer = Describer { nodes };
-    let text = describer.kind(&fault.kind);
+pub(crate) fn fault(fault: &Fault, nodes: &[NodeSpec], tuning: &Tuning) -> String {
+    let options = tuning.options(fault);
+    let text = Describer { nodes, options }.kind(&fault.kind);
+    if let Some(mark) = &options.at_mark {
+        return format!("{text}, from hit {} of the mark {mark:?} on", options.hit.unwrap_or(1));
+    }
+
     match (fault.every_ms, fault.times) {
         (0, _) => text,
         (every, times) => format!("{text}; {times} times, every {}", millis(every)),
@@ -23,6 +27,7 @@ pub(crate) fn action(action: Action) -> String {
 /// Describes faults with the names of their servers.
 struct Describer<'a> {
     nodes: &'a [NodeSpec],
+    options: &'a FaultOptions,
 }
 
 impl Describer<'_> {
@@ -113,16 +118,37 @@ impl Describer<'_> {
                 format!("a sync of {} fails, and it restarts{after}", self.name(*node))
             }
             FaultKind::ReadFails { node } => format!("{} cannot read its disk", self.name(*node)),
-            FaultKind::DiskFull { node } => format!("the disk of {} is full", self.name(*node)),
+            FaultKind::DiskFull { node } => self.full_disk(*node),
             FaultKind::SlowDisk { node, commit_ms } => {
                 format!("a commit of {} takes {}", self.name(*node), millis(*commit_ms))
             }
-            FaultKind::BitRot { node, bits } => {
-                format!("{} is without power, and {bits} bits of its files flip", self.name(*node))
-            }
-            FaultKind::MisdirectedWrite { node } => {
-                format!("a write of {} lands at the wrong offset; at the end it loses power", self.name(*node))
-            }
+            FaultKind::BitRot { node, bits } => self.damaged_files(*node, *bits),
+            FaultKind::MisdirectedWrite { node } => self.misdirection(*node),
+        }
+    }
+
+    fn full_disk(&self, node: usize) -> String {
+        match self.options.room_bytes {
+            Some(bytes) => format!("the disk of {} has room for only {bytes} B more", self.name(node)),
+            None => format!("the disk of {} is full", self.name(node)),
+        }
+    }
+
+    fn damaged_files(&self, node: usize, count: u64) -> String {
+        let damage = match self.options.damage {
+            Damage::Flipped => format!("{count} bits of its files flip"),
+            Damage::Truncated => format!("up to {count} of its files are truncated"),
+            Damage::Missing => format!("up to {count} of its files are deleted"),
+        };
+        format!("{} is without power, and {damage}", self.name(node))
+    }
+
+    fn misdirection(&self, node: usize) -> String {
+        let name = self.name(node);
+        if self.options.reads {
+            format!("a read of {name} returns the bytes of another offset; at the end it loses power")
+        } else {
+            format!("a write of {name} lands at the wrong offset; at the end it loses power")
         }
     }
 
@@ -200,7 +226,26 @@ mod tests {
 
     fn say(kind: FaultKind) -> String {
         let nodes = [NodeSpec::new("a", "gb"), NodeSpec::new("b", "gb"), NodeSpec::new("c", "us")];
-        fault(&Fault::new(0, Some(1), kind), &nodes)
+        fault(&Fault::new(0, Some(1), kind), &nodes, &Tuning::default())
+    }
+
+    #[test]
+    fn the_options_of_a_fault_are_described() {
+        for (keys, expected) in [
+            ("kind = 'disk_full', room_bytes = 90", "the disk of a has room for only 90 B more"),
+            (
+                "kind = 'bit_rot', bits = 2, damage = 'missing'",
+                "a is without power, and up to 2 of its files are deleted",
+            ),
+            ("kind = 'misdirected_write', reads = true", "a read of a returns the bytes of another offset"),
+            ("kind = 'crash', at_mark = 'repair started'", "a is killed, from hit 1 of the mark \"repair started\" on"),
+        ] {
+            let file = "quiet_at_ms = 9\nnodes = [{ name = 'a', zone = 'gb' }]";
+            let file = format!("{file}\nfaults = [{{ at_ms = 1, for_ms = 1, node = 0, {keys} }}]");
+            let (scenario, tuning) = Tuning::parse(&file).unwrap();
+            let text = fault(&scenario.faults[0], &scenario.nodes, &tuning);
+            assert!(text.starts_with(expected), "{text}");
+        }
     }
 
     #[test]

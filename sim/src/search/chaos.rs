@@ -50,6 +50,8 @@ use crate::swarm::checkers::{Cases, Promise};
 const FAILED_RUNS_MAX: u64 = 100;
 /// How many runs a campaign may add at its end to have a case of every promise.
 const RUNS_FOR_PROMISES_MAX: u64 = 60;
+/// How often a lane hands over its kept runs, so that an interrupted campaign loses little.
+const SAVE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// What to search, and for how long.
 #[derive(Debug)]
@@ -105,15 +107,36 @@ pub(crate) trait Listener: Sync {
     fn on_progress(&self, findings: &Findings, elapsed: Duration);
     /// Called once for each kind of failure.
     fn on_failure(&self, failure: &Failure);
+    /// Called now and then during the campaign, with all that the source has kept.
+    fn on_kept(&self, source: Source, inputs: &[Input]);
 }
 
 /// What the worker threads share.
 struct State {
-    /// The lanes that no worker holds, with the processor time that each has had.
-    idle: Vec<(Lane, Duration)>,
-    /// The number of lanes of each source.
-    lanes: BTreeMap<Source, u32>,
+    /// The lanes that no worker holds.
+    idle: Vec<ScheduledLane>,
+    /// For each lane of each source, the kept runs that it has last handed over.
+    saved: BTreeMap<Source, Vec<Vec<Input>>>,
     findings: Findings,
+}
+
+struct ScheduledLane {
+    lane: Lane,
+    /// Its index among the lanes of its source.
+    number: usize,
+    /// The processor time that it has had.
+    spent: Duration,
+    /// When it has last handed over its kept runs, counted from the start of the campaign.
+    saved_at: Duration,
+}
+
+impl State {
+    /// Takes over the kept runs of a lane, and returns those of its whole source.
+    fn save(&mut self, scheduled: &ScheduledLane) -> Vec<Input> {
+        let lanes = self.saved.get_mut(&scheduled.lane.source).expect("each source has its lanes");
+        lanes[scheduled.number] = scheduled.lane.kept();
+        lanes.concat()
+    }
 }
 
 impl Chaos {
@@ -131,8 +154,8 @@ impl Chaos {
         if self.needs_every_promise {
             self.add_missing_cases(&mut findings, listener);
         }
-        for (lane, _) in idle {
-            findings.kept.entry(lane.source).or_default().extend(lane.into_kept());
+        for ScheduledLane { lane, .. } in idle {
+            findings.kept.entry(lane.source).or_default().extend(lane.kept());
         }
         findings
     }
@@ -140,13 +163,14 @@ impl Chaos {
     /// Gives each source enough lanes for its share of the threads.
     fn initial_state(&self) -> State {
         let total_weight: usize = self.sources.keys().map(|source| source.weight() as usize).sum();
-        let mut state = State { idle: Vec::new(), lanes: BTreeMap::new(), findings: Findings::default() };
+        let mut state = State { idle: Vec::new(), saved: BTreeMap::new(), findings: Findings::default() };
         for (source, resumed) in &self.sources {
             let count = (self.jobs * source.weight() as usize).div_ceil(total_weight);
             for number in 0..count {
                 let own = resumed.iter().skip(number).step_by(count).cloned().collect();
-                state.idle.push((Lane::new(*source, self.seed, number, own), Duration::ZERO));
-                *state.lanes.entry(*source).or_default() += 1;
+                let lane = Lane::new(*source, self.seed, number, own);
+                state.saved.entry(*source).or_default().push(lane.kept());
+                state.idle.push(ScheduledLane { lane, number, spent: Duration::ZERO, saved_at: Duration::ZERO });
             }
             state.findings.tallies.insert(*source, Tally::default());
         }
@@ -155,31 +179,39 @@ impl Chaos {
 
     fn work(&self, state: &Mutex<State>, begun: Instant, listener: &dyn Listener) {
         loop {
-            let Some((mut lane, spent)) = self.take_lane(&mut lock(state), begun.elapsed()) else { return };
+            let Some(mut scheduled) = self.take_lane(&mut lock(state), begun.elapsed()) else { return };
+            let source = scheduled.lane.source;
             let clock = CpuClock::start();
-            let run = self.run_next(&mut lane);
+            let run = self.run_next(&mut scheduled.lane);
             let cpu = clock.elapsed();
+            scheduled.spent += cpu;
 
             let mut state = lock(state);
-            if let Some(failure) = state.findings.add(lane.source, run, cpu) {
+            if let Some(failure) = state.findings.add(source, run, cpu) {
                 listener.on_failure(failure);
             }
-            state.idle.push((lane, spent + cpu));
+            if begun.elapsed() >= scheduled.saved_at + SAVE_INTERVAL {
+                scheduled.saved_at = begun.elapsed();
+                listener.on_kept(source, &state.save(&scheduled));
+            }
+            state.idle.push(scheduled);
             listener.on_progress(&state.findings, begun.elapsed());
         }
     }
 
     /// Takes the idle lane that is furthest behind its share, or `None` if this worker is done.
-    fn take_lane(&self, state: &mut State, elapsed: Duration) -> Option<(Lane, Duration)> {
+    fn take_lane(&self, state: &mut State, elapsed: Duration) -> Option<ScheduledLane> {
         let findings = &state.findings;
         if findings.failures.len() >= self.failures_max || findings.failed_runs() >= FAILED_RUNS_MAX {
             return None;
         }
 
         let is_wanted = |source: Source| elapsed < self.lasting || findings.tallies[&source].runs == 0;
-        let wanted = state.idle.iter().enumerate().filter(|(_, (lane, _))| is_wanted(lane.source));
-        let lag = |source: Source, spent: Duration| spent * state.lanes[&source] / source.weight();
-        let (index, _) = wanted.min_by_key(|(_, (lane, spent))| lag(lane.source, *spent))?;
+        let wanted = state.idle.iter().enumerate().filter(|(_, scheduled)| is_wanted(scheduled.lane.source));
+        let lag = |source: Source, spent: Duration| {
+            spent.as_nanos() * state.saved[&source].len() as u128 / u128::from(source.weight())
+        };
+        let (index, _) = wanted.min_by_key(|(_, scheduled)| lag(scheduled.lane.source, scheduled.spent))?;
         Some(state.idle.remove(index))
     }
 
@@ -211,7 +243,7 @@ impl Chaos {
                 run
             }
             (Sample::Store(scenario), origin) => run_store(scenario, origin),
-            (Sample::Reference(check), origin) => run_reference(check, origin),
+            (Sample::Reference(check), origin) => run_reference(check, lane.source, origin),
         }
     }
 
@@ -249,12 +281,12 @@ fn run_store(scenario: StoreScenario, origin: Origin) -> Run {
     Run { sample: Sample::Store(scenario), origin, violation, cases: BTreeMap::new(), marks: outcome.marks }
 }
 
-fn run_reference(check: ReferenceCheck, origin: Origin) -> Run {
+fn run_reference(check: ReferenceCheck, source: Source, origin: Origin) -> Run {
     let violation = check.run().err().map(|what| Violation {
         invariant: Invariant::ReplayEqual,
         at_us: 0,
         node: 0,
-        detail: format!("[reference] {what}"),
+        detail: format!("[{}] {what}", source.name()),
     });
     let marks = marks::take().iter().map(|(mark, _)| mark).collect();
     Run { sample: Sample::Reference(check), origin, violation, cases: BTreeMap::new(), marks }

@@ -116,11 +116,12 @@ impl Model {
             return;
         }
 
-        self.recent.push_back((self.rows.clone(), recent_steps));
-        self.rows = self.with(writes);
-        for write in writes {
+        // The removal of an absent row need not reach the disk.
+        for write in writes.iter().filter(|write| write.value.is_some() || self.rows.contains_key(&key_of(write))) {
             self.written_in.insert(key_of(write), self.commits);
         }
+        self.recent.push_back((self.rows.clone(), recent_steps));
+        self.rows = self.with(writes);
     }
 
     pub(super) fn on_refused(&mut self, writes: &[Write]) {

@@ -169,7 +169,7 @@ impl Swarm {
         let file: File = toml::from_str(text).map_err(Box::new)?;
         let Some(Table { requests: mut steps, settings }) = file.swarm else { return Ok(None) };
         steps.sort_by_key(|step| step.at_ms);
-        let (scenario, tuning) = Tuning::parse(&file.scenario.to_string())?;
+        let (scenario, tuning) = Tuning::from_table(file.scenario).map_err(|error| error.with_line_in(text))?;
         let settings: Settings = settings.try_into().map_err(Box::new)?;
 
         let swarm = Self { scenario, tuning, settings, steps, is_plain: false };

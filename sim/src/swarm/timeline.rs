@@ -107,7 +107,7 @@ fn record_replies(recording: &mut Recording, history: &History) {
 
 fn log_faults(lines: &mut Vec<Line>, recording: &Recording, swarm: &Swarm) {
     for fault in &recording.faults {
-        let what = words::fault(&swarm.scenario.faults[fault.fault], &swarm.scenario.nodes);
+        let what = words::fault(&swarm.scenario.faults[fault.fault], &swarm.scenario.nodes, &swarm.tuning);
         lines.push((fault.begins, format!("fault begins: {what}")));
         if let Some(at) = fault.ends {
             lines.push((at, format!("fault ends: {what}")));

@@ -51,9 +51,14 @@ fn an_unchecked_precondition_is_found() {
 
 #[test]
 fn a_panic_in_any_task_ends_the_run() {
-    let report = run(scenario(CUT_OFF), Planted { defect: Some(Defect::CommitterPanics), ..Planted::default() });
+    const FIRST_STARTS_LATE: &str = "
+        quiet_at_ms = 5000
+        nodes = [{ name = 'a', zone = 'gb', start_at_ms = 3000 }, { name = 'b', zone = 'gb' }]
+    ";
+    let planted = Planted { defect: Some(Defect::CommitterPanics), ..Planted::default() };
+    let report = run(scenario(FIRST_STARTS_LATE), planted);
     let [violation] = &report.violations[..] else { panic!("{:#?}", report.violations) };
     assert_eq!(violation.invariant, Invariant::NoPanic);
     assert!(violation.detail.starts_with("planted: ") && violation.detail.contains("committer.rs"), "{violation}");
-    assert!(violation.to_string().contains(" on n"), "{violation}");
+    assert!(violation.to_string().contains(" on n1"), "{violation}");
 }

@@ -16,7 +16,7 @@ use crate::observation::state::{Disagreement, NodeState, disagreements, status_n
 use crate::observation::watch::{Answer, End, Kind};
 use crate::results::recording::{Asked, Fate, Message};
 use crate::results::report::Counts;
-use crate::scenario::{Action, DocumentKind, Operation, words};
+use crate::scenario::{Action, DocumentKind, Operation, Tuning, words};
 use crate::search::campaign::planted_names;
 use crate::search::level::Level;
 
@@ -216,7 +216,7 @@ struct ServerState<'a> {
 }
 
 impl<'a> Data<'a> {
-    pub(super) fn new(page: &Page<'a>, file: Option<&'a str>, budget: Budget) -> Self {
+    pub(super) fn new(page: &Page<'a>, file: Option<&'a str>, tuning: &Tuning, budget: Budget) -> Self {
         let Page { scenario, report, .. } = *page;
         let recording = &report.recording;
         let end = Instant::from_micros(report.simulated_us);
@@ -257,7 +257,7 @@ impl<'a> Data<'a> {
             replication: Kind::ALL.iter().filter(|kind| kind.is_replication()).count(),
             lives: (0..scenario.nodes.len()).map(|node| lives(page, node)).collect(),
             pauses: (0..scenario.nodes.len()).map(|node| pauses(page, node)).collect(),
-            faults: faults(page, budget.faults),
+            faults: faults(page, tuning, budget.faults),
             faults_seen: recording.faults.len(),
             rule,
             messages: messages(&drawn),
@@ -314,7 +314,7 @@ fn pauses(page: &Page<'_>, node: usize) -> Vec<(u64, Option<u64>)> {
     pauses.map(|(from, to)| (from.as_micros(), to.map(Instant::as_micros))).collect()
 }
 
-fn faults(page: &Page<'_>, most: usize) -> Vec<FaultOccurrence> {
+fn faults(page: &Page<'_>, tuning: &Tuning, most: usize) -> Vec<FaultOccurrence> {
     let mut faults = Vec::new();
     for occurrence in last(&page.report.recording.faults, most) {
         let Some(fault) = page.scenario.faults.get(occurrence.fault) else { continue };
@@ -322,7 +322,7 @@ fn faults(page: &Page<'_>, most: usize) -> Vec<FaultOccurrence> {
             from: occurrence.begins.as_micros(),
             to: occurrence.ends.map(Instant::as_micros),
             kind: fault.kind.name(),
-            text: words::fault(fault, &page.scenario.nodes),
+            text: words::fault(fault, &page.scenario.nodes, tuning),
             nodes: fault.kind.nodes(),
             sides: fault.kind.sides(),
         });

@@ -46,7 +46,10 @@ impl KeptRuns {
         for input in inputs {
             let text = input.to_toml().map_err(io::Error::other)?;
             let path = self.folder.join(format!("{}.toml", &blake3::hash(text.as_bytes()).to_hex()[..NAME_DIGITS]));
-            std::fs::write(&path, text)?;
+            // An interrupted campaign must not leave half a file under this name.
+            let unfinished = self.folder.join("unfinished.tmp");
+            std::fs::write(&unfinished, text)?;
+            std::fs::rename(unfinished, &path)?;
             written.insert(path);
         }
 

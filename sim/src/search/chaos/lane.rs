@@ -147,8 +147,8 @@ impl Lane {
     }
 
     /// The runs that a later campaign should continue from.
-    pub(super) fn into_kept(self) -> Vec<Input> {
-        self.kept.into_iter().map(|kept| kept.input).chain(self.resumed).take(KEPT_MAX).collect()
+    pub(super) fn kept(&self) -> Vec<Input> {
+        self.kept.iter().map(|kept| &kept.input).chain(&self.resumed).take(KEPT_MAX).cloned().collect()
     }
 
     fn draw_sample(&mut self) -> Sample {

@@ -91,6 +91,11 @@ impl Source {
         matches!(self, Self::Access | Self::Incidents)
     }
 
+    /// Whether it is the swarm or one of its presets.
+    pub(crate) const fn is_swarm(self) -> bool {
+        self.is_small() || (self.is_slow() && !matches!(self, Self::Servers))
+    }
+
     /// The level of its scenarios.
     pub(super) const fn level(self) -> Level {
         if self.is_slow() || self.is_small() { Level::Servers } else { Level::Engines }

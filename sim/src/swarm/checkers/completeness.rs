@@ -6,6 +6,7 @@
 //! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, while its own full disk is their only obstacle | always |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
 //! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup | always |
+//! | the same | have those too that a client has just written to | if strict |
 //! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`] | always |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
@@ -127,6 +128,12 @@ impl Judge<'_> {
         let is_only_newcomer = swarm.servers().filter(|server| swarm.may_start_empty(*server)).eq([step.node]);
         let has_damage = self.disturbances.iter().any(|fault| fault.kind.damages().is_some());
         if !is_only_newcomer || has_damage || step.zone.is_some() || step.key.starts_with(NEW_LEDGER) {
+            return;
+        }
+
+        // A repair omits a document that has just changed, and the first sync ends without it.
+        let is_recent = |write: &Write| write.sent <= answer.at && answer.at <= write.sent + SPREAD;
+        if !swarm.settings.strict_completeness && history.writes_to(step).any(is_recent) {
             return;
         }
 

@@ -18,6 +18,8 @@ use crate::swarm::scenario::{Swarm, Verb};
 
 /// A stream closes within 2 s of its reader losing access. The rest is for the way to the client.
 const CLOSES_WITHIN: Duration = Duration::from_millis(2_100);
+/// A server looks for lapsed sign-ons once a second, so a wrong clock can end a session for this long after it is set.
+const LAPSES_CHECKED_EVERY: Duration = Duration::from_secs(2);
 /// The operator kills a server, and records the loss of its disk within this time.
 const SWAP_TAKES: Duration = Duration::from_millis(100);
 
@@ -141,7 +143,8 @@ impl Judge<'_> {
     fn is_valid(&self, lifetime: Lifetime, node: usize, from: Instant, until: Instant) -> bool {
         let at_issue = errors_s(self.swarm, self.history, lifetime.issuer, lifetime.sent, lifetime.answered);
         let earliest_expiry_ms = shown_ms(lifetime.sent, *at_issue.start()) + ttl_ms(lifetime);
-        shown_ms(until, *errors_s(self.swarm, self.history, node, from, until).end()) < earliest_expiry_ms
+        let at_use = errors_s(self.swarm, self.history, node, before(from, LAPSES_CHECKED_EVERY), until);
+        shown_ms(until, *at_use.end()) < earliest_expiry_ms
     }
 
     /// Whether the credential is expired throughout the interval, by every time that the server can have used.

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use super::{Promise, Verdicts, has_operator_removed};
+use super::{Promise, Verdicts, at_ms, has_operator_removed};
+use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::History;
 use crate::swarm::history::members::MemberChange;
 use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm};
@@ -45,7 +46,13 @@ fn check_majority(swarm: &Swarm, history: &History, removal: &MemberChange, verd
     let may_be_live = |server: &usize| {
         history.views_of(observer, *server).rfind(|change| change.at + MARGIN < at).is_none_or(|change| change.is_live)
     };
-    let members = swarm.servers().filter(|server| !swarm.starts_late(*server)).count();
+    // The log does not show the retirement of a member that has said goodbye.
+    let may_be_retired = |server: usize| {
+        let is_stop = |fault: &Fault| matches!(fault.kind, FaultKind::Stop { node, .. } if node == server);
+        let has_stopped = swarm.scenario.faults.iter().any(|fault| is_stop(fault) && at_ms(fault.at_ms) < at);
+        server != member && has_stopped && !may_be_live(&server)
+    };
+    let members = swarm.servers().filter(|server| !swarm.starts_late(*server) && !may_be_retired(*server)).count();
     let has_majority = 2 * swarm.servers().filter(may_be_live).count() > members;
 
     let nodes = &swarm.scenario.nodes;

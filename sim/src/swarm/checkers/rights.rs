@@ -11,8 +11,8 @@ use knot_engine::Instant;
 
 use self::oracle::{Access, Oracle, When};
 use super::{LOST_DISK, Promise, Verdicts, may_drop_data};
-use crate::swarm::history::secrets::{self, Location, Principal, Secret, Sighting};
-use crate::swarm::history::{FinalState, History};
+use crate::swarm::history::secrets::{self, Location, Principal, Secret, Setting, Sighting};
+use crate::swarm::history::{FinalState, History, OperatorAction};
 use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
@@ -60,6 +60,19 @@ fn may_keep(swarm: &Swarm, history: &History, sighting: &Sighting, number: u32, 
     // A leaf derives a hash of its own from each login.
     if number == secrets::PASSWORD_HASH && matches!(sighting.location, Location::Committed | Location::Disk) {
         return swarm.has_step(|verb| verb == Verb::LogInToLeaf);
+    }
+
+    // Only the token that a leaf's data came with can cost it that data.
+    let has_new_token = |action: &OperatorAction| {
+        action.step.node == sighting.node && matches!(action.step.action, Verb::Reconnect | Verb::Deselect)
+    };
+    let is_last = |user: usize, setting: Setting| history.last_setting(user, &setting) == Some(&setting);
+    let is_locked_out = |user| is_last(user, Setting::Active(false)) || is_last(user, Setting::LeafTokens(false));
+    if sighting.location == Location::Disk
+        && swarm.owner(sighting.node).is_some_and(is_locked_out)
+        && history.operator_actions.iter().any(has_new_token)
+    {
+        return true;
     }
 
     let Some(end) = history.settled() else { return false };

@@ -200,11 +200,12 @@ fn is_leaf_idle(client: &Client, leaf: usize, status: &Value, repaired_at: Insta
     match final_rights(client, leaf) {
         FinalRights::MayRead => status["synced"] == true && is_status_recent(client, status, repaired_at),
         FinalRights::MayNotRead => status["waiting"] == 0 && *problem == "unreadable" && status["connected"] == true,
-        // A leaf that has never signed in cannot sign out.
+        // A leaf that has never signed in with its present token cannot sign out.
         FinalRights::SignedOut => {
             let is_refused =
                 matches!(problem.as_str(), Some("user_inactive" | "token_revoked" | "token_deleted" | "token_unknown"));
-            status["state"] == "signed_out" || (is_refused && status["fetched"] == false)
+            let may_have_new_token = client.swarm.has_step(|verb| matches!(verb, Verb::Reconnect | Verb::Deselect));
+            status["state"] == "signed_out" || (is_refused && (status["fetched"] == false || may_have_new_token))
         }
     }
 }

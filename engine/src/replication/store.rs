@@ -269,6 +269,10 @@ impl Store {
         self.batches.write(write)
     }
 
+    pub(crate) fn write_node(&mut self, row: Write) {
+        self.batches.write_node(row);
+    }
+
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
         self.batches.extend(writes);
     }

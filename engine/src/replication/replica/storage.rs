@@ -61,8 +61,7 @@ struct FollowUps {
 
 impl<D: Document> Replica<D> {
     pub(crate) fn save_node(&mut self, record: &NodeRecord) {
-        self.store.write(record.write());
-        self.store.then(Completion::Node);
+        self.store.write_node(record.write());
     }
 
     /// Writes both in one batch, so that no crash loses a reaped member for which trimming must wait.

@@ -95,6 +95,11 @@ pub(crate) struct Batches {
     completions: Vec<Completion>,
     in_flight: VecDeque<Batch>,
     in_flight_bytes: usize,
+    /// The latest row of this node's own record.
+    node_row: Option<Write>,
+    /// The disk has refused that row, so it joins the next batch. It names the cluster, and documents that were stored
+    /// without it could belong to another cluster after a restart.
+    is_node_row_refused: bool,
 }
 
 /// A batch for the driver to write.
@@ -115,6 +120,8 @@ impl Batches {
             completions: Vec::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            node_row: None,
+            is_node_row_refused: false,
         }
     }
 
@@ -122,6 +129,14 @@ impl Batches {
         self.bytes += write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
         self.writes.push(write);
         BatchId(self.open_id)
+    }
+
+    /// Writes this node's own record, and attaches [`Completion::Node`].
+    pub(crate) fn write_node(&mut self, row: Write) {
+        self.node_row = Some(row.clone());
+        self.is_node_row_refused = false;
+        self.write(row);
+        self.then(Completion::Node);
     }
 
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
@@ -160,6 +175,12 @@ impl Batches {
             return None;
         }
 
+        if self.is_node_row_refused
+            && let Some(row) = self.node_row.take()
+        {
+            self.write_node(row);
+        }
+
         assert!(
             self.in_flight.back().is_none_or(|last| last.id.0 + 1 == self.open_id),
             "pending batches have consecutive ids"
@@ -185,6 +206,9 @@ impl Batches {
 
     /// Discards all pending batches and starts a new epoch.
     pub(crate) fn refused(&mut self) -> Vec<Completion> {
+        let mut pending = self.in_flight.iter().flat_map(|batch| &batch.completions).chain(&self.completions);
+        self.is_node_row_refused |= pending.any(|done| matches!(done, Completion::Node));
+
         self.epoch += 1;
         self.writes.clear();
         self.bytes = 0;

@@ -28,13 +28,16 @@ impl Origins {
     /// Checks the changes that a member of `cluster` stores.
     pub(crate) fn check_stored(&mut self, cx: &mut Context<'_>, node: usize, cluster: ClusterId, changes: &[ChangeNo]) {
         for &number in changes {
-            // A hostile member sends its forgeries to any server.
             let change = cx.facts.tap.change(number);
-            if change.is_forged || change.author.is_none() {
+            if change.author.is_none() && !change.is_forged {
                 continue;
             }
-
             self.clusters.insert(cluster);
+
+            // A hostile member sends its forgeries to any server.
+            if change.is_forged {
+                continue;
+            }
             let origin = *self.by_change.entry(number).or_insert(cluster);
             if origin != cluster {
                 let hash = change.hash;

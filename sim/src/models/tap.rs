@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use knot_engine::documents::{ChangeHeader, ChangeKind, Document, DocumentId};
-use knot_engine::{ChangeHash, NodeId, Table, Wall, Write};
+use knot_engine::{ChangeHash, NodeId, Table, Write};
 
 use crate::models::disk::{Batch, Image};
 use crate::models::workload;
@@ -165,7 +165,7 @@ impl Tap {
         self.by_hash.insert(header.hash, number);
 
         let is_forged = self.forged.contains(&header.hash);
-        let write = workload::write_of(header.wall).filter(|_| !is_forged && header.wall != Wall(0));
+        let write = workload::write_of(header.wall).filter(|_| !is_forged);
         if let Some(write) = write {
             self.by_write.entry(write).or_insert(number);
         }

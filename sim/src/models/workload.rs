@@ -28,9 +28,12 @@ pub(crate) fn wall(id: u32, offset_s: i64) -> Wall {
     Wall(WALL_ORIGIN_MS + steps * WALL_STEP_MS + i64::from(id))
 }
 
-/// The inverse of [`wall`].
+/// The inverse of [`wall`]. The time zero names no write: the record of a replay has it if all other times are earlier.
 #[must_use]
 pub(crate) fn write_of(wall: Wall) -> Option<u32> {
+    if wall == Wall(0) {
+        return None;
+    }
     u32::try_from(wall.0.checked_sub(WALL_ORIGIN_MS)?.rem_euclid(WALL_STEP_MS)).ok()
 }
 

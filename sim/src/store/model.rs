@@ -51,6 +51,8 @@ pub(super) struct Model {
     damaged_manifests: BTreeSet<String>,
     /// A fault has interrupted the store's work since the last complete start.
     is_interrupted: bool,
+    /// A call has ended the store with an error. After a failed sync, a keys file can be readable but not durable.
+    pub(super) has_failed: bool,
     /// Damage has hit the store's own report of a loss since the last complete start.
     is_report_hit: bool,
     /// Since the last complete start, damage has hit a data file in a way that can look like a torn write.
@@ -169,7 +171,8 @@ impl Model {
     /// `is_present` tells whether a file still exists. `is_at_rest` means that no call of the store was under way.
     pub(super) fn on_damage(&mut self, writes: &[DamagedWrite], is_present: impl Fn(&str) -> bool, is_at_rest: bool) {
         let is_in_data = |write: &DamagedWrite| write.is_data() && is_present(&write.file);
-        let is_secured = is_at_rest && self.recent.is_empty() && self.undecided.is_empty() && !self.is_interrupted;
+        let is_undisturbed = !self.is_interrupted && !self.has_failed;
+        let is_secured = is_at_rest && self.recent.is_empty() && self.undecided.is_empty() && is_undisturbed;
         self.is_damage_secured = is_secured && writes.iter().all(is_in_data);
         self.may_look_torn |= writes.iter().any(is_in_data);
 

@@ -262,6 +262,7 @@ impl Machine {
         if matches!(error, StorageError::Corrupt(_)) && self.store.is_some() && errors == self.errors_at_start {
             self.model.on_damage_noticed();
         }
+        self.model.has_failed = true;
         self.model.on_interrupted(self.recent_steps());
         self.end(false);
         Ok(Answer::Ended)

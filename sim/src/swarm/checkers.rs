@@ -347,6 +347,11 @@ fn is_restricted_leaf(swarm: &Swarm, history: &History, node: usize, until: Inst
 
 /// Whether a leaf's write can have vanished both from the leaf and from all servers that had received it.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    // The final state does not show what such a leaf has yet to send.
+    if history.may_stay_offline(swarm, write.step.node) {
+        return true;
+    }
+
     // A leaf removes its copy of a sent edit when it drops the collection, or its user loses the right to it.
     let is_deselected = write.step.collection == JOBS && has_dropped_jobs(history, write.step.node);
     let is_restricted = is_restricted_leaf(swarm, history, write.step.node, EVER);

@@ -31,7 +31,7 @@ use serde_json::Value;
 use self::marks::Marks;
 pub(crate) use self::secrets::Location;
 use self::secrets::{RightsChange, Secret, Setting, Sighting};
-use super::scenario::{Step, Verb, View};
+use super::scenario::{Step, Swarm, Verb, View};
 use crate::harness::{Archive, Fenced, Findings, Loss, is_refusal};
 use crate::scenario::{Fault, Target};
 
@@ -475,6 +475,21 @@ impl History {
     /// Whether the machine's disk was replaced or damaged in this interval.
     pub(crate) fn has_lost_disk(&self, node: usize, from: Instant, until: Instant) -> bool {
         self.losses.iter().any(|loss| loss.node == node && (from..=until).contains(&loss.until))
+    }
+
+    /// Whether the user is deactivated in the end, or has lost the tokens of its leaves.
+    pub(crate) fn is_locked_out(&self, user: usize) -> bool {
+        let is_last = |setting: Setting| self.last_setting(user, &setting) == Some(&setting);
+        is_last(Setting::Active(false)) || is_last(Setting::LeafTokens(false))
+    }
+
+    /// Whether the machine is a leaf whose user can have been locked out before it has used a new token. Only the token
+    /// that its data came with signs a leaf out, so it then stays offline with its documents and its unsent edits.
+    pub(crate) fn may_stay_offline(&self, swarm: &Swarm, node: usize) -> bool {
+        let mut steps = self.operator_actions.iter().map(|action| &action.step);
+        let has_new_token =
+            steps.any(|step| step.node == node && matches!(step.action, Verb::Reconnect | Verb::Deselect));
+        has_new_token && swarm.owner(node).is_some_and(|user| self.is_locked_out(user))
     }
 
     /// Whether the machine's disk was replaced or damaged at or after `from`.

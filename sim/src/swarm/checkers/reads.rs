@@ -12,6 +12,7 @@
 //! verdicts: the promise *holds*, it is *breached*, or a named cause *excuses* the failure. `token_of` is the index of
 //! the write whose causal token a request has sent.
 
+use super::clocks::is_near;
 use super::{
     Excuse, LISTED, LOST_DISK, LOST_RIGHT, Promise, Verdicts, at_ms, has_dropped_jobs, is_restricted_leaf,
     may_have_lost_entry, name,
@@ -94,6 +95,10 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
         return Some("a full disk has refused the edit's replay");
     }
 
+    if promise == Promise::OwnWrites && runs_copy(swarm, lookup) {
+        return Some("the machine ran a copy of another server");
+    }
+
     // A loss after the lookup can only have taken the entry that listed the edit.
     let is_lost =
         history.has_author_lost(write) && history.has_lost_document(step, step.node, write.sent..=lookup.answered);
@@ -104,6 +109,11 @@ fn excuse_for_missing(swarm: &Swarm, history: &History, promise: Promise, write:
         return Some(LOST_RIGHT);
     }
     None
+}
+
+fn runs_copy(swarm: &Swarm, lookup: &Lookup) -> bool {
+    let mut faults = swarm.scenario.faults.iter().filter(|fault| is_near(fault, lookup.sent, lookup.answered));
+    faults.any(|fault| matches!(fault.kind, FaultKind::Clone { to, .. } if to == lookup.node))
 }
 
 /// Whether the machine has listed the edit while its disk was too full to replay it.

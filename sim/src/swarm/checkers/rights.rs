@@ -11,8 +11,8 @@ use knot_engine::Instant;
 
 use self::oracle::{Access, Oracle, When};
 use super::{LOST_DISK, Promise, Verdicts, may_drop_data};
-use crate::swarm::history::secrets::{self, Location, Principal, Secret, Setting, Sighting};
-use crate::swarm::history::{FinalState, History, OperatorAction};
+use crate::swarm::history::secrets::{self, Location, Principal, Secret, Sighting};
+use crate::swarm::history::{FinalState, History};
 use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
@@ -62,16 +62,7 @@ fn may_keep(swarm: &Swarm, history: &History, sighting: &Sighting, number: u32, 
         return swarm.has_step(|verb| verb == Verb::LogInToLeaf);
     }
 
-    // Only the token that a leaf's data came with can cost it that data.
-    let has_new_token = |action: &OperatorAction| {
-        action.step.node == sighting.node && matches!(action.step.action, Verb::Reconnect | Verb::Deselect)
-    };
-    let is_last = |user: usize, setting: Setting| history.last_setting(user, &setting) == Some(&setting);
-    let is_locked_out = |user| is_last(user, Setting::Active(false)) || is_last(user, Setting::LeafTokens(false));
-    if sighting.location == Location::Disk
-        && swarm.owner(sighting.node).is_some_and(is_locked_out)
-        && history.operator_actions.iter().any(has_new_token)
-    {
+    if sighting.location == Location::Disk && history.may_stay_offline(swarm, sighting.node) {
         return true;
     }
 
@@ -137,7 +128,7 @@ fn check_notes_kept(swarm: &Swarm, history: &History, end: &FinalState, verdicts
         let is_listed = entries.any(|entry| swarm.settings.grants || may_drop_data(swarm, history, entry.node, end.at));
 
         let what = format!("{} is neither visible nor listed for a cause", secret.name(step.mark));
-        let is_kept = end.notes.contains(&step.mark) || is_listed;
+        let is_kept = end.notes.contains(&step.mark) || is_listed || history.may_stay_offline(swarm, step.node);
         verdicts.judge(Promise::Kept, is_kept, may_be_lost.then_some(LOST_DISK), end.at, step.node, &what);
     }
 }

@@ -108,6 +108,10 @@ async fn agreed(client: &Client, repaired_at: Instant) -> Result<Etags, NotInSyn
 
 /// Fails if a leaf lists a document, although its user may not read any.
 async fn check_emptied(client: &Client, leaf: usize) -> Result<(), String> {
+    if client.history.lock().may_stay_offline(&client.swarm, leaf) {
+        return Ok(());
+    }
+
     match etags(client, leaf, None, &COLLECTIONS).await.unwrap_or_default().first_key_value() {
         Some((target, _)) => Err(format!("the leaf still lists {}", target.id())),
         None => Ok(()),
@@ -165,7 +169,7 @@ fn final_rights(client: &Client, node: usize) -> FinalRights {
     let history = client.history.lock();
     let is_last = |setting: Setting| history.last_setting(user, &setting) == Some(&setting);
 
-    if is_last(Setting::Active(false)) || is_last(Setting::LeafTokens(false)) {
+    if history.is_locked_out(user) {
         FinalRights::SignedOut
     } else if is_last(Setting::Permissions { reads: false, edits: false }) {
         FinalRights::MayNotRead
@@ -204,8 +208,8 @@ fn is_leaf_idle(client: &Client, leaf: usize, status: &Value, repaired_at: Insta
         FinalRights::SignedOut => {
             let is_refused =
                 matches!(problem.as_str(), Some("user_inactive" | "token_revoked" | "token_deleted" | "token_unknown"));
-            let may_have_new_token = client.swarm.has_step(|verb| matches!(verb, Verb::Reconnect | Verb::Deselect));
-            status["state"] == "signed_out" || (is_refused && (status["fetched"] == false || may_have_new_token))
+            let may_stay_offline = client.history.lock().may_stay_offline(&client.swarm, leaf);
+            status["state"] == "signed_out" || (is_refused && (status["fetched"] == false || may_stay_offline))
         }
     }
 }

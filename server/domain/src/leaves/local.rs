@@ -27,6 +27,7 @@ pub(crate) fn connect(
     offline_login: Duration,
 ) -> BoxedFuture<'static, ()> {
     logins.attach(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
+    uplink.attach(&logins);
     Box::pin(async move {
         tokio::join!(follow_password(&uplink, &logins), report_spaces(&uplink, &handle, &spaces));
     })
@@ -72,10 +73,10 @@ async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
         let status = statuses.borrow_and_update().clone();
         if status.signed_out || status.password_mark.is_some() {
             let current = if status.signed_out { None } else { status.password_mark.as_deref() };
-            // A sign-out must end the sessions even if the leaf signs in again before its disk takes that.
-            while let Err(error) = logins.revoke_verifiers_except(current).await {
+            if let Err(error) = logins.revoke_verifiers_except(current).await {
                 tracing::debug!(%error, "cannot revoke the offline login; will retry");
                 tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
             }
         }
 

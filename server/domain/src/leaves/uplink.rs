@@ -29,7 +29,7 @@ mod session;
 mod store;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use knot_engine::Random;
@@ -50,6 +50,7 @@ use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
 use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 use super::wire::Greeting;
+use crate::accounts::authentication::leaf_logins::LeafLogins;
 use crate::accounts::{AccountError, Refusal, Secret};
 use crate::clock::Clock;
 use crate::marks::sometimes;
@@ -94,6 +95,8 @@ pub struct Uplink {
     report: watch::Sender<Report>,
     is_ready: watch::Sender<bool>,
     logins: mpsc::Sender<LoginRequest>,
+    /// The logins on this leaf, which a sign-out ends.
+    local_logins: OnceLock<Arc<LeafLogins>>,
     /// Held while connected, and by [`Uplink::disconnect`]. The session takes the requests of `logins` from it.
     session_lock: Mutex<mpsc::Receiver<LoginRequest>>,
     /// Ends the current session or attempt, so that `session_lock` becomes free.
@@ -137,6 +140,7 @@ impl Uplink {
             report: watch::Sender::new(report),
             is_ready: watch::Sender::default(),
             logins,
+            local_logins: OnceLock::new(),
             session_lock: Mutex::new(requests),
             interrupt: Notify::new(),
             retry: Notify::new(),
@@ -254,6 +258,11 @@ impl Uplink {
     pub fn retry_now(&self) {
         self.store.ping.notify_one();
         self.retry.notify_one();
+    }
+
+    /// Names the logins that a sign-out must end. Only the first call counts.
+    pub(super) fn attach(&self, logins: &Arc<LeafLogins>) {
+        self.local_logins.get_or_init(|| logins.clone());
     }
 
     /// Asks the cluster to verify the password of the token's user.
@@ -571,7 +580,13 @@ impl Uplink {
         let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
         let reason = is_final.then_some(Reason::SignedOut(why));
         mirror::clear(&self.store).await?;
-        self.remove_all_documents(reason.as_ref()).await
+        self.remove_all_documents(reason.as_ref()).await?;
+
+        // If this fails, the leaf must not sign in again: its old sessions would then stay valid.
+        match self.local_logins.get() {
+            Some(logins) => logins.revoke_verifiers_except(None).await,
+            None => Ok(()),
+        }
     }
 
     /// Removes the cluster's documents, and lists their unsent changes as refused for `reason`. Without a reason, the

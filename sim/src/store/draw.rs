@@ -15,6 +15,8 @@ pub(super) const MARK_PREFIX: &str = "store ";
 
 /// Damage makes the checks lenient, so the other runs have none.
 const DAMAGED_RUNS: u64 = 450;
+/// Of the other runs, this many per mille get the manifests of an older copy.
+const OUTDATED_RUNS: u64 = 100;
 const FILLED_RUNS: u64 = 60;
 /// The store's reserve is enough only if these sizes keep their proportions.
 const RESERVE_KNOBS: [&str; 3] = ["store_segment_bytes", "store_segment_min_bytes", "store_zeros_bytes"];
@@ -36,6 +38,7 @@ enum Move {
     Restart,
     Fault,
     Damage,
+    OutdatedManifests,
     Heal,
 }
 
@@ -133,6 +136,9 @@ impl Generator {
             for _ in 0..*self.draw.pick(&[1, 1, 1, 2, 2, 4]) {
                 moves.insert(count / 4 + self.draw.index(count * 3 / 4), Move::Damage);
             }
+        } else if self.draw.chance(OUTDATED_RUNS) {
+            // Together with lost files, this would be an intact older folder, which no store can notice.
+            moves.insert(count / 4 + self.draw.index(count * 3 / 4), Move::OutdatedManifests);
         }
 
         for kind in moves {
@@ -159,6 +165,7 @@ impl Generator {
             Move::Heal => Step::Heal,
             Move::Fault => return self.add_fault(),
             Move::Damage => return self.add_damage(),
+            Move::OutdatedManifests => return self.add_outdated_manifests(),
         };
         self.steps.push(step);
     }
@@ -302,6 +309,13 @@ impl Generator {
             let fault = self.delayed(kind);
             self.steps.push(Step::Fault(fault));
         }
+        self.add_recovery_faults();
+    }
+
+    fn add_outdated_manifests(&mut self) {
+        self.steps.insert(self.draw.index(self.steps.len() + 1), Step::Copy);
+        let stop = self.stop();
+        self.steps.extend([stop, Step::Fault(at_once(StoreFaultKind::OutdatedManifests))]);
         self.add_recovery_faults();
     }
 

@@ -121,6 +121,7 @@ impl Faults {
             StoreFaultKind::NoDescriptors => self.disk.set_lacks_descriptors(true),
             StoreFaultKind::MisdirectedWrite => self.disk.set_misdirects(true),
             StoreFaultKind::MisdirectedRead => self.disk.set_misreads(true),
+            StoreFaultKind::OutdatedManifests => MANIFESTS.into_iter().for_each(|name| self.disk.restore_file(name)),
             StoreFaultKind::Damage { damage, aim, pick } => self.damage(damage, aim, pick),
         }
     }

@@ -35,7 +35,7 @@ pub(super) struct Model {
     undecided: Vec<Rc<Rows>>,
     /// The states before the commits of the last second, each with the steps of maintenance that it stays recent for.
     recent: VecDeque<(Rc<Rows>, u32)>,
-    /// The states that were recent when damage struck.
+    /// The states that were recent or undecided when damage struck.
     rollbacks: Vec<Rc<Rows>>,
     /// All values that each row may have had.
     pub(super) values: BTreeMap<Key, Vec<Bytes>>,
@@ -178,6 +178,7 @@ impl Model {
 
         self.damages += 1;
         self.rollbacks.extend(self.recent.iter().map(|(state, _)| state.clone()));
+        self.rollbacks.extend(self.undecided.iter().cloned());
         self.rollbacks.push(self.rows.clone());
 
         let names: BTreeSet<Bytes> = self.values.keys().map(rows::name).collect();

@@ -165,6 +165,8 @@ impl Machine {
     fn wipe(&mut self) {
         self.log("the disk is wiped");
         self.disk.lose();
+        // A copy of the previous store is no older state of the next one.
+        self.disk.back_up();
         self.model = Model::default();
         self.known_damage = 0;
     }

@@ -62,7 +62,7 @@ impl Run {
     }
 
     fn take(&mut self, step: &Step) -> Verdict {
-        let needs_store = !matches!(step, Step::Fault(_) | Step::Heal | Step::DropSnapshots);
+        let needs_store = !matches!(step, Step::Fault(_) | Step::Heal | Step::Copy | Step::DropSnapshots);
         if needs_store && !self.ensure_running()? {
             return Ok(());
         }
@@ -79,6 +79,7 @@ impl Run {
             Step::Idle => space::idle(machine)?,
             Step::Fill { room_bytes } => space::fill(machine, *room_bytes)?,
             Step::Close => self.closed_live_bytes = space::close(machine)?,
+            Step::Copy => machine.disk.back_up(),
             Step::Fault(fault) => {
                 machine.faults.lock().add(fault);
                 machine.apply_faults();

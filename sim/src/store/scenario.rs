@@ -62,6 +62,8 @@ pub(super) enum Step {
         room_bytes: u32,
     },
     Close,
+    /// Copies the durable files, for [`StoreFaultKind::OutdatedManifests`].
+    Copy,
     Fault(StoreFault),
     /// Gives the disk space and descriptors again.
     Heal,
@@ -101,6 +103,8 @@ pub(super) enum StoreFaultKind {
     NoDescriptors,
     MisdirectedWrite,
     MisdirectedRead,
+    /// The manifests are again those of the last [`Step::Copy`], as in a folder that was copied while the store ran.
+    OutdatedManifests,
     /// `pick` selects the file and the position.
     Damage {
         damage: Damage,

@@ -30,6 +30,12 @@ fn recovered_commits_are_synced_before_a_full_disk_is_probed() {
 }
 
 #[test]
+fn an_outdated_manifest_does_not_have_compacted_rows_deleted() {
+    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/copied-during-a-compaction.toml"));
+    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
+}
+
+#[test]
 fn the_engine_can_read_the_records() {
     let write = single(RowKind::Record, 0, Some(0)).writes(&mut 6, &mut Draw::new(0, "noise")).remove(0);
     assert_eq!(Recovered::document_state(&write.key, &write.value.unwrap()), Some((7, false, 0)));

@@ -66,6 +66,16 @@ impl CrashDisk {
         files.damage(name, damage, offset, draw);
     }
 
+    /// Gives a file the content that it has in the backup, if both have that file.
+    pub(crate) fn restore_file(&self, name: &str) {
+        let mut state = self.state();
+        let DiskState { files, backup: Some(backup), .. } = &mut *state else { return };
+        if let (Some(&number), Some(old)) = (files.names.get(name), backup.names.get(name)) {
+            files.record_damage(name, number, 0..usize::MAX);
+            files.images.insert(number, backup.images[old].clone());
+        }
+    }
+
     /// Whether the process still has a handle of a file that damage has deleted.
     pub(crate) fn has_lost_file_open(&self) -> bool {
         let state = self.state();

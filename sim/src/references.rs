@@ -1,6 +1,6 @@
 //! Parts of the engine alone, against the reference models of the test kit.
 //!
-//! Such a check has no network and no faults, so it tries a hundred times as many histories as a run of servers. Its
+//! Such a check has no simulated network or disk, so it tries a hundred times as many histories as a run of servers. Its
 //! seed is its whole input:
 //!
 //! ```toml
@@ -10,7 +10,7 @@
 //! ```
 
 use knot_testkit::laws::{self, Rejection};
-use knot_testkit::{components, returns};
+use knot_testkit::{components, partitions, returns};
 use serde::{Deserialize, Serialize};
 
 use crate::results::panics::caught_as_text;
@@ -38,6 +38,8 @@ pub(crate) enum ReferenceModel {
     Returns,
     /// Writes with a base, against concurrent ones.
     Bases,
+    /// Deadlines, purges and causal tokens across a partition, against the manual.
+    Partitions,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,6 +75,7 @@ impl ReferenceCheck {
             },
             ReferenceModel::Returns => returns::run(seed),
             ReferenceModel::Bases => returns::bases::run(seed),
+            ReferenceModel::Partitions => partitions::run(seed),
         })?
     }
 }

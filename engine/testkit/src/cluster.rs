@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit};
 use knot_engine::membership::Closed;
+use knot_engine::seal::KeyRing;
 use knot_engine::{
     Address, EditError, EditOptions, EditRequest, Edited, Engine, Event, Faults, Instant, Limits, Output, ReadError,
     Recovered, Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
@@ -39,6 +40,8 @@ pub struct Cluster {
     pub now: Instant,
     pub retention: Retention,
     pub limits: Limits,
+    /// Nodes that start from now on have these keys. Without any, they issue no causal tokens.
+    pub keys: Option<KeyRing>,
     /// Replaces the largest size of a full mesh.
     pub full_mesh: Option<usize>,
     /// Replaces the time after which a failed member is reaped.
@@ -74,6 +77,7 @@ impl Cluster {
             now: Instant::ZERO,
             retention,
             limits,
+            keys: None,
             full_mesh: None,
             failed_retention: None,
             abroad: BTreeSet::new(),
@@ -99,6 +103,7 @@ impl Cluster {
     pub fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
         let zone = if self.abroad.contains(&node) { "gb" } else { "au" };
         let mut config = node::config(number(node), zone, self.limits.clone());
+        config.cluster_keys.clone_from(&self.keys);
         config.membership.full_mesh = self.full_mesh.unwrap_or(config.membership.full_mesh);
         config.membership.failed_retention = self.failed_retention.unwrap_or(config.membership.failed_retention);
         let mut recovered = Recovered::new(true);

@@ -22,6 +22,8 @@ pub(crate) enum Source {
     Laws,
     /// Replays after a trim, and writes with a base, against plain merges.
     Returns,
+    /// Deadlines, purges and causal tokens across a partition, against the manual.
+    Partitions,
     /// Level 1: a few seconds of faults.
     Tiny,
     /// Level 1: up to 20 servers, and runs of up to minutes.
@@ -66,14 +68,14 @@ impl Source {
     /// Its share of the processor time, relative to the others.
     pub(super) const fn weight(self) -> u32 {
         match self {
-            Self::Incidents => 33,
+            Self::Incidents => 32,
             Self::Access => 13,
-            Self::Swarm => 11,
+            Self::Swarm => 10,
             Self::Store => 8,
             Self::Trimming => 7,
             Self::Tiny | Self::Returns => 5,
             Self::Away | Self::Components => 3,
-            Self::Leaves | Self::Expiry | Self::Laws => 2,
+            Self::Leaves | Self::Expiry | Self::Laws | Self::Partitions => 2,
             Self::Grants | Self::Engines | Self::Retries | Self::Automerge | Self::Servers => 1,
         }
     }
@@ -119,6 +121,7 @@ impl Source {
             Self::Laws => return reference(ReferenceModel::Laws),
             Self::Returns if seed.is_multiple_of(4) => return reference(ReferenceModel::Bases),
             Self::Returns => return reference(ReferenceModel::Returns),
+            Self::Partitions => return reference(ReferenceModel::Partitions),
             Self::Tiny => plain(Profile::Mixed, Some(Length::Tiny), DocumentKind::Model),
             Self::Engines => plain(Profile::Mixed, None, DocumentKind::Model),
             Self::Automerge => plain(Profile::Mixed, brief, DocumentKind::Automerge),

@@ -12,7 +12,6 @@ use super::cluster::Cluster;
 use crate::checker::clusters::Origins;
 use crate::checker::{self, Facts, Referee};
 use crate::models::tap::ChangeNo;
-use crate::scenario::FaultKind;
 
 /// Checks the changes that a server stores, and notices a split.
 pub(super) fn on_stored<D: Document>(
@@ -43,11 +42,11 @@ pub(super) fn set_aside<D: Document>(cluster: &Cluster<D>, referee: &mut Referee
     let Some(&(_, largest)) = members.iter().min_by_key(|(_, id)| Reverse(size_of(*id))) else { return };
 
     let apart: Vec<usize> = members.iter().filter(|(_, id)| *id != largest).map(|(node, _)| *node).collect();
-    // A machine that has run a copy of another server has lost what the copy acknowledged.
-    let has_run_copy = |node: usize| {
-        cluster.scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clone { to, .. } if to == node))
+    // A server that got another disk cannot fetch its earlier writes from another cluster.
+    let may_lack_writes = |node: &usize| {
+        cluster.scenario.faults.iter().any(|fault| fault.may_lose_data() && fault.kind.nodes().contains(node))
     };
-    for &node in apart.iter().filter(|node| !has_run_copy(**node)) {
+    for &node in apart.iter().filter(|node| !may_lack_writes(node)) {
         let Some(running) = &cluster.nodes[node].running else { continue };
         let cx = &mut referee.at(cluster.now);
         checker::clusters::check_kept_apart(cx, node, |target| running.engine.summary(&target.id()).is_some());

@@ -81,7 +81,9 @@ fn expand_groups(file: &mut toml::Table) -> Result<(), String> {
         };
         let room = NODES_MAX.saturating_sub(nodes.len());
         let Some(group) = expand_group(&node, &count, room) else {
-            return Err(format!("[[nodes]] number {index}: count needs a name, and is 1 to {NODES_MAX} in all"));
+            return Err(format!(
+                "[[nodes]] number {index}: count is a number, 1 to {NODES_MAX} in all, and needs a name"
+            ));
         };
         nodes.extend(group);
     }

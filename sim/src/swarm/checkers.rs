@@ -145,7 +145,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     availability::check(swarm, history, &mut verdicts);
     kept::check(swarm, history, &mut verdicts);
     once::check(swarm, history, &mut verdicts);
-    applied::check(history, &mut verdicts);
+    applied::check(swarm, history, &mut verdicts);
     deletes::check(swarm, history, &mut verdicts);
     replicas::check(swarm, history, &mut verdicts);
     reads::check(swarm, history, &mut verdicts);

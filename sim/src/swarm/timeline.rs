@@ -113,6 +113,14 @@ fn log_faults(lines: &mut Vec<Line>, recording: &Recording, swarm: &Swarm) {
             lines.push((at, format!("fault ends: {what}")));
         }
     }
+
+    for (index, fault) in swarm.scenario.faults.iter().enumerate() {
+        let has_begun = recording.faults.iter().any(|span| span.fault == index);
+        if !has_begun && let Some(mark) = &swarm.tuning.options(fault).at_mark {
+            let at = Instant::from_micros(fault.ends_at_ms().unwrap_or(fault.at_ms) * 1_000);
+            lines.push((at, format!("fault number {index} did not happen: it was waiting for the mark {mark:?}")));
+        }
+    }
 }
 
 fn log_writes(lines: &mut Vec<Line>, history: &History) {

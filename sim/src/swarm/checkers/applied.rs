@@ -5,9 +5,9 @@
 
 use super::{Promise, Verdicts};
 use crate::swarm::history::{Application, DocumentState, History, marks};
-use crate::swarm::scenario::{JOBS, LEDGERS};
+use crate::swarm::scenario::{JOBS, LEDGERS, Swarm};
 
-pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for application in &history.applications {
         let Application { entry, after, .. } = application;
         let (Ok(state), Some(listed)) = (&after.state, &after.listed) else { continue };
@@ -17,7 +17,7 @@ pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
         let problem = if listed.iter().any(|other| other.number == entry.number) {
             Some("its entry stays".to_owned())
         } else {
-            wrong_value(history, application, state)
+            wrong_value(swarm, history, application, state)
         };
 
         let what = format!("after applying {} of {}, {problem:?}", entry.number, entry.document);
@@ -26,19 +26,22 @@ pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-fn wrong_value(history: &History, application: &Application, after: &DocumentState) -> Option<String> {
+fn wrong_value(swarm: &Swarm, history: &History, application: &Application, after: &DocumentState) -> Option<String> {
     let Application { entry, before, has_later_write, .. } = application;
     if *has_later_write && after.value[marks::LATER] != true {
         return Some("a write from after the listing is gone".to_owned());
     }
 
+    // A leaf repeats its increments and appended elements. An entry of late edits sets its total and its array instead.
+    let repeats_edits = swarm.is_leaf(entry.node) && !swarm.trims() && history.losses.is_empty();
     for write in history.writes.iter().filter(|write| entry.has_same_document(&write.step)) {
         let step = &write.step;
         let field = marks::field(step.mark);
         let is_own = step.node == entry.node && write.acknowledged().is_some() && !history.is_deleted(step);
 
         let is_restored = is_own && entry.value[&field] == true && [LEDGERS, JOBS].contains(&step.collection.as_str());
-        let is_kept = step.collection == LEDGERS && !entry.is_whole && before.value[&field] == true;
+        let must_stay = before.value[&field] == true || (repeats_edits && before.marks.contains_key(&step.mark));
+        let is_kept = step.collection == LEDGERS && !entry.is_whole && must_stay;
         if (is_restored || is_kept) && !after.shows(step.mark) {
             return Some(format!("the mark {} is missing", step.mark));
         }

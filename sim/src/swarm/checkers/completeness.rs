@@ -8,6 +8,7 @@
 //! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup | always |
 //! | the same | have those too that a client has just written to | if strict |
 //! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`] | always |
+//! | the same, soon after another fault | the same | if strict |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
 //! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
 //!
@@ -158,6 +159,13 @@ impl Judge<'_> {
         let lasts = |fault: &&Disturbance<'_>| {
             fault.from + NOTICED_WITHIN <= answer.at && answer.at + ANSWER_WITHIN <= fault.until
         };
+        // A server that has just been wrongly suspected takes longer to suspect others.
+        let is_recent = |fault: &&Disturbance<'_>| fault.matters_in(answer.at, answer.at);
+        if !swarm.settings.strict_completeness && !self.disturbances.iter().filter(is_recent).all(|fault| lasts(&fault))
+        {
+            return false;
+        }
+
         let is_out_of_reach =
             |other: usize| self.disturbances.iter().filter(lasts).any(|fault| fault.separates(node, other));
         swarm.servers().count() > 1 && swarm.servers().filter(|other| *other != node).all(is_out_of_reach)

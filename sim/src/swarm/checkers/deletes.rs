@@ -39,10 +39,10 @@ fn check_delete(swarm: &Swarm, history: &History, end: &FinalState, delete: &Wri
 }
 
 /// Whether a fault can have taken the delete from all machines. A leaf keeps no tombstone that the cluster has purged,
-/// so it cannot repeat its delete after a restore of the cluster, or of its only server.
+/// so it cannot repeat its delete after a restore of the cluster, or of the only server that had it.
 fn may_be_lost(swarm: &Swarm, history: &History, delete: &Write) -> bool {
     let has_lost = |server: usize| history.has_lost_document(&delete.step, server, delete.sent..);
-    let is_purged_and_lost = swarm.is_leaf(delete.step.node) && swarm.trims() && swarm.servers().all(has_lost);
+    let is_purged_and_lost = swarm.is_leaf(delete.step.node) && swarm.trims() && swarm.servers().any(has_lost);
     is_purged_and_lost
         || history.may_be_lost(delete)
         || may_be_gone_from_leaf(swarm, history, delete)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, may_drop_data, name};
+use super::{Excuse, LISTED, LOST_DISK, Promise, Verdicts, at_ms, may_be_gone_from_leaf, may_drop_data, name};
 use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{DocumentState, FinalState, History, Lookup, MemberView, Read, Write};
 use crate::swarm::scenario::{BUSY_LEASE, LEASES, LEDGERS, NO_DEADLINE, Swarm, Verb};
@@ -119,7 +119,7 @@ fn excuse_for_lost_deadline(swarm: &Swarm, history: &History, end: &FinalState, 
     if step.collection == LEDGERS && was_created_by_client(history, write) {
         return Some("the setup's PUT without a deadline was concurrent");
     }
-    if history.has_author_lost(write) {
+    if history.has_author_lost(write) || may_be_gone_from_leaf(swarm, history, write) {
         return Some(LOST_DISK);
     }
 

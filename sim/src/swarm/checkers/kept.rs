@@ -7,13 +7,14 @@
 //! Each workload has its own documents: *ledgers* only grow; *jobs* are deleted and created again; *leases* expire
 //! unless a client renews them.
 
-use super::{EVER, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, may_drop_data, name};
-use crate::swarm::history::{FinalState, History, Write};
+use super::{EVER, LOST_DISK, Promise, Verdicts, is_restricted_leaf, may_be_gone_from_leaf, may_drop_data, name};
+use crate::swarm::history::{FinalState, History, OperatorAction, Write, marks};
 use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
     check_entries(swarm, history, end, verdicts);
+    check_expired_entries(swarm, history, end, verdicts);
 
     for mut attempts in history.edits().into_values() {
         attempts.retain(|write| write.step.action.leaves_mark() && write.acknowledged().is_some());
@@ -54,6 +55,27 @@ fn check_entries(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &
                 &what,
             );
         }
+    }
+}
+
+/// No client deletes a lease, so an edit that arrives after the purge is listed with the whole document. If only `Renew`
+/// has created the lease, each of its versions has the field that this write puts.
+fn check_expired_entries(swarm: &Swarm, history: &History, end: &FinalState, verdicts: &mut Verdicts) {
+    for entry in end.listed.iter().filter(|entry| !entry.value.is_null()) {
+        let writes = history.writes.iter().filter(|write| entry.has_same_document(&write.step));
+        let (puts, patches): (Vec<&Write>, Vec<&Write>) = writes.partition(|write| write.step.action == Verb::Renew);
+        let Some(first) = puts.first() else { continue };
+        if end.documents.contains_key(&first.step.target()) || patches.iter().any(|patch| patch.may_have_created()) {
+            continue;
+        }
+
+        // For any other cause, a machine may list only the edited fields.
+        if is_restricted_leaf(swarm, history, entry.node, EVER) || !history.losses.is_empty() {
+            continue;
+        }
+
+        let what = format!("entry {} lists only {} of the expired {}", entry.number, entry.value, entry.document);
+        verdicts.judge(Promise::Kept, entry.value[marks::HELD] == true, None, end.at, entry.node, &what);
     }
 }
 
@@ -108,6 +130,22 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
     !history.may_be_lost(write)
         && !may_be_gone_from_leaf(swarm, history, write)
         && !was_only_held_by_leaf(swarm, history, write)
+        && !may_be_purged_from_backup(swarm, history, write)
+}
+
+/// Whether the write's only copy can have been in a backup, while the cluster has purged its document. A restored server
+/// cannot tell such a write from those that the delete had seen, so it lists none.
+fn may_be_purged_from_backup(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    let step = &write.step;
+    let is_restore = |action: &OperatorAction| {
+        matches!(action.step.action, Verb::RestoreServer | Verb::RestoreCluster) && write.sent <= action.at
+    };
+    let may_be_deleted =
+        step.collection == LEASES || history.writes_to(step).any(|other| other.step.action == Verb::Delete);
+    swarm.trims()
+        && may_be_deleted
+        && history.has_lost_disk_since(step.node, write.sent)
+        && history.operator_actions.iter().any(is_restore)
 }
 
 /// Whether a leaf has acknowledged a retry only because it held another machine's attempt, and both copies can be gone.

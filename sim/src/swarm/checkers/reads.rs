@@ -56,7 +56,29 @@ fn check_read(swarm: &Swarm, history: &History, read: &Read, verdicts: &mut Verd
     let tokens = read.token_of.into_iter().chain(read.other_token_of);
     for write in tokens.map(|index| &history.writes[index]).filter(must_stay) {
         check_shown(swarm, history, Promise::TokenShows, write, &read.lookup, verdicts);
+        for covered in history.writes_to(&write.step).filter(must_stay) {
+            if is_covered_by(swarm, history, covered, write) {
+                check_shown(swarm, history, Promise::TokenShows, covered, &read.lookup, verdicts);
+            }
+        }
     }
+}
+
+/// Whether the token of `write` also covers the `earlier` one, because its server held that at the time. This holds for
+/// a write that changes nothing, too. A trim or a lost disk can take an edit from a server again.
+fn is_covered_by(swarm: &Swarm, history: &History, earlier: &Write, write: &Write) -> bool {
+    let node = write.step.node;
+    if swarm.trims()
+        || !history.losses.is_empty()
+        || swarm.is_leaf(node)
+        || write.step.based
+        || swarm.has_earlier_release()
+    {
+        return false;
+    }
+
+    let is_own = earlier.step.node == node && earlier.has_changed_before(write.sent);
+    is_own || history.showing(&earlier.step).any(|lookup| lookup.node == node && lookup.answered < write.sent)
 }
 
 /// Checks that a lookup shows the write, as `promise` demands. A failed lookup is not judged.

@@ -62,7 +62,7 @@ fn may_keep(swarm: &Swarm, history: &History, sighting: &Sighting, number: u32, 
         return swarm.has_step(|verb| verb == Verb::LogInToLeaf);
     }
 
-    if sighting.location == Location::Disk && history.may_stay_offline(swarm, sighting.node) {
+    if matches!(sighting.location, Location::Disk | Location::Lists) && history.may_stay_offline(swarm, sighting.node) {
         return true;
     }
 

@@ -53,8 +53,9 @@ fn check_single_server(swarm: &Swarm, history: &History, verdicts: &mut Verdicts
     let are_valid = shelves.documents.values().all(|(_, value)| violations(Some(value)).is_empty());
     verdicts.judge(Promise::Schemas, are_valid, None, end.at, server, &what);
 
-    // The permission to edit documents lifts the quota of a leaf's user.
-    if swarm.settings.grants {
+    // The permission to edit documents lifts the quota of a leaf's user, and so does a grant for all collections.
+    let mut grants = swarm.steps.iter().flat_map(|step| &step.grants);
+    if swarm.settings.grants && !grants.any(|grant| grant.writes && grant.pattern == "*") {
         let usage = Usage::of(shelves.documents.iter().map(|(key, (_, value))| (key, value)));
         let fits = usage.documents <= DOCUMENTS_MAX && usage.bytes <= BYTES_MAX;
         verdicts.judge(Promise::Quotas, fits, None, end.at, server, &what);

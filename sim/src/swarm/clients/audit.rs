@@ -319,6 +319,11 @@ async fn compare_deleted(client: &Client, live: &Etags) -> Result<(), NotInSync>
 
         // A leaf need not hold a tombstone, but it must know that the document is gone.
         for node in client.swarm.leaves().filter(|leaf| target.zone.is_none() && may_read(client, *leaf)) {
+            // A damaged document stays so until the user dismisses it, if the cluster has purged its copy.
+            if client.findings.lock().losses().iter().any(|loss| loss.node == node && loss.concerns(target)) {
+                continue;
+            }
+
             let state = reads::state(client, node, &request).await;
             state.map_err(|why| NotInSync { node, why: format!("the deleted {} gets {why}", target.id()) })?;
         }

@@ -10,7 +10,7 @@
 //! If a reply says that other servers hold the write, the client reads the document on all others at once. These
 //! reads are the write's *witnesses*, against which a checker tests that claim.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::Instant;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ use crate::harness::{Answer, Request, joined, path, rows};
 use crate::scenario::Target;
 use crate::swarm::history::marks::{self, LIST, TITLE};
 use crate::swarm::history::{DocumentState, History, Lookup, Reply, Write, large};
-use crate::swarm::scenario::{BOARDS, NO_DEADLINE, Step, Verb};
+use crate::swarm::scenario::{BOARDS, Credential, NO_DEADLINE, Step, Swarm, Verb};
 
 /// How long a write waits for `w` other servers. It outlasts a short partition, and is shorter than the client's own
 /// timeout.
@@ -51,7 +51,7 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
     let token = client.causal_token(&step, |write| Some(write.mark) == step.after);
     let mut request = client.with_options(&step, request, token.iter());
     if step.keyed {
-        request = request.with("idempotency-key", &format!("edit-{}", step.mark));
+        request = request.with("idempotency-key", &idempotency_key(&client.swarm, &step));
     }
     if step.conditional && step.action.takes_condition() {
         request = request.with("if-match", "*");
@@ -86,6 +86,24 @@ pub(super) async fn write(client: &Client, id: usize, step: Step) {
     if has_witnesses {
         let witnesses = read_witnesses(client, &step).await;
         client.history.lock().writes[index].witnesses = witnesses;
+    }
+}
+
+/// A key belongs to one editor, so the administrator and the users number their edits of a document alike.
+fn idempotency_key(swarm: &Swarm, step: &Step) -> String {
+    // Whether each mark is the administrator's, or `None` if its attempts differ in that.
+    let mut editors: BTreeMap<u32, Option<bool>> = BTreeMap::new();
+    for other in swarm.steps.iter().filter(|other| other.keyed && other.has_same_document(step)) {
+        let is_admin = other.by == Credential::Admin && !swarm.is_leaf(other.node);
+        let editor = editors.entry(other.mark).or_insert(Some(is_admin));
+        editor.take_if(|was_admin| *was_admin != is_admin);
+    }
+
+    match editors.get(&step.mark) {
+        Some(own @ Some(_)) => {
+            format!("turn-{}", editors.range(..step.mark).filter(|(_, editor)| *editor == own).count())
+        }
+        Some(None) | None => format!("edit-{}", step.mark),
     }
 }
 
@@ -155,7 +173,7 @@ pub(super) fn blind_request(step: &Step) -> Option<Request> {
             let value = if step.collection == BOARDS { board } else { field };
             Request::json("PUT", &url(step), &value).with("if-none-match", "*")
         }
-        Verb::Renew => Request::json("PUT", &url(step), &json!({ "held": true })),
+        Verb::Renew => Request::json("PUT", &url(step), &json!({ marks::HELD: true })),
         _ => return None,
     })
 }

@@ -61,13 +61,19 @@ pub(super) fn add_leases(requests: &mut Requests<'_>) {
     }
 }
 
-/// Adds a few leases that run when one of these periods begins, and whose renewals meet their deadlines.
+/// Adds a few leases that run when one of these periods begins, and whose renewals or patches meet their
+/// deadlines.
 pub(super) fn add_brief(requests: &mut Requests<'_>, periods_ms: &[Range<u64>]) {
     for key in 0..requests.draw.index(6) + 2 {
         let ttl_s = requests.draw.between(1, 4);
-        let begins_ms = requests.draw.pick(periods_ms).start - requests.draw.between(0, 1_000 * ttl_s);
+        let period_ms = requests.draw.pick(periods_ms).start;
+        let begins_ms = period_ms - requests.draw.between(0, 1_000 * ttl_s);
         let lease = Lease { target: global(LEASES, key), begins_ms: begins_ms.max(SET_UP_MS), ttl_s };
-        lease.add_close_renewals(requests);
+        if requests.draw.chance(600) {
+            lease.add_close_renewals(requests);
+        } else {
+            lease.add_last_patches(requests, period_ms);
+        }
     }
 }
 
@@ -135,6 +141,14 @@ impl Lease {
                 requests.draw.between(ttl_ms / 4, ttl_ms)
             };
         }
+    }
+
+    /// Nobody renews the lease, and two machines patch it soon after `from_ms`.
+    fn add_last_patches(&self, requests: &mut Requests<'_>, from_ms: u64) {
+        let server = requests.server();
+        requests.add(self.step(self.begins_ms, server, Verb::Renew, self.ttl_s));
+        let times = (0..2).map(|_| from_ms + requests.draw.between(0, REQUESTS_AFTER_MS)).collect();
+        requests.add_mix(&[Verb::Set], std::slice::from_ref(&self.target), times);
     }
 
     /// Reads the lease regularly, until it must have expired.

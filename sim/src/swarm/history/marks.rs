@@ -17,6 +17,8 @@ pub(crate) const LIST: &str = "list";
 pub(crate) const TITLE: &str = "title";
 /// A field that is no mark. A client sets it between the listing of an edit and its application.
 pub(crate) const LATER: &str = "later";
+/// A field that is no mark. A renewal puts it into its lease.
+pub(crate) const HELD: &str = "held";
 /// The number of base-4 digits in one counter, which keeps its total below 2^53.
 const DIGITS: u32 = 24;
 

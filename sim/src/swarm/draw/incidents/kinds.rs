@@ -78,7 +78,8 @@ const SERVER_KINDS: [(Kind, usize); 16] = [
 ];
 const TRIMMING_KINDS: [(Kind, usize); 4] =
     [(Kind::Isolation, 5), (Kind::HinderedReturn, 6), (Kind::MutualRemoval, 3), (Kind::Recreations, 2)];
-const LEAF_KINDS: [(Kind, usize); 5] = [
+const LEAF_KINDS: [(Kind, usize); 6] = [
+    (Kind::OldDisk, 4),
     (Kind::ClusterRestore, 6),
     (Kind::LostRight, 16),
     (Kind::Failover, 5),
@@ -192,7 +193,11 @@ impl Incident {
             Kind::Damage | Kind::OldDisk | Kind::Replacement | Kind::Leave | Kind::ClusterRestore
                 if loses_data(swarm) => {}
             Kind::Damage => self.add_fault(swarm, FaultKind::BitRot { node, bits: *draw.pick(&[1, 4, 64]) }),
-            Kind::OldDisk => self.add_fault(swarm, FaultKind::Restore { node, down_ms: 200 }),
+            Kind::OldDisk => {
+                let node = if draw.chance(500) { server } else { node };
+                self.add_fault(swarm, FaultKind::Restore { node, down_ms: 200 });
+                self.add_outdated_state(swarm, server, draw);
+            }
             Kind::Replacement if swarm.is_leaf(node) || draw.chance(500) => {
                 self.add_fault(swarm, FaultKind::DiskLost { node })
             }
@@ -263,11 +268,7 @@ impl Incident {
 
         for number in 0..RECREATIONS {
             let job = Target { key: format!("again{number}"), ..global(JOBS, 0) };
-            let again_ms = due_ms + number * RECREATION_COMMIT_MS;
-            let steps = [(1, SET_UP_MS, Verb::Create), (2, deleted_ms, Verb::Delete), (3, again_ms, Verb::Create)];
-            swarm
-                .steps
-                .extend(steps.map(|(mark, at_ms, verb)| Step { mark, ..Step::new(at_ms, server, verb).on(&job) }));
+            add_recreation(swarm, server, &job, deleted_ms..due_ms + number * RECREATION_COMMIT_MS);
         }
     }
 
@@ -332,6 +333,7 @@ impl Incident {
 
     fn add_cluster_restore(&self, swarm: &mut Swarm, server: usize, draw: &mut Draw) {
         self.add_actions(swarm, server, [Verb::BackUp, Verb::RestoreCluster]);
+        self.add_outdated_state(swarm, server, draw);
 
         // The backup then lacks the leaf's token.
         if draw.chance(250) {
@@ -343,6 +345,29 @@ impl Incident {
         if at_ms < swarm.scenario.quiet_at_ms && draw.chance(600) {
             let reconnects: Vec<Step> = swarm.leaves().map(|leaf| Step::new(at_ms, leaf, Verb::Reconnect)).collect();
             swarm.steps.extend(reconnects);
+        }
+    }
+
+    /// A restore can bring back what clients have undone since the copy: a lost right, or a delete. The leaves may hear
+    /// of it only after the retention.
+    fn add_outdated_state(&self, swarm: &mut Swarm, server: usize, draw: &mut Draw) {
+        let Range { start, end } = self.period_ms;
+        let undone_ms = start + 2 * ACTIONS_APART_MS;
+        if swarm.has_leaves() && draw.chance(400) {
+            Self { node: server, period_ms: start - 2 * ACTIONS_APART_MS..undone_ms }
+                .add_lost_right(swarm, server, draw);
+        }
+
+        for node in swarm.machines().filter(|_| draw.chance(500)).collect::<Vec<_>>() {
+            let job = Target { key: format!("undone{node}"), ..global(JOBS, 0) };
+            add_recreation(swarm, node, &job, start - 2 * ACTIONS_APART_MS..undone_ms);
+        }
+
+        if swarm.trims() && draw.chance(500) {
+            let rest = Self { node: server, period_ms: end..swarm.scenario.quiet_at_ms };
+            for leaf in swarm.leaves().collect::<Vec<_>>() {
+                rest.add_fault(swarm, isolation(swarm, leaf));
+            }
         }
     }
 
@@ -367,6 +392,12 @@ impl Incident {
             offline.add_fault(swarm, isolation(swarm, leaf));
         }
     }
+}
+
+/// The machine creates a job that is deleted for this period.
+fn add_recreation(swarm: &mut Swarm, node: usize, job: &Target, deleted_ms: Range<u64>) {
+    let steps = [(1, SET_UP_MS, Verb::Create), (2, deleted_ms.start, Verb::Delete), (3, deleted_ms.end, Verb::Create)];
+    swarm.steps.extend(steps.map(|(mark, at_ms, verb)| Step { mark, ..Step::new(at_ms, node, verb).on(job) }));
 }
 
 fn loses_data(swarm: &Swarm) -> bool {

@@ -73,7 +73,7 @@ pub struct HistoryStatus {
     pub held_back: Duration,
     /// The members that block it: down, partitioned or outdated.
     pub held_back_by: Vec<NodeId>,
-    /// Present while the node [is joining](crate::Engine::is_joining). Empty for a replacement without seeds.
+    /// Present while the node [is joining](crate::Engine::is_joining). Empty for a replacement that only awaits a sync.
     pub unmet_seeds: Option<Vec<Address>>,
     /// The changes that this node has trimmed, without those of purged documents.
     pub trimmed_changes: u64,

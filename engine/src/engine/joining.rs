@@ -9,7 +9,7 @@
 //! - It has synced with a member that has left round 0. That member vouches for the list of members. A server that has
 //!   left round 0, or has synced with such a member, is *established*.
 //! - It has met most of the servers that its *seeds*, the configured addresses, name. This is how a new cluster begins.
-//!   A *replacement* (a restored member) knows that the cluster exists already, so it must meet them all.
+//!   A *replacement* (a restored member) knows that the cluster exists already, so it must meet them all, and sync.
 //!
 //! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
 //!
@@ -118,9 +118,11 @@ impl Joining {
             return false;
         }
 
-        // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
-        let awaits_dial = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
-        awaits_dial || !self.has_met_seeds(membership, replica.newcomer())
+        // A replacement lacks the writes since its backup until it has synced. Without seeds, it waits to be dialed.
+        let me = Some(membership.me().record.node);
+        let is_only_server = !seeds.is_empty() && self.members_at_seeds(membership).all(|(_, node)| node == me);
+        let awaits_sync = replica.newcomer() == Some(Newcomer::Replacement) && !is_only_server;
+        awaits_sync || !self.has_met_seeds(membership, replica.newcomer())
     }
 
     /// Whether the node has left round 0, and can trust its list of members.

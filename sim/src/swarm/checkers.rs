@@ -153,7 +153,7 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
     expiry::check(swarm, history, &mut verdicts);
     queries::check(history, &mut verdicts);
     feeds::check(swarm, history, &mut verdicts);
-    windows::check(history, &mut verdicts);
+    windows::check(swarm, history, &mut verdicts);
     merging::check(swarm, history, &mut verdicts);
     rights::check(swarm, history, &mut verdicts);
     shelves::check(swarm, history, &mut verdicts);

@@ -283,6 +283,7 @@ pub(crate) struct FeedSession {
 pub(crate) struct WindowSession {
     pub(crate) step: Step,
     pub(crate) at: Instant,
+    pub(crate) ended: Instant,
     pub(crate) size: usize,
     pub(crate) is_descending: bool,
     /// The reader has asked only for the documents that lack mark 1 or have mark 2.

@@ -37,7 +37,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 
     let Some(end) = history.settled() else { return };
     for (index, lookup) in &end.token_reads {
-        check_arrived(history, &history.writes[*index], lookup, verdicts);
+        check_arrived(swarm, history, &history.writes[*index], lookup, verdicts);
     }
 }
 
@@ -177,11 +177,22 @@ fn check_total(write: &Write, verdicts: &mut Verdicts) {
 }
 
 /// Checks that a read with the write's causal token has succeeded in the final audit.
-fn check_arrived(history: &History, write: &Write, lookup: &Lookup, verdicts: &mut Verdicts) {
+fn check_arrived(swarm: &Swarm, history: &History, write: &Write, lookup: &Lookup, verdicts: &mut Verdicts) {
     let Err(why) = &lookup.state else { return verdicts.hold(Promise::TokenArrives) };
 
+    // A restored server has a new id. If a retry has made its replay needless, it records nothing for its former one.
+    let is_left_to_retry = |write: &Write| {
+        let step = &write.step;
+        let is_retried =
+            history.writes_to(step).any(|other| other.step.mark == step.mark && other.step.node != step.node);
+        swarm.trims() && is_retried && history.has_lost_disk_since(step.node, write.sent)
+    };
+    let may_be_lost = |write: &&Write| {
+        history.has_author_lost(write) || history.has_restored_cluster_since(write.sent) || is_left_to_retry(write)
+    };
+
     let covered = covered_by_token(history, write);
-    if covered.iter().any(|write| history.has_author_lost(write) || history.has_restored_cluster_since(write.sent)) {
+    if covered.iter().any(may_be_lost) {
         verdicts.excuse(Promise::TokenArrives, LOST_DISK);
     } else if history.settled().is_some_and(|end| covered.iter().any(|write| end.may_list(write))) {
         verdicts.excuse(Promise::TokenArrives, LISTED);

@@ -10,14 +10,21 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Promise, Verdicts};
+use super::{LOST_RIGHT, Promise, Verdicts};
 use crate::harness::rows;
 use crate::swarm::history::marks::LIST;
 use crate::swarm::history::{History, WindowSession};
-use crate::swarm::scenario::LEDGERS;
+use crate::swarm::scenario::{LEDGERS, Swarm};
 
-pub(super) fn check(history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for session in &history.windows {
+        // A leaf can drop its documents and fetch them again between two equal lists.
+        let owner = swarm.owner(session.step.node);
+        if owner.is_some_and(|user| history.has_restricted_between(user, session.at, session.ended)) {
+            verdicts.excuse(Promise::Feeds, LOST_RIGHT);
+            continue;
+        }
+
         check_window(session, verdicts);
         check_count(session, verdicts);
     }

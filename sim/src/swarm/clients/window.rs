@@ -57,6 +57,7 @@ pub(super) async fn follow(client: &Client, step: &Step) {
     let session = WindowSession {
         step: step.clone(),
         at,
+        ended: client.now(),
         size: SIZE,
         is_descending,
         is_filtered,

@@ -16,7 +16,8 @@ use crate::swarm::clients::Client;
 use crate::swarm::history::operations::{ChangeGraph, parse_document};
 
 const REQUESTS_AT_ONCE: usize = 64;
-const TRIES: u32 = 5;
+/// Equal roots do not end the doubts of a damaged server. That takes full syncs, which a small window makes slow.
+const TRIES: u32 = 15;
 const TRY_EVERY: Duration = Duration::from_secs(1);
 /// Part of the error for a document that a server cannot read.
 const DAMAGED: &str = "it is damaged on this server";

@@ -317,6 +317,8 @@ impl<D: Document> Retained<D> {
     pub(crate) fn set_members(&mut self, store: &mut Store, scope: &Scope, members: BTreeSet<NodeId>) {
         let Some(state) = self.scopes.get_mut(scope) else { return };
         let has_retired_member = state.rounds.set_members(members, store.sequence());
+        let unheard = state.rounds.take_retired_unheard();
+        self.purge_new_numbers(store, scope, unheard.into_iter().map(actors::doubt_of));
         if has_retired_member {
             upkeep!("member retired");
             // A retired member may keep running and purge documents. That purges the actors which it has seen, so later

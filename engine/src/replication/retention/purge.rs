@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::actors::{end_of, flag_of, number_of};
+use super::actors::{doubt_of, end_of, flag_of, number_of};
 use super::{Retained, ScopeState};
 use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
@@ -130,7 +130,7 @@ impl<D: Document> Retained<D> {
     }
 
     /// Like [`Retained::purge_actors`], but skips the numbers that are purged already.
-    fn purge_new_numbers(&mut self, store: &mut Store, scope: &Scope, numbers: impl Iterator<Item = u128>) {
+    pub(super) fn purge_new_numbers(&mut self, store: &mut Store, scope: &Scope, numbers: impl Iterator<Item = u128>) {
         let added: Vec<u128> = numbers.filter(|number| self.is_number_purged(scope, *number) == Some(false)).collect();
         if !added.is_empty() {
             self.purge_actors(store, scope, added, None);
@@ -274,7 +274,8 @@ impl<D: Document> Retained<D> {
         }
 
         // Every member has received this state, including the one that has purged the document.
-        if state.rounds.is_confirmed(record.sequence) {
+        let is_in_doubt = state.purged.covers((doubt_of(me), doubt_of(me)));
+        if state.rounds.is_confirmed(record.sequence) && !is_in_doubt {
             return true;
         }
 

@@ -81,12 +81,21 @@ pub(crate) struct Rounds {
     /// The sum of the ids in `members`. `None` until this run has set them.
     #[serde(skip)]
     members_sum: Option<u128>,
+    /// This run has collected a report.
+    #[serde(skip)]
+    has_heard: bool,
+    /// The members that this run has retired before that.
+    #[serde(skip)]
+    retired_unheard: BTreeSet<NodeId>,
 }
 
 impl Rounds {
     /// Replaces the expected members, at this index position. Returns whether a member was retired.
     pub(super) fn set_members(&mut self, members: BTreeSet<NodeId>, position: u64) -> bool {
         let has_shrunk = !self.members.is_subset(&members);
+        if !self.has_heard {
+            self.retired_unheard.extend(self.members.difference(&members));
+        }
         self.collected.retain(|node, _| members.contains(node));
         self.subtrees.retain(|node, _| members.contains(node));
         if !members.is_subset(&self.members) {
@@ -106,6 +115,12 @@ impl Rounds {
             *next_start = oldest_start;
         }
         has_shrunk
+    }
+
+    /// Once no member is left, returns those that this run has retired without having synced with any. If the disk is
+    /// an old copy, it lacks updates that this node has confirmed to them.
+    pub(super) fn take_retired_unheard(&mut self) -> BTreeSet<NodeId> {
+        if self.is_alone() { std::mem::take(&mut self.retired_unheard) } else { BTreeSet::new() }
     }
 
     /// Whether this node, or a member that it has synced with, has left round 0.
@@ -182,6 +197,9 @@ impl Rounds {
     /// Collects all that the peer `from` has collected. This node must hold everything that the peer held when it sent
     /// `report`. Returns whether it has now [fetched](Rounds::fetched) from more members.
     pub(super) fn collect(&mut self, from: NodeId, report: &Report, me: NodeId, clock_ms: u64) -> bool {
+        self.has_heard = true;
+        self.retired_unheard.clear();
+
         let had_fetched_all = self.collected_from_all.is_some();
         let collected_before = self.collected.len();
 

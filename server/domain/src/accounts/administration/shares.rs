@@ -97,13 +97,14 @@ impl Shares {
             return Ok(same.id.clone());
         }
 
-        self.mark_revoked(&replaced).await?;
         let step = if replaced.is_empty() { COUNTER_STEP_AFTER_REVOCATION } else { 1 };
         share.id = self.next_id(&share, step).await?;
         share.created_at = self.clock.now();
         let mut document = share.document();
         document[DECISION] = self.decide(&share, share.grant.access()).await?.into();
         self.store.create(SHARES, &share.id, document).await?;
+        // This comes last, so that the receiver never lacks both shares. The decision already bounds the old ones.
+        self.mark_revoked(&replaced).await?;
 
         self.audit_share(by, "share.create", "created", &share).await;
         self.store.caught_up().await?;

@@ -11,6 +11,8 @@ use crate::swarm::scenario::{RETIRE_AFTER_S, Swarm};
 
 /// The log has the times of ticks.
 const MARGIN: Duration = Duration::from_millis(50);
+/// A server that crashes sooner after a member's return may count the member's previous outage too.
+const STORED_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     // The log does not tell the operator's removals from those of a server, nor a member from its replacement.
@@ -33,7 +35,14 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
 
 fn check_outage(swarm: &Swarm, history: &History, removal: &MemberChange, verdicts: &mut Verdicts) {
     let MemberChange { at, observer, member, .. } = *removal;
-    let earlier = history.views_of(observer, member).filter(|change| change.at < at);
+    let may_be_forgotten = |change: &MemberChange| {
+        swarm.scenario.faults.iter().any(|fault| {
+            matches!(fault.kind, FaultKind::Crash { node, .. } if node == observer)
+                && (change.at..change.at + STORED_WITHIN).contains(&at_ms(fault.at_ms))
+        })
+    };
+    let is_remembered = |change: &&MemberChange| change.at < at && !(change.is_live && may_be_forgotten(change));
+    let earlier = history.views_of(observer, member).filter(is_remembered);
     let down_since = earlier.rev().take_while(|change| !change.is_live).last().map_or(at, |change| change.at);
 
     let holds = swarm.settings.retires && Duration::from_secs(RETIRE_AFTER_S) <= at.since(down_since) + MARGIN;

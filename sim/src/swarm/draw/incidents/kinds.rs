@@ -37,6 +37,8 @@ enum Kind {
     /// All servers are down at once.
     Blackout,
     DiskFull,
+    /// The machine awaits the confirmation of a write that no other server can store.
+    Unconfirmed,
     /// The disk, the link or the process is slow.
     Delay,
     WrongClock,
@@ -58,7 +60,7 @@ enum Kind {
 }
 
 /// Each kind with its weight.
-const SERVER_KINDS: [(Kind, usize); 16] = [
+const SERVER_KINDS: [(Kind, usize); 17] = [
     (Kind::Isolation, 6),
     (Kind::Split, 3),
     (Kind::MutualRemoval, 2),
@@ -68,6 +70,7 @@ const SERVER_KINDS: [(Kind, usize); 16] = [
     (Kind::Flapping, 1),
     (Kind::Blackout, 1),
     (Kind::DiskFull, 3),
+    (Kind::Unconfirmed, 1),
     (Kind::Delay, 3),
     (Kind::WrongClock, 1),
     (Kind::Rotation, 1),
@@ -176,6 +179,7 @@ impl Incident {
                 }
             }
             Kind::DiskFull => self.add_fault(swarm, FaultKind::DiskFull { node }),
+            Kind::Unconfirmed => self.add_unconfirmed(swarm),
             Kind::Delay => self.add_fault(swarm, delay(node, draw)),
             Kind::WrongClock => {
                 self.add_fault(swarm, FaultKind::Clock { node, offset_s: *draw.pick(&[-3_600, -40, 40, 3_600]) });
@@ -233,6 +237,16 @@ impl Incident {
         if !left.is_empty() {
             self.add_fault(swarm, FaultKind::Partition { left, right, one_way: false });
         }
+    }
+
+    fn add_unconfirmed(&self, swarm: &mut Swarm) {
+        for node in swarm.servers().filter(|server| *server != self.node).collect::<Vec<_>>() {
+            self.add_fault(swarm, FaultKind::DiskFull { node });
+        }
+
+        let at_ms = self.period_ms.start + ACTIONS_APART_MS / 2;
+        let job = Target { key: format!("awaited{at_ms}"), ..global(JOBS, 0) };
+        swarm.steps.push(Step { mark: 1, w: 1, ..Step::new(at_ms, self.node, Verb::Create).on(&job) });
     }
 
     fn add_failover(&self, swarm: &mut Swarm, server: usize) {

@@ -53,6 +53,21 @@ fn attempts_on_replicas_that_have_not_met_count_once() {
 }
 
 #[test]
+fn a_retry_inserts_once_what_its_patch_has_added_and_moved() {
+    let add = json!({"op": "add", "path": "/new", "value": "milk"});
+    let patch = Edit::JsonPatch(json!([add, {"op": "move", "from": "/new", "path": "/l/-"}]));
+    let [mut a, mut b] = [1, 2].map(Auto::new);
+    a.put(json!({"l": []}));
+    b.pull(&a);
+
+    send(&mut a, &patch, 0);
+    send(&mut b, &patch, 0);
+    exchange(&mut a, &mut b);
+
+    assert_eq!(a.doc.value(), json!({"l": ["milk"]}));
+}
+
+#[test]
 fn a_retry_brings_back_nothing_of_an_element_that_was_edited_or_removed() {
     let append = Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": {"state": "new", "tags": ["x"]}}]));
     for (later, expected) in [

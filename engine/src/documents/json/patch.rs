@@ -41,8 +41,8 @@ pub(in crate::documents) enum ValueKind {
 pub(in crate::documents) enum Addition {
     /// The `add` or `copy` with this index.
     Operation(usize),
-    /// It is the value that was removed last.
-    Move,
+    /// The `move` with this index. Its value is the one that was removed last.
+    Move(usize),
 }
 
 pub(in crate::documents) fn apply<'a>(target: &mut dyn Patchable<'a>, patch: &'a Value) -> Result<(), EditRefused> {
@@ -118,7 +118,7 @@ impl<'a> Patching<'_, 'a> {
         }
 
         let value = self.target.extract(from).ok_or_else(|| self.refuse(NO_PATH))?;
-        self.add(path, Cow::Owned(value), Addition::Move)
+        self.add(path, Cow::Owned(value), Addition::Move(self.index))
     }
 
     fn copy(&mut self, from: &[String], path: &[String]) -> Result<(), EditRefused> {

@@ -191,14 +191,17 @@ impl Writer<'_> {
                 _ => {
                     // Unless it stays within one array, a move is a removal and an addition.
                     let moved = winner_at(root, from).ok_or_else(invalid)?.sets[0];
-                    let moved = Source::Moved(
-                        self.operations.path(moved).cloned().collect(),
-                        self.operations.value(moved).cloned(),
-                    );
+                    // No other replica can move a value that this patch has added.
+                    let moved = (self.operations[moved].write != self.write).then(|| {
+                        Source::Moved(
+                            self.operations.path(moved).cloned().collect(),
+                            self.operations.value(moved).cloned(),
+                        )
+                    });
                     let mut rest = value.clone();
                     self.record_patch_step(root, &mut rest, &json!({"op": "remove", "path": from}))?;
                     let root = self.view(&rest)?;
-                    self.add(&root, &rest, path, &source, Some(moved))
+                    self.add(&root, &rest, path, &source, moved)
                 }
             },
         };

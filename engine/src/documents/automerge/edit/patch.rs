@@ -95,9 +95,11 @@ impl<'a> Patchable<'a> for PatchedView<'_, 'a> {
             Parent::Object(object) => self.editing.set_field(object, token, value),
             Parent::Array(array) => {
                 // The retries of a request insert one element, as do two servers that move one value into one array.
+                let by_request = |index: usize| self.receipt.map(|receipt| receipt.insertion(index));
                 let reason = match addition {
-                    Addition::Operation(index) => self.receipt.map(|receipt| receipt.insertion(index)),
-                    Addition::Move => self.last_removed.map(Digest::unique),
+                    Addition::Operation(index) => by_request(index),
+                    // A value that this patch has added has no id yet.
+                    Addition::Move(index) => self.last_removed.map(Digest::unique).or_else(|| by_request(index)),
                 };
                 let element =
                     self.editing.new_element(array, value, reason.map_or(ElementOrigin::Added, ElementOrigin::Given));

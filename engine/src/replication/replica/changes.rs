@@ -289,7 +289,8 @@ impl<D: Document> Replica<D> {
         planted!(self.store.faults(), PatchRemovesDeadline, return false);
         // An earlier release would not show the editor of such a change.
         let peers_understand = self.records_kept_deadlines && !self.is_cluster_earlier;
-        let leaves_deadline_alone = renewal.is_silent();
+        // The replay of an edit that has set a deadline must remove none, even if this node has not seen it.
+        let leaves_deadline_alone = renewal.is_silent() || matches!(renewal, Renewal::AtLeast(Some(_)));
         peers_understand && leaves_deadline_alone && !is_system(document.collection())
     }
 

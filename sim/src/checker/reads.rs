@@ -84,7 +84,7 @@ pub(crate) fn check_own_writes(
     let acknowledged = |write: &&Write| {
         write.operation.node == node
             && write.operation.action != Action::Increment
-            && matches!(write.outcome, Outcome::Acknowledged { at, changed: true } if at > since && at <= asked)
+            && matches!(write.outcome, Outcome::Acknowledged { at, changed: true } if at > since && at < asked)
     };
 
     let missing =

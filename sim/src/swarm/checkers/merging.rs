@@ -155,10 +155,15 @@ fn may_be_put_back(swarm: &Swarm, history: &History, removal: &Write, state: &Do
     })
 }
 
-/// Whether the overwritten title was retried on a server that lacked its first attempt, and both titles are in conflict.
+/// Whether the overwritten title was retried on a server that lacked its first attempt, and is in conflict with a
+/// later title.
 fn is_rival_of_retry(history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
     let is_retry = |write: &Write| write.step.action == Verb::Title && !write.is_refused() && history.is_retry(write);
-    [mark, removal.step.mark].iter().all(|title| state.in_conflicts.contains(title))
+    let is_rival = |write: &Write| removal.sent <= write.sent && write.step.mark != mark;
+    let has_rival =
+        history.writes_to(&removal.step).any(|write| is_rival(write) && state.in_conflicts.contains(&write.step.mark));
+    state.in_conflicts.contains(&mark)
+        && has_rival
         && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
 }
 

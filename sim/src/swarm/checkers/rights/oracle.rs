@@ -142,16 +142,18 @@ impl<'a> Oracle<'a> {
 
         let changes =
             self.history.rights.iter().filter(|change| change.user == user && change.setting.is_same_kind(initial));
-        let is_replaced = |ended: Instant| {
-            changes.clone().any(|later| ended <= later.sent && self.is_on_all_servers(later, from, until))
+        let is_replaced = |first_later: usize, ended: Instant| {
+            let mut later = changes.clone().skip(first_later);
+            later.any(|later| ended <= later.sent && self.is_on_all_servers(later, from, until))
         };
 
-        for change in changes.clone() {
-            if change.sent <= until && !change.ended.is_some_and(is_replaced) && predicate(&change.setting) {
+        for (index, change) in changes.clone().enumerate() {
+            let is_over = change.ended.is_some_and(|ended| is_replaced(index + 1, ended));
+            if change.sent <= until && !is_over && predicate(&change.setting) {
                 return true;
             }
         }
-        !is_replaced(Instant::ZERO) && predicate(initial)
+        !is_replaced(0, Instant::ZERO) && predicate(initial)
     }
 
     /// Whether all servers have had the change throughout the interval.

@@ -243,6 +243,8 @@ impl Model {
             self.is_report_hit = false;
             self.may_look_torn = false;
         } else {
+            // A commit makes the recovered rows durable, but only a checkpoint tells their damage from a torn write.
+            self.recent.push_back((before.clone(), 1));
             self.undecided.push(before);
         }
         Ok(())

@@ -134,6 +134,9 @@ impl Machine {
             if report.is_empty() { "" } else { ", after a loss" }
         ));
         self.model.on_started(found, report, is_durable)?;
+        if !is_durable {
+            self.model.on_interrupted(self.recent_steps());
+        }
         if report.is_empty() { Ok(()) } else { self.dismiss_report() }
     }
 

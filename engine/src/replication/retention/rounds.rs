@@ -81,20 +81,32 @@ pub(crate) struct Rounds {
     /// The sum of the ids in `members`. `None` until this run has set them.
     #[serde(skip)]
     members_sum: Option<u128>,
-    /// This run has collected a report.
     #[serde(skip)]
-    has_heard: bool,
-    /// The members that this run has retired before that.
-    #[serde(skip)]
-    retired_unheard: BTreeSet<NodeId>,
+    first_report: FirstReport,
+}
+
+/// Whether this run has collected a report from any member.
+#[derive(Clone, Debug)]
+enum FirstReport {
+    /// `retired` has the members that this run has retired meanwhile.
+    Awaited {
+        retired: BTreeSet<NodeId>,
+    },
+    Collected,
+}
+
+impl Default for FirstReport {
+    fn default() -> Self {
+        Self::Awaited { retired: BTreeSet::new() }
+    }
 }
 
 impl Rounds {
     /// Replaces the expected members, at this index position. Returns whether a member was retired.
     pub(super) fn set_members(&mut self, members: BTreeSet<NodeId>, position: u64) -> bool {
         let has_shrunk = !self.members.is_subset(&members);
-        if !self.has_heard {
-            self.retired_unheard.extend(self.members.difference(&members));
+        if let FirstReport::Awaited { retired } = &mut self.first_report {
+            retired.extend(self.members.difference(&members));
         }
         self.collected.retain(|node, _| members.contains(node));
         self.subtrees.retain(|node, _| members.contains(node));
@@ -120,7 +132,10 @@ impl Rounds {
     /// Once no member is left, returns those that this run has retired without having synced with any. If the disk is
     /// an old copy, it lacks updates that this node has confirmed to them.
     pub(super) fn take_retired_unheard(&mut self) -> BTreeSet<NodeId> {
-        if self.is_alone() { std::mem::take(&mut self.retired_unheard) } else { BTreeSet::new() }
+        match &mut self.first_report {
+            FirstReport::Awaited { retired } if self.members.is_empty() => std::mem::take(retired),
+            FirstReport::Awaited { .. } | FirstReport::Collected => BTreeSet::new(),
+        }
     }
 
     /// Whether this node, or a member that it has synced with, has left round 0.
@@ -197,8 +212,7 @@ impl Rounds {
     /// Collects all that the peer `from` has collected. This node must hold everything that the peer held when it sent
     /// `report`. Returns whether it has now [fetched](Rounds::fetched) from more members.
     pub(super) fn collect(&mut self, from: NodeId, report: &Report, me: NodeId, clock_ms: u64) -> bool {
-        self.has_heard = true;
-        self.retired_unheard.clear();
+        self.first_report = FirstReport::Collected;
 
         let had_fetched_all = self.collected_from_all.is_some();
         let collected_before = self.collected.len();

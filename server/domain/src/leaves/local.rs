@@ -66,6 +66,9 @@ impl ClusterLogin for Weak<Uplink> {
 }
 
 /// A new cluster password or a sign-out ends the leaf's sessions.
+///
+/// The uplink also ends them before it signs in again. That is not soon enough: it first removes all documents, and
+/// after a failure it retries only with its backoff.
 async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     uplink.ready().await;
     let mut statuses = uplink.watch();

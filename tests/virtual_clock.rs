@@ -3,6 +3,7 @@
 //! A test here can require that something takes at most two seconds, or wait for two weeks, on a machine of any speed.
 //! If a server misses such a deadline, a test that reads from it fails with the socket's read timeout.
 
+mod causal;
 mod clock;
 mod cluster;
 mod credentials;

@@ -131,8 +131,11 @@ pub(super) fn join(clock: &Clock, members: &[Server], extra: &str) -> Server {
 }
 
 pub(super) fn next_member_settings(members: &[Server], extra: &str) -> Settings {
-    let name = format!("n{}", members.len());
-    let peers: Vec<String> = members.iter().map(|member| member.running.advertised[0].to_string()).collect();
+    member_settings(&format!("n{}", members.len()), members, extra)
+}
+
+pub(super) fn member_settings(name: &str, peers: &[Server], extra: &str) -> Settings {
+    let peers: Vec<String> = peers.iter().map(|peer| peer.running.advertised[0].to_string()).collect();
     let extra = format!("{extra}\n[server.cluster]\nkey = '{KEY}'\nbind_addr = '127.0.0.1:0'\npeers = {peers:?}");
-    settings(&name, &extra)
+    settings(name, &extra)
 }

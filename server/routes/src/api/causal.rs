@@ -7,8 +7,10 @@
 
 use std::time::Duration;
 
+use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
+use futures_util::TryStreamExt;
 use knot_engine::Wall;
 use knot_node::handle::{CausalContext, CausalError, IssuedToken};
 use tokio::time::timeout;
@@ -46,6 +48,27 @@ pub async fn await_tokens(api: &Api, context: &CausalContext, tokens: Vec<String
         timeout(INDEX_WAIT_MAX, api.accounts.caught_up()).await.map_err(|_| CausalError::Behind)??;
     }
     Ok(())
+}
+
+/// Withholds what a read has found if this server no longer holds the writes of the request's tokens.
+///
+/// A streamed body reads further documents for each chunk, so each chunk needs a check of its own. The status has been
+/// sent by then, and a failed check can only truncate the response.
+pub(super) async fn confirm_read(api: &Api, context: CausalContext, response: Response) -> Response {
+    if let Err(error) = api.handle.confirm_tokens(&context).await {
+        return ApiError::from(error).into_response();
+    }
+    if response.body().size_hint().exact().is_some() {
+        return response;
+    }
+
+    let handle = api.handle.clone();
+    let confirm = move |chunk| {
+        let handle = handle.clone();
+        let context = context.clone();
+        async move { handle.confirm_tokens(&context).await.map(|()| chunk).map_err(axum::Error::new) }
+    };
+    response.map(|body| Body::from_stream(body.into_data_stream().and_then(confirm)))
 }
 
 /// An opaque value for [`RUN_HEADER`]. It differs between servers and between starts, and reveals neither.

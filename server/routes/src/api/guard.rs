@@ -72,11 +72,8 @@ pub(super) async fn admit(
 
     if is_write {
         causal::add_token(&api, &context, &mut response).await;
-    } else if has_causal_tokens
-        && operation.needs == Needs::Collection
-        && let Err(error) = api.handle.confirm_tokens(&context).await
-    {
-        response = ApiError::from(error).into_response();
+    } else if has_causal_tokens && operation.needs == Needs::Collection {
+        response = causal::confirm_read(&api, context, response).await;
     }
     if is_write || has_causal_tokens {
         causal::add_run_id(&api, &mut response);

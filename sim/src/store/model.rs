@@ -215,8 +215,15 @@ impl Model {
         self.hit_after.get(&rows::name(key)).is_some_and(|hit_after| written_in <= hit_after)
     }
 
-    /// Judges all rows after a start, and adopts them. Unless `is_durable`, the disk has refused the start's writes.
-    pub(super) fn on_started(&mut self, found: Rows, report: LossReport, is_durable: bool) -> Verdict {
+    /// Judges all rows after a start, and adopts them. Unless `is_durable`, the disk has refused the start's writes,
+    /// and the previous state stays recent for `recent_steps`.
+    pub(super) fn on_started(
+        &mut self,
+        found: Rows,
+        report: LossReport,
+        is_durable: bool,
+        recent_steps: u32,
+    ) -> Verdict {
         if self.damages == 0 && !report.is_empty() {
             return Err("a start reports a loss, although nothing is damaged".to_owned());
         }
@@ -244,7 +251,7 @@ impl Model {
             self.may_look_torn = false;
         } else {
             // A commit makes the recovered rows durable, but only a checkpoint tells their damage from a torn write.
-            self.recent.push_back((before.clone(), 1));
+            self.recent.push_back((before.clone(), recent_steps));
             self.undecided.push(before);
         }
         Ok(())

@@ -133,10 +133,7 @@ impl Machine {
             found.len(),
             if report.is_empty() { "" } else { ", after a loss" }
         ));
-        self.model.on_started(found, report, is_durable)?;
-        if !is_durable {
-            self.model.on_interrupted(self.recent_steps());
-        }
+        self.model.on_started(found, report, is_durable, self.recent_steps())?;
         if report.is_empty() { Ok(()) } else { self.dismiss_report() }
     }
 

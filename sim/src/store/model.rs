@@ -257,8 +257,11 @@ impl Model {
         Ok(())
     }
 
+    /// Damage can undo only the commits that it has hit. A power cut may already have undone a later one that was never
+    /// durable, so the rollback can also begin at an undecided state.
     fn can_roll_back_to(&self, state: &Rows) -> bool {
-        self.may_look_torn && differing_keys(state, &self.rows).all(|key| self.is_hit(key))
+        let mut origins = std::iter::once(&self.rows).chain(&self.undecided);
+        self.may_look_torn && origins.any(|origin| differing_keys(state, origin).all(|key| self.is_hit(key)))
     }
 
     fn judge_start(&self, expected: &Rows, found: &Rows, report: LossReport) -> Verdict {

@@ -36,6 +36,12 @@ fn an_outdated_manifest_does_not_have_compacted_rows_deleted() {
 }
 
 #[test]
+fn damage_may_look_torn_after_a_power_cut_has_undone_a_later_commit() {
+    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/torn-after-an-unsynced-commit.toml"));
+    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
+}
+
+#[test]
 fn the_engine_can_read_the_records() {
     let write = single(RowKind::Record, 0, Some(0)).writes(&mut 6, &mut Draw::new(0, "noise")).remove(0);
     assert_eq!(Recovered::document_state(&write.key, &write.value.unwrap()), Some((7, false, 0)));

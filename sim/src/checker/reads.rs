@@ -11,12 +11,11 @@ use serde_json::Value;
 use super::account::Accounting;
 use super::phantom::written_fields;
 use super::{Context, Invariant, causal, phantom};
-use crate::models::ledger::{Outcome, Write};
+use crate::models::ledger::{Outcome, ReadStart, Write};
 use crate::models::workload;
 use crate::scenario::{Action, Target};
 
-/// Checks a client's read of a value. `asked` is when the read started; `since` is when the server's disk was last
-/// restored.
+/// Checks a client's read of a value. `since` is when the server's disk was last restored.
 pub(crate) fn check_read(
     cx: &mut Context<'_>,
     accounting: &mut Accounting,
@@ -24,7 +23,7 @@ pub(crate) fn check_read(
     since: Instant,
     target: &Target,
     value: Option<&Value>,
-    asked: Instant,
+    start: ReadStart,
 ) {
     if let Some(value) = value {
         phantom::check_fields(cx, node, target, value);
@@ -37,8 +36,8 @@ pub(crate) fn check_read(
     }
     let shown: BTreeSet<u32> = value.map(written_fields).unwrap_or_default().into_iter().collect();
     causal::check_causes(cx, node, target, &shown);
-    accounting.count_read(cx.facts, target, &shown, asked);
-    check_own_writes(cx, (node, since), target, &shown, asked);
+    accounting.count_read(cx.facts, target, &shown, start.at);
+    check_own_writes(cx, (node, since), target, &shown, start);
 }
 
 /// Checks a client's read of a history like [`check_read`]. A history must also be in causal order.
@@ -48,7 +47,7 @@ pub(crate) fn check_read_history(
     since: Instant,
     target: &Target,
     history: &[HistoryEntry],
-    asked: Instant,
+    start: ReadStart,
 ) {
     let mut listed = BTreeSet::new();
     for entry in history {
@@ -69,29 +68,30 @@ pub(crate) fn check_read_history(
     }
 
     let writes = history.iter().filter_map(|entry| workload::write_of(Wall(entry.time))).collect();
-    check_own_writes(cx, (node, since), target, &writes, asked);
+    check_own_writes(cx, (node, since), target, &writes, start);
 }
 
-/// A read must show the writes that its server acknowledged before it started at `asked`. Writes up to `since` are
-/// exempt, because a restore may have removed them.
+/// A read must show the writes that its server acknowledged before its start. Writes up to `since` are exempt,
+/// because a restore may have removed them.
 pub(crate) fn check_own_writes(
     cx: &mut Context<'_>,
     (node, since): (usize, Instant),
     target: &Target,
     shown: &BTreeSet<u32>,
-    asked: Instant,
+    start: ReadStart,
 ) {
     let acknowledged = |write: &&Write| {
         write.operation.node == node
             && write.operation.action != Action::Increment
-            && matches!(write.outcome, Outcome::Acknowledged { at, changed: true } if at > since && at < asked)
+            && matches!(write.outcome, Outcome::Acknowledged { at, changed: true } if at > since)
+            && write.is_answered_before(start)
     };
 
     let missing =
         cx.facts.ledger.writes_to(target).filter(acknowledged).find(|write| !shown.contains(&write.operation.id));
     if let Some(missing) = missing {
         let write = cx.facts.describe(missing.operation.id);
-        cx.report(Invariant::ReadsOwnWrites, node, || format!("a read started at {asked} does not show {write}"));
+        cx.report(Invariant::ReadsOwnWrites, node, || format!("a read started at {} does not show {write}", start.at));
     }
 }
 

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use knot_engine::documents::{Document, DocumentId};
-use knot_engine::{DocumentView, EditError, EditId, EditRequest, Edited, Instant, ReadError};
+use knot_engine::{DocumentView, EditError, EditId, EditRequest, Edited, ReadError};
 use serde_json::Value;
 
 use super::cluster::Cluster;
@@ -29,7 +29,7 @@ use crate::checker::edited::{Edits, Shown};
 use crate::checker::queues::is_persist_full;
 use crate::checker::{Context, Invariant, Referee};
 use crate::models::edits::Base;
-use crate::models::ledger::{Outcome, Write};
+use crate::models::ledger::{Outcome, ReadStart, Write};
 use crate::models::network::Process;
 use crate::models::node::ReadFor;
 use crate::models::workload::custom::{self, Application};
@@ -206,7 +206,7 @@ impl Clients {
         }
     }
 
-    /// Checks the answer to a plain read that started at `asked`.
+    /// Checks the answer to a plain read.
     pub(super) fn on_client_read<D: Document>(
         &mut self,
         cluster: &Cluster<D>,
@@ -214,11 +214,11 @@ impl Clients {
         node: usize,
         target: &Target,
         answer: &Result<DocumentView, ReadError>,
-        asked: Instant,
+        start: ReadStart,
     ) {
         let Some(value) = value_of(answer) else { return };
         let since = cluster.nodes[node].restored;
-        checker::reads::check_read(cx, &mut self.accounting, node, since, target, value, asked);
+        checker::reads::check_read(cx, &mut self.accounting, node, since, target, value, start);
     }
 }
 
@@ -268,10 +268,11 @@ pub(super) fn on_operation<D: Document>(
         }
         None => {
             let read = running.engine.read(&operation.target.id(), WITHOUT_CONFLICTS, local_now);
-            running.expect(read, ReadFor::Client(operation.target.clone(), now));
+            let start = referee.facts.ledger.read_start(now);
+            running.expect(read, ReadFor::Client(operation.target.clone(), start));
             if operation.id.is_multiple_of(READS_OF_HISTORY) {
                 let history = running.engine.history(&operation.target.id(), local_now);
-                running.expect(history, ReadFor::History(operation.target.clone(), now));
+                running.expect(history, ReadFor::History(operation.target.clone(), start));
             }
         }
     }

@@ -102,9 +102,9 @@ impl<D: Document> World<D> {
         let Some(purpose) = running.reads.remove(&read) else { return };
         let cx = &mut self.referee.at(self.cluster.now);
         match purpose {
-            ReadFor::Client(target, asked) => {
+            ReadFor::Client(target, start) => {
                 self.clients.check_shown(&self.cluster, cx, process, &target, &answer, false);
-                self.clients.on_client_read(&self.cluster, cx, process.node, &target, &answer, asked);
+                self.clients.on_client_read(&self.cluster, cx, process.node, &target, &answer, start);
             }
             ReadFor::Application(operation) => {
                 self.clients.on_application_read(&mut self.cluster, &mut self.referee, process, operation, &answer);
@@ -134,9 +134,9 @@ impl<D: Document> World<D> {
         let cx = &mut self.referee.at(self.cluster.now);
         match running.reads.remove(&read) {
             // A trimmed history lacks old writes, so these checks do not apply to it.
-            Some(ReadFor::History(target, asked)) if is_answered && cx.facts.trimmed.is_none() => {
+            Some(ReadFor::History(target, start)) if is_answered && cx.facts.trimmed.is_none() => {
                 let since = self.cluster.nodes[node].restored;
-                checker::reads::check_read_history(cx, node, since, &target, &entries, asked);
+                checker::reads::check_read_history(cx, node, since, &target, &entries, start);
                 self.roaming.travel(&mut self.cluster, node, target, &entries);
             }
             Some(ReadFor::CarriedHistory(carried)) if is_answered => {

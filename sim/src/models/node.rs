@@ -20,6 +20,7 @@ use knot_engine::{
 };
 
 use self::clock::Clock;
+use super::ledger::ReadStart;
 use crate::draw::Draw;
 use crate::models::disk::{Disk, DiskContents, Image};
 use crate::models::network::{own_address, seed_address};
@@ -85,10 +86,10 @@ pub(crate) struct Tally {
 /// The purpose of a pending read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadFor {
-    /// A client reads a value, starting at this time.
-    Client(Target, Instant),
-    /// A client reads a history, starting at this time.
-    History(Target, Instant),
+    /// A client reads a value.
+    Client(Target, ReadStart),
+    /// A client reads a history.
+    History(Target, ReadStart),
     /// Precedes the application edit with this operation index.
     Application(usize),
     /// Precedes the patch with this operation index.

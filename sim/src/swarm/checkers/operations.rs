@@ -15,7 +15,7 @@ use crate::checker::edited::Edits;
 use crate::checker::phantom::written_fields;
 use crate::checker::{self, Facts, Invariant, Machines, Referee};
 use crate::harness::{Answer, Loss};
-use crate::models::ledger::{Ledger, Outcome, Write};
+use crate::models::ledger::{Ledger, Outcome, ReadStart, Write};
 use crate::models::tap::Tap;
 use crate::results::report::{Counts, Report};
 use crate::scenario::{Action, Operation, Scenario};
@@ -63,7 +63,7 @@ fn new_referee(scenario: &Scenario, history: &History) -> Referee {
 
 /// Adds each write with its outcome to the ledger and to the counts.
 fn add_writes(scenario: &Scenario, history: &History, ledger: &mut Ledger, counts: &mut Counts) {
-    for (index, Exchange { asked, reply }) in &history.operations.exchanges {
+    for (index, Exchange { asked, reply, .. }) in &history.operations.exchanges {
         let operation = &scenario.operations[*index];
         if operation.action == Action::Read {
             continue;
@@ -76,13 +76,14 @@ fn add_writes(scenario: &Scenario, history: &History, ledger: &mut Ledger, count
             Outcome::Unknown | Outcome::Pending => counts.unknown += 1,
         }
         ledger.ask(operation, *asked);
-        ledger.settle(operation.id, outcome);
+        let reply_number = history.operations.reply_numbers.get(index).copied().unwrap_or(usize::MAX);
+        ledger.settle_as(operation.id, outcome, reply_number);
     }
 }
 
 /// A read shows only what clients have written. If its document only grows, it shows its own server's earlier writes.
 fn check_reads(scenario: &Scenario, history: &History, referee: &mut Referee, accounting: &mut Accounting) {
-    for (index, Exchange { asked, reply }) in &history.operations.exchanges {
+    for (index, Exchange { asked, earlier_replies, reply }) in &history.operations.exchanges {
         let Operation { node, action, ref target, .. } = scenario.operations[*index];
         let Some((at, Answer { status: 200, body, .. })) = reply else { continue };
         // A truncated body is not an object.
@@ -96,7 +97,8 @@ fn check_reads(scenario: &Scenario, history: &History, referee: &mut Referee, ac
             let fields = written_fields(body).into_iter().collect();
             accounting.count_read(cx.facts, target, &fields, *asked);
             let since = last_rollback(&history.losses, node, *at);
-            checker::reads::check_own_writes(cx, (node, since), target, &fields, *asked);
+            let start = ReadStart { at: *asked, answers: *earlier_replies };
+            checker::reads::check_own_writes(cx, (node, since), target, &fields, start);
         }
     }
 }
@@ -232,14 +234,15 @@ mod tests {
         let reply =
             |index: usize| Answer { status: statuses[index], etag: None, body: Value::Null, head: String::new() };
         let seen = Seen { value: Some(value.clone()), ..Seen::default() };
-        let operations = Operations {
-            exchanges: (0..2)
-                .map(|index| (index, Exchange { asked: asked[index], reply: Some((asked[index], reply(index))) }))
-                .collect(),
+        let mut operations = Operations {
             settled: Some(Ok(Duration::ZERO)),
             seen: [(scenario.operations[0].target.clone(), vec![(0, seen.clone()), (1, seen)])].into(),
             ..Operations::default()
         };
+        for (index, at) in asked.into_iter().enumerate() {
+            operations.record_request(index, at);
+            operations.record_reply(index, at, reply(index));
+        }
         let history = History { operations, losses: losses.to_vec(), ..History::default() };
         let mut report = Findings::default().report(&scenario, Duration::from_secs(20), Recording::default());
         check(&scenario, &history, &mut report);

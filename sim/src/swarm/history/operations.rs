@@ -17,6 +17,8 @@ use crate::scenario::Target;
 pub(crate) struct Operations {
     /// The requests that were sent, by the index of their operation.
     pub(crate) exchanges: BTreeMap<usize, Exchange>,
+    /// The same indexes, each with the number of replies that had arrived before its own.
+    pub(crate) reply_numbers: BTreeMap<usize, usize>,
     /// The time to converge, or the remaining difference.
     pub(crate) settled: Option<Result<Duration, String>>,
     /// The final state of each replica.
@@ -34,6 +36,8 @@ pub(crate) struct Operations {
 #[derive(Debug)]
 pub(crate) struct Exchange {
     pub(crate) asked: Instant,
+    /// How many replies had arrived by then.
+    pub(crate) earlier_replies: usize,
     /// The response with its time, if one has arrived.
     pub(crate) reply: Option<(Instant, Answer)>,
 }
@@ -70,12 +74,13 @@ pub(crate) struct Expired {
 
 impl Operations {
     pub(crate) fn record_request(&mut self, index: usize, asked: Instant) {
-        self.exchanges.insert(index, Exchange { asked, reply: None });
+        self.exchanges.insert(index, Exchange { asked, earlier_replies: self.reply_numbers.len(), reply: None });
     }
 
     pub(crate) fn record_reply(&mut self, index: usize, at: Instant, answer: Answer) {
         if let Some(exchange) = self.exchanges.get_mut(&index) {
             exchange.reply = Some((at, answer));
+            self.reply_numbers.insert(index, self.reply_numbers.len());
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::swarm::history::operations::{Exchange, Observation, outcome};
 /// Passes each edit with its result, and then each read, to the checker of edits.
 pub(super) fn check(scenario: &Scenario, history: &History, referee: &mut Referee, edits: &mut Edits) {
     for (index, patch) in &history.operations.patches {
-        let Some(Exchange { asked, reply }) = history.operations.exchanges.get(index) else { continue };
+        let Some(Exchange { asked, reply, .. }) = history.operations.exchanges.get(index) else { continue };
         let operation = &scenario.operations[*index];
         let node = operation.node;
         let id = operation.id;

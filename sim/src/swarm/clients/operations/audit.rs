@@ -16,8 +16,9 @@ use crate::swarm::clients::Client;
 use crate::swarm::history::operations::{ChangeGraph, parse_document};
 
 const REQUESTS_AT_ONCE: usize = 64;
+const TRIES: u32 = 5;
 /// Equal roots do not end the doubts of a damaged server. That takes full syncs, which a small window makes slow.
-const TRIES: u32 = 15;
+const TRIES_WHILE_DAMAGED: u32 = 15;
 const TRY_EVERY: Duration = Duration::from_secs(1);
 /// Part of the error for a document that a server cannot read.
 const DAMAGED: &str = "it is damaged on this server";
@@ -52,7 +53,7 @@ pub(super) async fn read_replicas(client: &Client) -> BTreeMap<Target, Vec<(usiz
             }
             Err(why) if why.contains(DAMAGED) && has_lost_only_copy(scenario, &target, node) => {}
             Err(why) => {
-                let detail = format!("{} cannot be read, in {TRIES} tries: {why}", target.id());
+                let detail = format!("{} cannot be read, despite retries: {why}", target.id());
                 client.findings.lock().violation(Invariant::Answered, client.now(), node, detail);
             }
         }
@@ -111,8 +112,11 @@ async fn read_with_retries(
     let mut tries = 0;
     loop {
         let result = read_once(client, node, target, with_history).await;
+        let Err(why) = &result else { return result };
+
         tries += 1;
-        if result.is_ok() || tries == TRIES {
+        let tries_max = if why.contains(DAMAGED) { TRIES_WHILE_DAMAGED } else { TRIES };
+        if tries >= tries_max {
             return result;
         }
         tokio::time::sleep(TRY_EVERY).await;

@@ -13,8 +13,7 @@ fn assert_half_passes(first: usize) {
     assert!(files.len() >= 30);
     for file in files.iter().skip(first).step_by(2) {
         let report = json(&["replay", path(file), "--json"], 0);
-        let has_happened = |count: &str| report["counts"][count].as_u64() > Some(0);
-        assert!((has_happened("acknowledged") || has_happened("faults")) && report["settled_us"].is_u64(), "{report}");
+        assert!(report["counts"]["acknowledged"].as_u64() > Some(0) && report["settled_us"].is_u64(), "{report}");
     }
 }
 

@@ -359,6 +359,11 @@ impl History {
         self.writes.iter().filter(move |write| write.step.has_same_document(step))
     }
 
+    /// The first request with the step's edit, and its retries.
+    pub(crate) fn attempts_of<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Write> {
+        self.writes_to(step).filter(move |write| write.step.mark == step.mark)
+    }
+
     /// Whether a write that may have been applied deletes, removes or overwrites the edit.
     pub(crate) fn is_deleted(&self, step: &Step) -> bool {
         self.writes_to(step).any(|write| !write.is_refused() && write.seen.contains(&step.mark))
@@ -405,7 +410,7 @@ impl History {
     /// Whether an earlier attempt of the edit was sent, and this one may have changed something too.
     pub(crate) fn is_retry(&self, write: &Write) -> bool {
         write.acknowledged().is_none_or(|reply| reply.changed)
-            && self.writes_to(&write.step).any(|first| first.step.mark == write.step.mark && first.id < write.id)
+            && self.attempts_of(&write.step).any(|first| first.id < write.id)
     }
 
     /// The reads that have shown an edit.

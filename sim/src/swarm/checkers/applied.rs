@@ -47,7 +47,7 @@ fn wrong_value(swarm: &Swarm, history: &History, application: &Application, afte
         }
 
         // The entry is a write of its own, so it repeats an edit whose retry has reached the cluster.
-        let is_single = history.writes_to(step).filter(|attempt| attempt.step.mark == step.mark).count() == 1;
+        let is_single = history.attempts_of(step).count() == 1;
         let times = |state: &DocumentState| state.marks.get(&step.mark).copied().unwrap_or_default();
         if step.collection == LEDGERS && is_single && times(after) > times(before).max(1) {
             return Some(format!("the mark {} counts twice", step.mark));

@@ -180,15 +180,10 @@ fn check_total(write: &Write, verdicts: &mut Verdicts) {
 fn check_arrived(swarm: &Swarm, history: &History, write: &Write, lookup: &Lookup, verdicts: &mut Verdicts) {
     let Err(why) = &lookup.state else { return verdicts.hold(Promise::TokenArrives) };
 
-    // A restored server has a new id. If a retry has made its replay needless, it records nothing for its former one.
-    let is_left_to_retry = |write: &Write| {
-        let step = &write.step;
-        let is_retried =
-            history.writes_to(step).any(|other| other.step.mark == step.mark && other.step.node != step.node);
-        swarm.trims() && is_retried && history.has_lost_disk_since(step.node, write.sent)
-    };
     let may_be_lost = |write: &&Write| {
-        history.has_author_lost(write) || history.has_restored_cluster_since(write.sent) || is_left_to_retry(write)
+        history.has_author_lost(write)
+            || history.has_restored_cluster_since(write.sent)
+            || is_left_to_retry(swarm, history, write)
     };
 
     let covered = covered_by_token(history, write);
@@ -200,6 +195,14 @@ fn check_arrived(swarm: &Swarm, history: &History, write: &Write, lookup: &Looku
         let what = format!("the token of {} gets {why}", name(write));
         verdicts.breach(Promise::TokenArrives, lookup.answered, lookup.node, &what);
     }
+}
+
+/// A restored server has a new id. If another server's attempt of the edit has made its replay needless, it records
+/// nothing for its former id.
+fn is_left_to_retry(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    let step = &write.step;
+    let is_sent_elsewhere = history.attempts_of(step).any(|attempt| attempt.step.node != step.node);
+    swarm.trims() && is_sent_elsewhere && history.has_lost_disk_since(step.node, write.sent)
 }
 
 /// The writes that a server may wait for when it receives this write's causal token.

@@ -34,10 +34,10 @@ pub(super) enum Answer<T> {
     Ended,
 }
 
-/// A snapshot, and what it must show.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     pub(super) snapshot: Box<dyn StoreSnapshot>,
+    /// The rows of the model when the snapshot was taken. Later commits must not show.
     pub(super) rows: Rc<Rows>,
     /// No damage had struck before it was taken.
     pub(super) was_intact: bool,

@@ -226,10 +226,10 @@ pub(crate) struct CompletenessAnswer {
     pub(crate) lookup: Option<Lookup>,
 }
 
-/// A machine differs from the others, or has work left.
+/// A poll of the final audit that has found a machine out of sync. Consecutive ones show how long settling took.
 #[derive(Debug)]
 pub(crate) struct Lag {
-    /// The number of the poll.
+    /// Counts the audit's polls from 1.
     pub(crate) poll: usize,
     pub(crate) at: Instant,
     pub(crate) node: usize,
@@ -528,7 +528,7 @@ impl Write {
         }
     }
 
-    /// Whether this is a `put` whose body shows the mark.
+    /// A `put` sends the whole document, and so can write the marks of other edits again.
     pub(crate) fn puts_mark(&self, mark: u32) -> bool {
         self.body.as_ref().is_some_and(|body| marks::in_document(body).contains_key(&mark))
     }

@@ -1,4 +1,4 @@
-//! `knot-sim chaos`, and what it builds on: faults at marks, and knobs.
+//! The command `knot-sim chaos`, faults that strike at a coverage mark, and knobs that override the product's limits.
 
 use std::collections::BTreeSet;
 use std::path::Path;

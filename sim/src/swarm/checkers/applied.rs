@@ -12,7 +12,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let Application { entry, after, .. } = application;
         let (Ok(state), Some(listed)) = (&after.state, &after.listed) else { continue };
 
-        // The cluster can refuse a leaf's edit once more.
+        // Applying is a new write of the leaf. If the cluster refuses it too, the leaf lists it under a later number.
         let is_refused_again = after.is_on_leaf && listed.iter().any(|other| other.number > entry.number);
         let problem = if listed.iter().any(|other| other.number == entry.number) {
             Some("its entry stays".to_owned())
@@ -46,7 +46,7 @@ fn wrong_value(swarm: &Swarm, history: &History, application: &Application, afte
             return Some(format!("the mark {} is missing", step.mark));
         }
 
-        // The entry is a write of its own, so it repeats an edit whose retry has reached the cluster.
+        // Applying does not deduplicate, so an edit may count twice if a retry has reached the cluster.
         let is_single = history.attempts_of(step).count() == 1;
         let times = |state: &DocumentState| state.marks.get(&step.mark).copied().unwrap_or_default();
         if step.collection == LEDGERS && is_single && times(after) > times(before).max(1) {

@@ -57,7 +57,7 @@ fn may_keep(swarm: &Swarm, history: &History, sighting: &Sighting, number: u32, 
         return true;
     }
 
-    // A leaf derives a hash of its own from each login.
+    // The search cannot tell a leaked hash from the one that a leaf stores for offline logins.
     if number == secrets::PASSWORD_HASH && matches!(sighting.location, Location::Committed | Location::Disk) {
         return swarm.has_step(|verb| verb == Verb::LogInToLeaf);
     }

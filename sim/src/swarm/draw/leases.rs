@@ -26,7 +26,7 @@ const REQUESTS_AFTER_MS: u64 = 500;
 const FIRST_PATCH_WITHIN_MS: u64 = 20;
 /// Reads go on for this long after the latest possible deadline.
 const EXPIRY_MARGIN_MS: u64 = 2_000;
-/// A leaf's edits of a busy lease follow each other so closely that one is usually on its way.
+/// At this rate, a leaf usually has an edit in flight when a server deletes the lease.
 const BUSY_EDIT_EVERY_MS: usize = 50;
 const BUSY_PER_MILLE: u64 = 500;
 /// A server usually deletes a lease this long after its deadline.
@@ -143,7 +143,7 @@ impl Lease {
         }
     }
 
-    /// Nobody renews the lease, and two machines patch it soon after `from_ms`.
+    /// Patches without a renewal, soon after `from_ms`. They must not keep the lease alive.
     fn add_last_patches(&self, requests: &mut Requests<'_>, from_ms: u64) {
         let server = requests.server();
         requests.add(self.step(self.begins_ms, server, Verb::Renew, self.ttl_s));

@@ -17,7 +17,7 @@ use crate::swarm::scenario::{Grant, Swarm};
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(2);
 const CLOCKS_DIFFER_BY: Duration = Duration::from_millis(500);
 
-/// The time whose rights count.
+/// When the oracle evaluates a user's rights. An observation with a duration may have met any of several settings.
 #[derive(Clone, Copy)]
 pub(super) enum When {
     /// The rights at any time of this interval count.

@@ -290,7 +290,7 @@ impl Incident {
         let returns_ms = self.rest_from(65).period_ms.start;
         Self { node: server, period_ms: self.period_ms.start..returns_ms }.add_fault(swarm, outage(server, draw));
 
-        // A third server may stay, and tell what it has seen.
+        // If only one other server goes down, a third can relay its writes to the returning one.
         let others = swarm.servers().filter(|other| *other != server);
         for other in others.take(*draw.pick(&[1, 3])).collect::<Vec<_>>() {
             self.rest_from(60).add_fault(swarm, outage(other, draw));

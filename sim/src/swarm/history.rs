@@ -24,6 +24,7 @@ pub(crate) mod shelves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
+use std::time::Duration;
 
 use knot_engine::Instant;
 use serde_json::Value;
@@ -34,6 +35,9 @@ use self::secrets::{RightsChange, Secret, Setting, Sighting};
 use super::scenario::{Step, Swarm, Verb, View};
 use crate::harness::{Archive, Fenced, Findings, Loss, is_refusal};
 use crate::scenario::{Fault, Target};
+
+/// A write that takes this long has waited for its leaf's server.
+const SLOW_WRITE: Duration = Duration::from_millis(250);
 
 /// Everything that the clients have recorded in one run.
 #[derive(Debug, Default)]
@@ -448,14 +452,21 @@ impl History {
 
     /// Whether a leaf of the user may have lost the right to read by `until`.
     pub(crate) fn has_hidden_documents(&self, user: usize, until: Instant) -> bool {
-        let mut changes = self.rights.iter().filter(|change| change.user == user && change.sent <= until);
-        changes.any(|change| {
-            change.setting.signs_out() || matches!(change.setting, Setting::Permissions { reads: false, .. })
-        }) || self.credentials.leaf_tokens.iter().any(|token| token.user == user)
+        self.has_hidden_documents_between(user, Instant::ZERO, until)
     }
 
     /// Like [`History::has_restricted`], but without the rights that all servers had returned by `from`.
     pub(crate) fn has_restricted_between(&self, user: usize, from: Instant, until: Instant) -> bool {
+        self.may_lack_right(user, from, until, Setting::forbids_edits)
+    }
+
+    /// Like [`History::has_hidden_documents`], but without the rights that all servers had returned by `from`.
+    pub(crate) fn has_hidden_documents_between(&self, user: usize, from: Instant, until: Instant) -> bool {
+        self.may_lack_right(user, from, until, Setting::forbids_reads)
+    }
+
+    /// Whether a leaf's token can expire, or a setting that `forbids` accepts can be in force within the interval.
+    fn may_lack_right(&self, user: usize, from: Instant, until: Instant, forbids: fn(&Setting) -> bool) -> bool {
         if self.credentials.leaf_tokens.iter().any(|token| token.user == user) {
             return true;
         }
@@ -467,9 +478,17 @@ impl History {
                 change.setting.is_same_kind(&restriction.setting) && change.known.is_some_and(|at| at < from)
             })
         };
-        changes().any(|change| {
-            (change.setting.signs_out() || matches!(change.setting, Setting::Permissions { edits: false, .. }))
-                && !is_over(change)
+        changes().any(|change| forbids(&change.setting) && !is_over(change))
+    }
+
+    /// Whether a request can have waited while the user's leaf emptied itself. It then creates its document anew, with
+    /// only its own edit.
+    pub(crate) fn is_created_while_emptying(&self, leaf: usize, user: usize, target: &Target) -> bool {
+        let mut writes = self.writes.iter().filter(|write| write.step.node == leaf && write.step.target() == *target);
+        writes.any(|write| {
+            let Some(reply) = &write.reply else { return false };
+            let has_waited = write.sent + SLOW_WRITE <= reply.at;
+            reply.created && has_waited && self.has_hidden_documents(user, reply.at)
         })
     }
 

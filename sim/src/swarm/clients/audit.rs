@@ -25,8 +25,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(1_500);
 /// A server repeats the revocations of a record's listed version in its next round of maintenance.
 const REVOCATIONS_REPEATED_WITHIN: Duration = Duration::from_secs(6);
-/// A write that takes this long has waited for its leaf's server.
-const SLOW_WRITE: Duration = Duration::from_millis(250);
 const FEED_TRIES: u32 = 5;
 /// Of the writes that gave a causal token, one in this many is tried.
 const TOKEN_SAMPLE: usize = 3;
@@ -116,15 +114,9 @@ async fn check_emptied(client: &Client, leaf: usize) -> Result<(), String> {
 
     let listed = etags(client, leaf, None, &COLLECTIONS).await.unwrap_or_default();
 
-    // A request that waits while the leaf empties itself creates its document anew, with only its own edit.
+    let user = client.swarm.owner(leaf).expect("only a leaf can lack the right to read");
     let history = client.history.lock();
-    let is_created_meanwhile =
-        |target: &Target| {
-            history.writes.iter().filter(|write| write.step.node == leaf && write.step.target() == *target).any(
-                |write| write.reply.as_ref().is_some_and(|reply| reply.created && write.sent + SLOW_WRITE <= reply.at),
-            )
-        };
-    match listed.keys().find(|target| !is_created_meanwhile(target)) {
+    match listed.keys().find(|target| !history.is_created_while_emptying(leaf, user, target)) {
         Some(target) => Err(format!("the leaf still lists {}", target.id())),
         None => Ok(()),
     }

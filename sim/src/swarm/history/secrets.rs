@@ -131,6 +131,14 @@ impl Setting {
         matches!(self, Self::Active(false) | Self::LeafTokens(false))
     }
 
+    pub(crate) const fn forbids_reads(&self) -> bool {
+        self.signs_out() || matches!(self, Self::Permissions { reads: false, .. })
+    }
+
+    pub(crate) const fn forbids_edits(&self) -> bool {
+        self.signs_out() || matches!(self, Self::Permissions { edits: false, .. })
+    }
+
     pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }

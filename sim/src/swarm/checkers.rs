@@ -184,31 +184,38 @@ impl Promise {
         let uses = |collection: &str| swarm.steps.iter().any(|step| step.collection == collection);
         match self {
             Self::InSync | Self::SettlesInTime | Self::Kept | Self::Once | Self::OneValue | Self::Own => true,
+
+            // One kind of request is enough.
             Self::Deleted => has(Verb::Delete),
             Self::Removed | Self::Conflicts => has(Verb::Remove),
-            Self::Limits => swarm.settings.nodes_max.is_some() && (has(Verb::Remove) || has(Verb::Extend)),
-            Self::HeldBy => swarm.steps.iter().any(|step| step.w > 0),
-            Self::OwnWrites | Self::TokenArrives | Self::StaysVisible | Self::Available => uses(LEDGERS),
-            Self::TokenShows => swarm.steps.iter().any(|step| step.after.is_some() && step.collection == LEDGERS),
             Self::NeverEarly | Self::ExpiresInTime | Self::DeadlineKept => has(Verb::Renew),
             Self::Totals => has(Verb::Increment),
             Self::Queries => has(Verb::Query),
             Self::Feeds => has(Verb::Follow),
-            Self::Expiries => has(Verb::Follow) && uses(LEASES),
             Self::Readers | Self::Writers | Self::Granted => has(Verb::Note),
             Self::Schemas | Self::Quotas => has(Verb::Stock),
             Self::Factors | Self::SignOn => has(Verb::SignOn),
             Self::Revoked => has(Verb::Revoke),
             Self::NoMoreAccess | Self::NoLessAccess => has(Verb::Access),
             Self::Accounts => has(Verb::CreateUser),
-            Self::Spaces => swarm.has_spaces(),
             Self::Status | Self::Complete | Self::NoFalseAlarm => has(Verb::Status),
-            Self::Trimmed => swarm.trims() && has(Verb::History),
-            Self::Retirement => swarm.settings.retires && swarm.scenario.bounds.force_leave_after_ms.is_none(),
-            Self::LargeValues => swarm.steps.iter().any(|step| step.bytes > 0),
             Self::RemovedKey => has(Verb::Probe),
             Self::ValidUntilExpiry | Self::ValidNoLonger => has(Verb::Present),
+
+            // A request needs a certain collection or option.
+            Self::OwnWrites | Self::TokenArrives | Self::StaysVisible | Self::Available => uses(LEDGERS),
+            Self::TokenShows => swarm.steps.iter().any(|step| step.after.is_some() && step.collection == LEDGERS),
+            Self::Expiries => has(Verb::Follow) && uses(LEASES),
+            Self::HeldBy => swarm.steps.iter().any(|step| step.w > 0),
+            Self::LargeValues => swarm.steps.iter().any(|step| step.bytes > 0),
+            Self::Spaces => swarm.has_spaces(),
+
+            // The servers need a certain setting.
+            Self::Limits => swarm.settings.nodes_max.is_some() && (has(Verb::Remove) || has(Verb::Extend)),
+            Self::Trimmed => swarm.trims() && has(Verb::History),
             Self::Applied => swarm.settings.applies && swarm.has_leaves() && has(Verb::Withdraw),
+            // The checker cannot tell the operator's removals from those of a server.
+            Self::Retirement => swarm.settings.retires && swarm.scenario.bounds.force_leave_after_ms.is_none(),
         }
     }
 

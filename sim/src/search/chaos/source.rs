@@ -105,38 +105,47 @@ impl Source {
 
     /// The scenario of a seed, as its generator draws it.
     pub(super) fn draw(self, seed: u64) -> Sample {
-        let level = self.level();
-        let plain = |profile, length, document| {
-            let shape = Shape { profile, length, document, ..Shape::default() };
-            let scenario = level.generate(seed, &shape);
-            Input::Plain { tuning: level.generate_tuning(&scenario), scenario: scenario.expanded(), level }
-        };
-        let swarm = |preset: Preset| Input::Swarm { swarm: preset.draw(seed), level };
+        // A quarter of the seeds draw a source's second variant.
+        let is_variant = seed.is_multiple_of(4);
         let reference = |model| Sample::Reference(ReferenceCheck { model, seed });
-        let brief = Some(if seed.is_multiple_of(4) { Length::Short } else { Length::Tiny });
+        match self {
+            Self::Store => Sample::Store(StoreScenario::draw(seed)),
 
-        let input = match self {
-            Self::Store => return Sample::Store(StoreScenario::draw(seed)),
-            Self::Components => return reference(ReferenceModel::Components),
-            Self::Laws => return reference(ReferenceModel::Laws),
-            Self::Returns if seed.is_multiple_of(4) => return reference(ReferenceModel::Bases),
-            Self::Returns => return reference(ReferenceModel::Returns),
-            Self::Partitions => return reference(ReferenceModel::Partitions),
-            Self::Tiny => plain(Profile::Mixed, Some(Length::Tiny), DocumentKind::Model),
-            Self::Engines => plain(Profile::Mixed, None, DocumentKind::Model),
-            Self::Automerge => plain(Profile::Mixed, brief, DocumentKind::Automerge),
-            Self::Trimming => plain(Profile::Trimming, Some(Length::Short), DocumentKind::Automerge),
-            Self::Servers => plain(Profile::Mixed, Some(Length::Short), DocumentKind::Automerge),
-            Self::Swarm => swarm(Preset::Mixed),
-            Self::Leaves => swarm(Preset::Leaves),
-            Self::Grants => swarm(Preset::Grants),
-            Self::Away => swarm(Preset::Away),
-            Self::Expiry => swarm(Preset::Expiry),
-            Self::Retries => swarm(Preset::Retries),
-            Self::Access => swarm(Preset::Access),
-            Self::Incidents => swarm(Preset::Incidents),
-        };
-        Sample::Cluster(Box::new(input))
+            Self::Components => reference(ReferenceModel::Components),
+            Self::Laws => reference(ReferenceModel::Laws),
+            Self::Returns if is_variant => reference(ReferenceModel::Bases),
+            Self::Returns => reference(ReferenceModel::Returns),
+            Self::Partitions => reference(ReferenceModel::Partitions),
+
+            Self::Tiny => self.draw_plain(seed, Profile::Mixed, Some(Length::Tiny), DocumentKind::Model),
+            Self::Engines => self.draw_plain(seed, Profile::Mixed, None, DocumentKind::Model),
+            Self::Automerge => {
+                let length = if is_variant { Length::Short } else { Length::Tiny };
+                self.draw_plain(seed, Profile::Mixed, Some(length), DocumentKind::Automerge)
+            }
+            Self::Trimming => self.draw_plain(seed, Profile::Trimming, Some(Length::Short), DocumentKind::Automerge),
+            Self::Servers => self.draw_plain(seed, Profile::Mixed, Some(Length::Short), DocumentKind::Automerge),
+
+            Self::Swarm => self.draw_swarm(seed, Preset::Mixed),
+            Self::Leaves => self.draw_swarm(seed, Preset::Leaves),
+            Self::Grants => self.draw_swarm(seed, Preset::Grants),
+            Self::Away => self.draw_swarm(seed, Preset::Away),
+            Self::Expiry => self.draw_swarm(seed, Preset::Expiry),
+            Self::Retries => self.draw_swarm(seed, Preset::Retries),
+            Self::Access => self.draw_swarm(seed, Preset::Access),
+            Self::Incidents => self.draw_swarm(seed, Preset::Incidents),
+        }
+    }
+
+    fn draw_plain(self, seed: u64, profile: Profile, length: Option<Length>, document: DocumentKind) -> Sample {
+        let level = self.level();
+        let scenario = level.generate(seed, &Shape { profile, length, document, ..Shape::default() });
+        let tuning = level.generate_tuning(&scenario);
+        Sample::Cluster(Box::new(Input::Plain { tuning, scenario: scenario.expanded(), level }))
+    }
+
+    fn draw_swarm(self, seed: u64, preset: Preset) -> Sample {
+        Sample::Cluster(Box::new(Input::Swarm { swarm: preset.draw(seed), level: self.level() }))
     }
 }
 

@@ -52,20 +52,32 @@ fn check_outage(swarm: &Swarm, history: &History, removal: &MemberChange, verdic
 
 fn check_majority(swarm: &Swarm, history: &History, removal: &MemberChange, verdicts: &mut Verdicts) {
     let MemberChange { at, observer, member, .. } = *removal;
-    let may_be_live = |server: &usize| {
-        history.views_of(observer, *server).rfind(|change| change.at + MARGIN < at).is_none_or(|change| change.is_live)
-    };
-    // The log does not show the retirement of a member that has said goodbye.
-    let may_be_retired = |server: usize| {
-        let is_stop = |fault: &Fault| matches!(fault.kind, FaultKind::Stop { node, .. } if node == server);
-        let has_stopped = swarm.scenario.faults.iter().any(|fault| is_stop(fault) && at_ms(fault.at_ms) < at);
-        server != member && has_stopped && !may_be_live(&server)
-    };
-    let members = swarm.servers().filter(|server| !swarm.starts_late(*server) && !may_be_retired(*server)).count();
-    let has_majority = 2 * swarm.servers().filter(may_be_live).count() > members;
+    let live = swarm.servers().filter(|server| may_be_live(history, removal, *server)).count();
+    let members = swarm.servers().filter(|server| must_be_counted(swarm, history, removal, *server)).count();
+    let has_majority = 2 * live > members;
 
     let nodes = &swarm.scenario.nodes;
     let holds = has_majority && nodes[observer].zone == nodes[member].zone;
     let what = format!("it has retired n{member} without a majority, or from another zone");
     verdicts.judge(Promise::Retirement, holds, None, at, observer, &what);
+}
+
+/// Whether the observer can have taken `server` for live at the time of the removal.
+fn may_be_live(history: &History, removal: &MemberChange, server: usize) -> bool {
+    let last_view = history.views_of(removal.observer, server).rfind(|change| change.at + MARGIN < removal.at);
+    last_view.is_none_or(|change| change.is_live)
+}
+
+/// Whether the observer must have counted `server` among the members at the time of the removal.
+fn must_be_counted(swarm: &Swarm, history: &History, removal: &MemberChange, server: usize) -> bool {
+    if swarm.starts_late(server) {
+        return false;
+    }
+    if server == removal.member || may_be_live(history, removal, server) {
+        return true;
+    }
+
+    // A member that has said goodbye may be retired already, and the log does not show that.
+    let is_stop = |fault: &Fault| matches!(fault.kind, FaultKind::Stop { node, .. } if node == server);
+    !swarm.scenario.faults.iter().any(|fault| is_stop(fault) && at_ms(fault.at_ms) < removal.at)
 }

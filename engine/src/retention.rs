@@ -79,6 +79,8 @@ pub struct HistoryStatus {
     pub trimmed_changes: u64,
     /// Up to 10 documents whose last trim has failed.
     pub failed_trims: Vec<DocumentId>,
+    /// The reason for each of `failed_trims`.
+    pub trim_failures: BTreeMap<DocumentId, TrimFailure>,
     /// Tombstones that this node has removed.
     pub purged_documents: u64,
     /// Damaged documents that this node has rebuilt.
@@ -87,6 +89,20 @@ pub struct HistoryStatus {
     pub unplaced: usize,
     /// The [`Damaged`] entries that exist now.
     pub damaged: usize,
+}
+
+/// Why a node could not replace a document's expired changes with a base.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TrimFailure {
+    /// A base must replace one change for each 128 KiB of its size, and fewer have expired.
+    TooFewChanges,
+    /// The base would exceed the limit on its size, or on the actors that it names.
+    TooLarge,
+    /// The document has a quarantined change, which needs the whole log.
+    Quarantined,
+    /// The changes could not be read, or the base did not load with the same value.
+    Internal,
 }
 
 /// Edits that could not be merged because the cluster trimmed their dependencies.

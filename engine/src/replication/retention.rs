@@ -58,7 +58,7 @@ use super::store::{LocalAuthor, Store};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::marks::upkeep;
-use crate::retention::{HistoryStatus, Retention};
+use crate::retention::{HistoryStatus, Retention, TrimFailure};
 use crate::storage::Table;
 use crate::time::Instant;
 
@@ -90,7 +90,7 @@ pub(crate) struct Retained<D> {
     /// The running trim. One document is trimmed at a time.
     trim: Option<Trim<D>>,
     /// The documents whose last trim in this run has failed. All of them have `marks`.
-    failed_trims: BTreeSet<DocKey>,
+    failed_trims: BTreeMap<DocKey, TrimFailure>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
     /// The last number of an unplaced edit or damage report. It is stored with the rounds.
@@ -209,7 +209,7 @@ impl StoredRetained {
             marked: 0,
             is_marking: false,
             trim: None,
-            failed_trims: BTreeSet::new(),
+            failed_trims: BTreeMap::new(),
             announced: VecDeque::new(),
             last_problem_number: self.last_problem_number.max(last_problem_number.unwrap_or(0)),
             renewed_at: None,
@@ -475,8 +475,15 @@ impl<D: Document> Retained<D> {
     /// The figures of this part. The recovery part adds its own.
     pub(crate) fn status(&self, store: &Store, now: Instant) -> HistoryStatus {
         let Self { trimmed_changes, purged_documents, .. } = *self;
-        let failed_trims = self.failed_trims(store);
-        let mut status = HistoryStatus { trimmed_changes, purged_documents, failed_trims, ..HistoryStatus::default() };
+        let trim_failures = self.trim_failures(store);
+        let failed_trims = trim_failures.keys().cloned().collect();
+        let mut status = HistoryStatus {
+            trimmed_changes,
+            purged_documents,
+            failed_trims,
+            trim_failures,
+            ..HistoryStatus::default()
+        };
         let Some(retention) = &self.retention else { return status };
 
         for ScopeState { rounds, .. } in self.scopes.values() {

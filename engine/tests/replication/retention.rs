@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{Event, ReadError, Table, UnplacedReason};
+use knot_engine::{Event, ReadError, Review, Table, TrimFailure, UnplacedReason};
 use knot_testkit::cluster::{Cluster, EXPIRY_MS, VERSIONS};
+use knot_testkit::disk::{chunks, quarantine};
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
 
@@ -434,4 +435,84 @@ fn the_status_names_a_failed_trim_until_another_succeeds() {
     cluster.run(EXPIRY_MS);
     assert_eq!(failed_trims(&cluster), []);
     assert!(cluster.rows(0, Table::Changes) < 50);
+}
+
+fn trim_failures(cluster: &Cluster) -> Vec<(DocumentId, TrimFailure)> {
+    cluster.nodes[0].engine.history_status(cluster.now).trim_failures.into_iter().collect()
+}
+
+/// Text that does not compress.
+fn noise(bytes: usize) -> String {
+    let mut noise = vec![0; bytes / 2];
+    blake3::Hasher::new().finalize_xof().fill(&mut noise);
+    data_encoding::HEXLOWER.encode(&noise)
+}
+
+#[test]
+fn a_large_document_with_few_expired_changes_is_reported_until_it_has_enough() {
+    let (mut cluster, ann) = (Cluster::new(1), named("ann"));
+    cluster.patch(0, &ann, json!({"photo": noise(800_000)}));
+    cluster.count_to(0, &ann, VERSIONS + 2);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(cluster.nodes[0].engine.history_start(&ann), 0);
+    assert_eq!(trim_failures(&cluster), [(ann.clone(), TrimFailure::TooFewChanges)]);
+
+    cluster.restart(0);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(trim_failures(&cluster), [(ann.clone(), TrimFailure::TooFewChanges)]);
+
+    cluster.count_to(0, &ann, 10);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(cluster.nodes[0].engine.history_start(&ann), 13);
+    assert_eq!(trim_failures(&cluster), []);
+}
+
+#[test]
+fn a_document_that_outgrows_its_base_is_reported_until_it_is_deleted() {
+    // A base then holds about 4 kB.
+    knot_engine::knobs::set([("base_part_bytes".to_owned(), 16)].into());
+    let (mut cluster, ann) = (Cluster::new(1), named("ann"));
+    cluster.count_to(0, &ann, 100);
+    cluster.patch(0, &ann, json!({"photo": noise(20_000)}));
+    cluster.count_to(0, &ann, 100);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(trim_failures(&cluster), [(ann.clone(), TrimFailure::TooLarge)]);
+
+    cluster.edit(0, &ann, Edit::Delete).unwrap();
+    assert_eq!(trim_failures(&cluster), []);
+}
+
+#[test]
+fn a_document_with_a_dropped_quarantined_change_is_reported() {
+    let (mut cluster, ann) = (Cluster::new(1), named("ann"));
+    cluster.count_to(0, &ann, 50);
+    let mut disk = cluster.nodes[0].disk.clone();
+    let last = chunks(&disk).pop().unwrap();
+    quarantine(&mut disk, |chunk| *chunk == last);
+    cluster.start(0, disk);
+
+    cluster.nodes[0].engine.history(&ann, cluster.now);
+    let history = cluster.answer(0, |event| if let Event::History(_, found) = event { found.ok() } else { None });
+    let change = history.iter().find(|entry| entry.quarantine.is_some()).unwrap().hash.parse().unwrap();
+    cluster.nodes[0].engine.review(&ann, Review::Drop(change), cluster.now);
+    cluster.run(EXPIRY_MS);
+    assert_eq!(trim_failures(&cluster), [(ann, TrimFailure::Quarantined)]);
+}
+
+#[test]
+fn changes_that_are_concurrent_with_a_retained_one_are_no_failed_trim() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.patch(0, &ann, json!({"name": "Ann"}));
+    cluster.converge();
+    cluster.partition(&[1]);
+    cluster.count_to(0, &ann, 50);
+    cluster.patch(1, &ann, json!({"city": "Perth"}));
+    cluster.converge();
+    cluster.run(EXPIRY_MS);
+    assert!(cluster.nodes[0].engine.history_start(&ann) <= 1);
+    assert_eq!(trim_failures(&cluster), []);
+
+    cluster.count_to(0, &ann, 2 * VERSIONS);
+    cluster.run(EXPIRY_MS);
+    assert!(cluster.nodes[0].engine.history_start(&ann) > 50);
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{CatchUpProgress, MemberStatus, MissingMember, ScopeCompleteness};
-use crate::evolution::present;
+use crate::evolution::{open_enum, present};
 use crate::leaves::LeafStatus;
 use crate::store::StoreStatus;
 
@@ -294,6 +294,9 @@ pub struct TrimmingStatus {
     /// Up to 10 documents whose last trim has failed. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_trims: Vec<String>,
+    /// The reason for each of `failed_trims`. Omitted if there are none, and by releases before 0.1.4.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub trim_failures: BTreeMap<String, TrimFailure>,
     /// Deleted documents that were removed completely.
     pub purged_documents: u64,
     /// Damaged documents that were restored from peers.
@@ -302,6 +305,20 @@ pub struct TrimmingStatus {
     pub unplaced: usize,
     /// Documents that are damaged on this server.
     pub damaged: usize,
+}
+
+open_enum! {
+    /// Why a server could not drop the expired history of a document.
+    pub enum TrimFailure {
+        /// A trim must drop one change for each 128 KiB that it keeps of the document, and fewer have expired.
+        TooFewChanges = "too_few_changes",
+        /// What a trim must keep of the document exceeds a limit.
+        TooLarge = "too_large",
+        /// The document has a quarantined change that an operator has dropped.
+        Quarantined = "quarantined",
+        /// The server could not read the history, or could not verify the result.
+        Internal = "internal",
+    }
 }
 
 /// A server that trimming waits for.

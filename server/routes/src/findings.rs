@@ -7,10 +7,14 @@
 
 mod members;
 
+use std::collections::BTreeMap;
+
 use knot_api::build;
 use knot_api::cluster::{Completeness, MemberList};
 use knot_api::leaves::LeafStatus;
-use knot_api::status::{AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimmingStatus};
+use knot_api::status::{
+    AwaitedServer, CoordinatorStatus, Finding, ServerStatus, TaskInfo, TrimFailure, TrimmingStatus,
+};
 use knot_api::store::StoreStatus;
 use knot_engine::documents::Scope;
 
@@ -243,12 +247,41 @@ fn check_history(history: &TrimmingStatus, found: &mut Findings) {
             found.add(Kind::TrimmingBlocked, message, &server.remedy);
         }
     }
-    if !history.failed_trims.is_empty() {
-        found.add(
-            Kind::TrimFailing,
-            format!("history grows: this server has failed to trim {}", history.failed_trims.join(", ")),
+    check_failed_trims(history, found);
+}
+
+/// Adds one finding for each reason.
+fn check_failed_trims(history: &TrimmingStatus, found: &mut Findings) {
+    let mut by_reason: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for document in &history.failed_trims {
+        by_reason.entry(explain_trim_failure(history.trim_failures.get(document))).or_default().push(document);
+    }
+
+    for ((reason, next), documents) in by_reason {
+        let message = format!("history grows: this server has failed to trim {}{reason}", documents.join(", "));
+        found.add(Kind::TrimFailing, message, next);
+    }
+}
+
+/// The end of the message, and the remedy. Earlier releases give no reason.
+const fn explain_trim_failure(failure: Option<&TrimFailure>) -> (&'static str, &'static str) {
+    match failure {
+        Some(TrimFailure::TooFewChanges) => (
+            " (too few changes have expired for a document of this size)",
+            "the trim succeeds once up to 255 changes have expired; to drop the history sooner, \
+             copy the value to a new key and delete the document",
+        ),
+        Some(TrimFailure::TooLarge) => (
+            " (the trimmed document would exceed a limit)",
+            "copy the value to a new key, or to several if it is large, and delete the document",
+        ),
+        Some(TrimFailure::Quarantined) => {
+            (" (a quarantined change needs the whole history)", "copy the value to a new key and delete the document")
+        }
+        Some(_) | None => (
+            "",
             "restart the server to retry; if the trim fails again, copy the value to a new key and delete the document",
-        );
+        ),
     }
 }
 
@@ -332,6 +365,17 @@ mod tests {
         let status = json!({"store": {"compaction_failing": true}, "dropped_indexes": ["global/orders"]});
         assert_eq!(kinds(status), ["compaction_failing", "index_dropped"]);
         assert_eq!(kinds(json!({"history": {"failed_trims": ["global/orders/7"]}})), ["trim_failing"]);
+    }
+
+    #[test]
+    fn failed_trims_are_grouped_by_their_reason() {
+        let reasons = json!({"a": "too_large", "b": "quarantined", "c": "too_large", "d": "of_a_later_release"});
+        let history = json!({"failed_trims": ["a", "b", "c", "d"], "trim_failures": reasons});
+        let found = found(json!({"history": history}), json!({"data": []}));
+
+        let endings: Vec<_> = found.iter().map(|finding| finding.message.split_once(" trim ").unwrap().1).collect();
+        let quarantined = "b (a quarantined change needs the whole history)";
+        assert_eq!(endings, ["d", quarantined, "a, c (the trimmed document would exceed a limit)"]);
     }
 
     #[test]

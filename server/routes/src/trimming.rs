@@ -2,8 +2,10 @@
 //!
 //! *Trimming* drops history that is older than the retention. It is *held back* while it waits for other servers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use knot_api::status::TrimFailure;
 use knot_engine::membership::Status;
 use knot_engine::{Address, Instant, NodeId, Retention, Wall};
 use knot_node::handle::ServerEngine;
@@ -25,8 +27,8 @@ pub struct Trimming {
     /// Present until a new or restored server has met its cluster.
     pub joining: Option<Joining>,
     pub trimmed_changes: u64,
-    /// The first documents whose last trim has failed.
-    pub failed_trims: Vec<String>,
+    /// The first documents whose last trim has failed, and why.
+    pub trim_failures: BTreeMap<String, TrimFailure>,
     pub purged_documents: u64,
     pub healed_documents: u64,
     pub unplaced: usize,
@@ -74,7 +76,11 @@ impl Trimming {
             held_back_by,
             joining: status.unmet_seeds.as_deref().map(Joining::new),
             trimmed_changes: status.trimmed_changes,
-            failed_trims: status.failed_trims.iter().map(ToString::to_string).collect(),
+            trim_failures: status
+                .trim_failures
+                .iter()
+                .map(|(id, why)| (id.to_string(), describe_failure(*why)))
+                .collect(),
             purged_documents: status.purged_documents,
             healed_documents: status.healed_documents,
             unplaced: status.unplaced,
@@ -126,5 +132,14 @@ impl Awaited {
 
         let since = missing.and_then(|missing| missing.since).unwrap_or(held_back_since);
         Self { id: node.to_string(), name, state, since, remedy }
+    }
+}
+
+const fn describe_failure(failure: knot_engine::TrimFailure) -> TrimFailure {
+    match failure {
+        knot_engine::TrimFailure::TooFewChanges => TrimFailure::TooFewChanges,
+        knot_engine::TrimFailure::TooLarge => TrimFailure::TooLarge,
+        knot_engine::TrimFailure::Quarantined => TrimFailure::Quarantined,
+        knot_engine::TrimFailure::Internal | _ => TrimFailure::Internal,
     }
 }

@@ -107,7 +107,7 @@ impl Rebuild {
         let at_snapshot = log_at(root, Some(snapshot));
         if let Some(log) = extend_log::<D>(at_snapshot, &changes[first..], &headers[first..], Faults::default())
             && log.len() > intact.log.len()
-            && let Some(base) = Base::new(snapshot.clone(), &log)
+            && let Ok(base) = Base::new(snapshot.clone(), &log)
         {
             return self.admit::<D>(root, Some(&base), &changes, &headers, &BTreeSet::new());
         }

@@ -382,7 +382,7 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Serve(number) => self.readers.responses.on_load_failed(number),
             LoadPurpose::Ancestors => self.readers.searches.on_load_failed(&mut self.store, load),
-            LoadPurpose::Trim(_) => self.retained.abandon_trim(),
+            LoadPurpose::Trim(number) => self.retained.on_trim_load_failed(number),
             LoadPurpose::Rebuild(key) => {
                 let cause = self.recovery.end_rebuild_load(load);
                 self.on_rebuilt(key, cause, Err(NotRebuilt::Unusable), stats);

@@ -19,8 +19,12 @@
 //! 1. `load_next_page` asks storage for its rows.
 //! 2. `on_trim_loaded` lends the [`Trimmer`] to a job, and `on_trim_page` takes it back.
 //! 3. If the job has made a base, `commit_trim` writes it, and `on_trimmed` continues once it is durable.
+//!
+//! A trim has *failed* if it cannot read or apply a page, or if it cannot make the last base that the log allows. The
+//! status then names the document and the reason. Changes that stay because a retained change is concurrent with them
+//! are no failure: they go when that change does.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
@@ -37,6 +41,7 @@ use crate::replication::store::base::{Base, Rank};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, Image, Snapshot, StoredChange, changes_between};
 use crate::replication::store::stored::{Chunks, content_at, extend_log, log_at, read_from};
+use crate::retention::TrimFailure;
 use crate::stats::Stats;
 
 const PAGE_BYTES: usize = 128 << 10;
@@ -79,6 +84,8 @@ pub(crate) struct Trimmer<D> {
     /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
     next_base: Option<NextBase>,
+    /// Why the latest attempt to make a base has failed. The attempt after a later page may still succeed.
+    failure: Option<TrimFailure>,
     /// How many more pages are applied without making a base.
     pages_to_skip: usize,
     faults: Faults,
@@ -104,7 +111,7 @@ struct NextBase {
 }
 
 impl<D: Document> Trimmer<D> {
-    /// Processes the next page. Returns `None` if the document cannot be trimmed.
+    /// Processes the next page. Returns `None` if the page cannot be read or applied.
     pub(crate) fn read(mut self: Box<Self>, rows: &[(Bytes, Bytes)]) -> Option<Box<Self>> {
         let work = || if self.surveyed < self.changes { self.survey(rows) } else { self.apply(rows) };
         catch_unwind(AssertUnwindSafe(work)).ok()??;
@@ -115,7 +122,11 @@ impl<D: Document> Trimmer<D> {
     fn survey(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
         let (changes, headers) = read_from::<D>(rows, self.surveyed)?;
         if changes.iter().any(|change| change.quarantine.is_some()) {
-            return None;
+            // With nothing left to survey or apply, the trim ends.
+            self.failure = Some(TrimFailure::Quarantined);
+            self.surveyed = self.changes;
+            self.pages.clear();
+            return Some(());
         }
         if let Some((first, _)) = changes.iter().zip(&headers).find(|(_, header)| self.pinned.contains(&header.hash)) {
             self.target = self.target.min(first.order);
@@ -162,21 +173,33 @@ impl<D: Document> Trimmer<D> {
 
         if self.pages_to_skip > 0 && !self.pages.is_empty() {
             self.pages_to_skip -= 1;
-        } else if let Some(cut) = cut
-            && let Some(kept) = document.compact(&cut)
-        {
-            // The changes are deleted next, so the base has to load.
-            D::resume(&self.genesis, &cut, &kept)?;
-            log = log.since(&cut);
-            self.pages_to_skip = kept.len() * PAGE_BYTES_PER_BASE_BYTE / PAGE_BYTES;
-            self.next_base = Base::new(Snapshot { cut, kept }, &log).map(|base| {
-                let is_last_base = self.pages.is_empty();
-                let image = if is_last_base { Image::from_document(&mut document, self.faults) } else { None };
-                NextBase { base, last_replaced_op, image }
-            });
+        } else if let Some(cut) = cut {
+            self.failure = self.make_base(&mut log, &mut document, cut, last_replaced_op).err();
         }
         self.applied = Some((log, document));
         Some(())
+    }
+
+    /// Shortens the log and the content to the cut, and sets `next_base`.
+    fn make_base(
+        &mut self,
+        log: &mut Log,
+        document: &mut D,
+        cut: Cut,
+        last_replaced_op: u64,
+    ) -> Result<(), TrimFailure> {
+        let kept = document.compact(&cut).ok_or(TrimFailure::Internal)?;
+        *log = log.since(&cut);
+        self.pages_to_skip = kept.len() * PAGE_BYTES_PER_BASE_BYTE / PAGE_BYTES;
+        let base = Base::new(Snapshot { cut, kept }, log)?;
+
+        // The changes are deleted next, so the base has to load.
+        D::resume(&self.genesis, &base.snapshot.cut, &base.snapshot.kept).ok_or(TrimFailure::Internal)?;
+
+        let is_last_base = self.pages.is_empty();
+        let image = if is_last_base { Image::from_document(document, self.faults) } else { None };
+        self.next_base = Some(NextBase { base, last_replaced_op, image });
+        Ok(())
     }
 }
 
@@ -203,6 +226,7 @@ impl<D: Document> Retained<D> {
             pages: VecDeque::new(),
             applied: None,
             next_base: None,
+            failure: None,
             pages_to_skip: 0,
             faults: store.faults(),
         };
@@ -220,6 +244,10 @@ impl<D: Document> Retained<D> {
             let applied = trimmer.applied.as_ref().and_then(|(log, _)| u32::try_from(log.len()).ok());
             changes_between(key, applied.unwrap_or(trimmer.old_base.rows().start), *end, usize::MAX)
         } else {
+            match trimmer.failure {
+                Some(failure) => self.failed_trims.insert(*key, failure),
+                None => self.failed_trims.remove(key),
+            };
             self.trim = None;
             return;
         };
@@ -232,8 +260,12 @@ impl<D: Document> Retained<D> {
     }
 
     /// Names the first documents whose last trim has failed. The sweep retries once more of their changes have expired.
-    pub(super) fn failed_trims(&self, store: &Store) -> Vec<DocumentId> {
-        self.failed_trims.iter().filter_map(|key| store.index().id(key)).take(FAILURES_NAMED_MAX).collect()
+    ///
+    /// Deleted documents are left out, because their purge drops the whole history.
+    pub(super) fn trim_failures(&self, store: &Store) -> BTreeMap<DocumentId, TrimFailure> {
+        let records = self.failed_trims.iter().filter_map(|(key, why)| Some((store.index().record(key)?, *why)));
+        let live = records.filter(|(record, _)| !record.deleted);
+        live.map(|(record, why)| (record.id, why)).take(FAILURES_NAMED_MAX).collect()
     }
 
     /// Notes a change that arrives during the trim. A base must keep the values that it refers to.
@@ -261,9 +293,12 @@ impl<D: Document> Retained<D> {
         let Some(trim) = self.trim.take_if(|trim| trim.number == number) else { return };
         let (Some(trimmer), Some(id)) = (trimmer, store.index().id(&trim.key)) else {
             stats.dropped("history not trimmed");
-            self.failed_trims.insert(trim.key);
+            self.failed_trims.insert(trim.key, TrimFailure::Internal);
             return;
         };
+        if trimmer.failure.is_some() && trimmer.pages.is_empty() {
+            stats.dropped("history not trimmed");
+        }
 
         let key = trim.key;
         let has_base = trimmer.next_base.is_some();
@@ -289,6 +324,14 @@ impl<D: Document> Retained<D> {
                 open.replace_with_base(store, key, record, &base, image)
             }
             Some(_) | None => self.abandon_trim(),
+        }
+    }
+
+    /// Reports a page that storage could not read. The error may pass, so the next round retries.
+    pub(crate) fn on_trim_load_failed(&mut self, number: u64) {
+        if let Some(trim) = self.trim.as_ref().filter(|trim| trim.number == number) {
+            self.failed_trims.insert(trim.key, TrimFailure::Internal);
+            self.abandon_trim();
         }
     }
 

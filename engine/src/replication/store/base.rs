@@ -18,6 +18,7 @@ use super::records::{DocKey, Snapshot, StoredChange, change_write};
 use crate::documents::{ChangeHeader, Log};
 use crate::identity::ChangeHash;
 use crate::knob;
+use crate::retention::TrimFailure;
 use crate::storage::Write;
 
 /// Distinguishes parts from changes.
@@ -71,21 +72,27 @@ pub(crate) enum Fit {
 }
 
 impl Base {
-    /// Encodes a base. `log` must begin at the snapshot's cut. Returns `None` if the base is too large or invalid.
-    pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Option<Self> {
+    /// Encodes a base. `log` must begin at the snapshot's cut.
+    pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Result<Self, TrimFailure> {
         let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
-        let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).ok()?;
-        let count = u8::try_from(bytes.len().div_ceil(knob!("base_part_bytes", PART_BYTES))).ok()?;
+        let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).map_err(|_| TrimFailure::Internal)?;
+        let count = bytes.len().div_ceil(knob!("base_part_bytes", PART_BYTES));
+        let count = u8::try_from(count).map_err(|_| TrimFailure::TooLarge)?;
+        // Each part takes the row of a replaced change.
+        if u32::from(count) > snapshot.cut.changes() {
+            return Err(TrimFailure::TooFewChanges);
+        }
         let rank = Rank { changes: snapshot.cut.changes(), checksum: checksum(log.genesis(), &bytes), parts: count };
 
         let mut parts = Vec::new();
         for (index, payload) in (0..count).zip(bytes.chunks(knob!("base_part_bytes", PART_BYTES))) {
-            let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).ok()?;
+            let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).map_err(|_| TrimFailure::Internal)?;
             parts.push(Bytes::from([&header[..], payload].concat()));
         }
 
+        // A cut of this node's own log is invalid only if it exceeds the limits that peers check.
         let base = Self { rank, snapshot, concurrent, parts };
-        base.is_valid(log.genesis()).then_some(base)
+        if base.is_valid(log.genesis()) { Ok(base) } else { Err(TrimFailure::TooLarge) }
     }
 
     /// Encodes a base that no change is concurrent with, and that only a leaf stores.
@@ -98,7 +105,7 @@ impl Base {
         let cut = cut.with_changes_min(u32::try_from(parts_max).ok()?);
 
         let log = Log::from_cut(genesis, &cut);
-        Self::new(Snapshot { cut, kept }, &log)
+        Self::new(Snapshot { cut, kept }, &log).ok()
     }
 
     pub(crate) fn into_parts(self) -> Vec<Bytes> {

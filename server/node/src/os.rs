@@ -8,7 +8,9 @@ use self::fallback as system;
 #[cfg(target_os = "linux")]
 use self::linux as system;
 pub use self::system::{OPEN_FILES_MAX, abstract_socket, resident_bytes};
-pub(crate) use self::system::{interface_addresses, read_cached, routed_networks, set_user_timeout, uncache};
+pub(crate) use self::system::{
+    interface_addresses, preallocates, read_cached, routed_networks, set_user_timeout, uncache, update_free_space,
+};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -19,8 +21,14 @@ mod linux {
     use std::os::unix::net::SocketAddr;
     use std::time::Duration;
 
+    use rustix::fs::FsWord;
     use socket2::SockRef;
     use tokio::net::TcpStream;
+
+    /// The types of file systems, from `linux/magic.h`.
+    const EXT4: FsWord = 0xef53;
+    const TMPFS: FsWord = 0x0102_1994;
+    const XFS: FsWord = 0x5846_5342;
 
     /// The highest soft limit of open files, if the hard limit does not tell.
     pub const OPEN_FILES_MAX: Option<u64> = None;
@@ -55,6 +63,23 @@ mod linux {
         let read =
             rustix::io::preadv2(file, &mut [io::IoSliceMut::new(out)], offset, rustix::io::ReadWriteFlags::NOWAIT);
         read == Ok(wanted)
+    }
+
+    /// Makes the free space of the folder's file system reflect all writes and removals so far. btrfs, for example,
+    /// updates it only when it commits a transaction, by default every 30 s.
+    pub(crate) fn update_free_space(folder: &File) {
+        // The sync also waits for the data of other programs, so it is left out where the number is always current.
+        let is_current = rustix::fs::fstatfs(folder).is_ok_and(|disk| [EXT4, TMPFS, XFS].contains(&disk.f_type));
+        if !is_current {
+            // An error may concern any file. The sync of the affected file still reports it.
+            let _ = rustix::fs::syncfs(folder);
+        }
+    }
+
+    /// Whether the folder's file system allocates blocks behind the end of a growing file, and takes them back when
+    /// the disk is full.
+    pub(crate) fn preallocates(folder: &File) -> bool {
+        rustix::fs::fstatfs(folder).is_ok_and(|disk| disk.f_type == XFS)
     }
 
     /// The destinations of the IPv4 routing table.
@@ -106,6 +131,13 @@ mod fallback {
 
     /// The page cache cannot be queried here, so every read goes to a thread that may block.
     pub(crate) fn read_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
+        false
+    }
+
+    /// One file system cannot be synced alone here, so its free space counts as current.
+    pub(crate) fn update_free_space(_: &File) {}
+
+    pub(crate) fn preallocates(_: &File) -> bool {
         false
     }
 

@@ -271,14 +271,16 @@ pub(super) fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), StorageEr
     Err(unavailable(data_dir, io::Error::other(why)))
 }
 
-/// How much this process may still write. Returns `None` for a file system that reports no size at all.
+/// How much any user may still write. Returns `None` for a file system that reports no size at all.
+///
+/// Root can often write more, but cannot tell how much. `f_bfree` also counts the blocks that ext4 and btrfs keep for
+/// their metadata, and those that only the root of the first user namespace gets.
 pub(super) fn free_bytes_on(disk: &StatVfs) -> Option<u64> {
     if disk.f_blocks == 0 {
         return None;
     }
 
-    let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
-    Some(blocks.saturating_mul(disk.f_frsize))
+    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// The size of a file, or `None` if it is missing or inaccessible.
@@ -367,6 +369,14 @@ mod tests {
         assert_eq!(free_bytes_on(&disk), Some(0));
         disk.f_blocks = 0;
         assert_eq!(free_bytes_on(&disk), None);
+    }
+
+    #[test]
+    fn blocks_that_the_file_system_holds_back_are_not_free_for_any_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = rustix::fs::statvfs(dir.path()).unwrap();
+        let disk = StatVfs { f_frsize: 4_096, f_blocks: 100, f_bfree: 7, f_bavail: 2, ..disk };
+        assert_eq!(free_bytes_on(&disk), Some(2 * 4_096));
     }
 
     #[test]

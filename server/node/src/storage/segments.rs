@@ -203,8 +203,12 @@ impl SegmentStore {
     pub(super) fn finish_recovery(&self) -> Result<(), StorageError> {
         // The checkpoint may need the space of the segments that the manifest no longer lists.
         let recovered = self.log.remove_leftovers().and_then(|()| self.log.checkpoint());
-        if let Some(free_bytes) = self.log.folder.free_bytes() {
-            self.log.reserve.begin(&self.log.space(), free_bytes);
+
+        // The previous run may have written the files only a moment ago.
+        let space = self.log.space();
+        self.log.gauge.on_written(space.live_bytes + space.garbage_bytes);
+        if let Some(free_bytes) = self.log.gauge.free_bytes(&*self.log.folder, space.reserve_bytes()) {
+            self.log.reserve.begin(&space, free_bytes);
         }
 
         match recovered {
@@ -255,14 +259,19 @@ impl SegmentStore {
     /// reserve for a while, so they help it along instead of failing.
     fn commit_once_there_is_room(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
         let was_short = self.log.reserve.is_short();
-        let mut outcome = self.commit_with_retries(batches);
-        while was_short && matches!(outcome, Err(StorageError::Full)) {
-            if !lock(&self.schedule).advance_compaction(&self.log, self.now()) {
-                break;
+        loop {
+            let finished_before = lock(&self.compactions).finished;
+            let outcome = self.commit_with_retries(batches);
+            if !was_short || !matches!(outcome, Err(StorageError::Full)) {
+                return outcome;
             }
-            outcome = self.commit_with_retries(batches);
+
+            // The maintenance thread may have taken the compaction's last step since the refusal.
+            let has_advanced = lock(&self.schedule).advance_compaction(&self.log, self.now());
+            if !has_advanced && lock(&self.compactions).finished == finished_before {
+                return outcome;
+            }
         }
-        outcome
     }
 
     /// A commit that starts a segment needs descriptors. Without them it waits, and is then refused as on a full disk.

@@ -10,8 +10,12 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
+use super::space::BLOCK_BYTES;
 use crate::os;
 use crate::storage::folder::free_bytes_on;
+
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The folder that holds a store's segments. A simulator implements it to cut the power or to fill the disk.
 ///
@@ -34,8 +38,15 @@ pub trait SegmentFolder: Debug + Send + Sync {
     fn sync(&self) -> io::Result<()>;
 
     /// How much more the files can grow. Without an answer, the store keeps no reserve for compaction and deletes.
+    ///
+    /// The store asks before each commit, so the answer must be quick. It need not reflect the latest writes.
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Like [`SegmentFolder::free_bytes`], but reflects all writes and removals so far, and may be slow.
+    fn exact_free_bytes(&self) -> Option<u64> {
+        self.free_bytes()
     }
 }
 
@@ -83,6 +94,18 @@ impl Directory {
         let flags = flags | self.access | OFlags::CLOEXEC;
         rustix::fs::openat(&self.descriptor, name, flags, Mode::RUSR | Mode::WUSR).map(File::from)
     }
+
+    /// What the file system has allocated behind the ends of the files. Files that cannot be examined count as none.
+    fn preallocated_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        for name in self.list().unwrap_or_default() {
+            let Ok(file) = rustix::fs::statat(&self.descriptor, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+            let allocated_bytes = u64::try_from(file.st_blocks).unwrap_or(0) * STAT_BLOCK_BYTES;
+            let used_bytes = u64::try_from(file.st_size).unwrap_or(0).next_multiple_of(BLOCK_BYTES);
+            bytes += allocated_bytes.saturating_sub(used_bytes);
+        }
+        bytes
+    }
 }
 
 impl SegmentFolder for Directory {
@@ -122,6 +145,12 @@ impl SegmentFolder for Directory {
     fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::fstatvfs(&self.descriptor).ok()?;
         free_bytes_on(&disk)
+    }
+
+    fn exact_free_bytes(&self) -> Option<u64> {
+        os::update_free_space(&self.descriptor);
+        let preallocated_bytes = if os::preallocates(&self.descriptor) { self.preallocated_bytes() } else { 0 };
+        Some(self.free_bytes()?.saturating_add(preallocated_bytes))
     }
 }
 

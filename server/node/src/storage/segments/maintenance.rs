@@ -222,10 +222,11 @@ impl Schedule {
         }
         self.committed_bytes = committed_bytes;
 
-        let free_bytes = log.folder.free_bytes();
+        let space = log.space();
+        let free_bytes = log.gauge.free_bytes(&*log.folder, space.recovery_bytes());
         lock(&self.compactions).free_bytes = free_bytes;
         if let Some(free_bytes) = free_bytes
-            && log.reserve.recover(&log.space(), free_bytes)
+            && log.reserve.recover(&space, free_bytes)
         {
             tracing::info!("the disk has room again");
         }

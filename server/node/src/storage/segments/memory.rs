@@ -32,6 +32,9 @@ pub(super) struct Volume {
     pub(super) room: Option<usize>,
     /// The size of the disk. Files without a name take no space.
     pub(super) capacity_bytes: Option<usize>,
+    /// If set, the folder reports this free space until it is asked for the exact one.
+    pub(super) stale_free_bytes: Option<usize>,
+    pub(super) exact_measurements: usize,
     /// Syncs that succeed before one fails and leaves its data only cached.
     pub(super) sync_fuse: Option<usize>,
     /// Calls that get a descriptor before there are none.
@@ -184,7 +187,17 @@ impl SegmentFolder for MemoryFolder {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        self.volume().free_bytes().map(|bytes| bytes as u64)
+        let volume = self.volume();
+        volume.stale_free_bytes.or_else(|| volume.free_bytes()).map(|bytes| bytes as u64)
+    }
+
+    fn exact_free_bytes(&self) -> Option<u64> {
+        let mut volume = self.volume();
+        volume.exact_measurements += 1;
+        if volume.stale_free_bytes.is_some() {
+            volume.stale_free_bytes = volume.free_bytes();
+        }
+        volume.free_bytes().map(|bytes| bytes as u64)
     }
 }
 

@@ -77,6 +77,44 @@ fn a_store_that_commits_have_filled_takes_removals_and_empties_itself() {
     assert!(contents(&open(&folder.after_kill()).unwrap()) == model);
 }
 
+/// Commits rows of this size until the store refuses one. Returns how many it has taken.
+fn fill(store: &SegmentStore, first: u64, bytes: usize) -> u64 {
+    (first..).take_while(|number| store.commit(&[&[noise(*number, 0, bytes)]]).is_ok()).count() as u64
+}
+
+#[test]
+fn the_reserve_holds_if_the_reported_free_space_lags() {
+    const CAPACITY_BYTES: usize = 1 << 20;
+    let folder = MemoryFolder::default();
+    folder.volume().capacity_bytes = Some(CAPACITY_BYTES);
+    folder.volume().stale_free_bytes = Some(CAPACITY_BYTES);
+    let store = open_unattended(&folder);
+
+    let count = fill(&store, 0, 3_000);
+    assert!(store.is_short_of_space() && count > 250, "{count}");
+    let measurements = folder.volume().exact_measurements;
+    assert!(measurements < 40, "{measurements} slow measurements for {count} commits");
+
+    // The space of these rows returns, although the folder does not report it by itself.
+    (0..50).for_each(|number| store.commit(&[&[change(number, 0, None)]]).unwrap());
+    idle(&store, &folder, 0..3);
+    assert!(!store.is_short_of_space() && store.stats().unwrap().failed_compactions == 0);
+    assert!(fill(&store, count, 3_000) > 25);
+}
+
+#[test]
+fn a_large_commit_leaves_the_reserve_that_its_own_segment_needs() {
+    for bytes in (50_000..500_000).step_by(50_000) {
+        let folder = MemoryFolder::default();
+        folder.volume().capacity_bytes = Some(600_000);
+        let store = open_unattended(&folder);
+        store.commit(&[&[noise(0, 0, 100)]]).unwrap();
+
+        fill(&store, 1, bytes);
+        assert!(store.commit(&[&[change(0, 0, None)]]).is_ok(), "after commits of {bytes} bytes");
+    }
+}
+
 #[test]
 fn commits_cannot_outrun_compaction() {
     let (mut random, folder) = (random(5), MemoryFolder::default());

@@ -80,6 +80,8 @@ pub(crate) struct Store {
     disk: Disk,
     /// The disk still works, but its remaining space is reserved for deletes, trimming and purges.
     is_short_of_space: bool,
+    /// Whether the disk has refused a batch in this shortage.
+    has_shortage_refused: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
     lost_position: LostPosition,
@@ -152,6 +154,7 @@ impl Store {
             phase: StartupPhase::Starting,
             disk: Disk::Working,
             is_short_of_space: false,
+            has_shortage_refused: false,
             sequence,
             lost_position: LostPosition { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
@@ -241,6 +244,7 @@ impl Store {
 
     pub(crate) const fn set_short_of_space(&mut self, is_short_of_space: bool) {
         self.is_short_of_space = is_short_of_space;
+        self.has_shortage_refused &= is_short_of_space;
     }
 
     /// Whether the disk is full, and it is too early for another attempt.
@@ -308,8 +312,12 @@ impl Store {
 
     /// Discards all pending batches, and returns their completions.
     pub(crate) fn on_full(&mut self, until: Instant) -> Vec<Completion> {
+        // The first refusal of a shortage only says that the reserve is reached. Deletes still fit, so nothing pauses.
+        let has_reached_reserve = self.is_short_of_space && !self.has_shortage_refused;
+        self.has_shortage_refused = self.is_short_of_space;
+
         if !self.is_failed() {
-            self.disk = Disk::Full { until };
+            self.disk = Disk::Full { until: if has_reached_reserve { Instant::ZERO } else { until } };
         }
         self.discard()
     }

@@ -9,6 +9,7 @@ mod defaults;
 mod displaced;
 mod distance;
 mod expiry;
+mod full_disk;
 mod healing;
 mod heavy;
 mod history;

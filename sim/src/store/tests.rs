@@ -17,28 +17,18 @@ fn drawn_runs_pass_and_repeat_from_their_files() {
     }
 }
 
+/// The first lines of each file describe the bug that it has found.
 #[test]
-fn a_crash_and_a_power_cut_do_not_tear_both_manifests() {
-    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/both-manifests-torn.toml"));
-    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
-}
+fn the_files_of_the_corpus_pass() {
+    let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-store")).unwrap();
+    let mut files: Vec<_> = folder.map(|entry| entry.unwrap().path()).collect();
+    files.sort_unstable();
+    assert!(!files.is_empty());
 
-#[test]
-fn recovered_commits_are_synced_before_a_full_disk_is_probed() {
-    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/tail-unsynced-on-a-full-disk.toml"));
-    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
-}
-
-#[test]
-fn an_outdated_manifest_does_not_have_compacted_rows_deleted() {
-    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/copied-during-a-compaction.toml"));
-    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
-}
-
-#[test]
-fn damage_may_look_torn_after_a_power_cut_has_undone_a_later_commit() {
-    let scenario = StoreScenario::from_toml(include_str!("../../corpus-store/torn-after-an-unsynced-commit.toml"));
-    assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0]);
+    for file in files {
+        let scenario = StoreScenario::from_toml(&std::fs::read_to_string(&file).unwrap());
+        assert_eq!(scenario.unwrap().unwrap().run().violations, [""; 0], "{}", file.display());
+    }
 }
 
 #[test]

@@ -123,12 +123,12 @@ impl Accounts {
 
         // Authentication.
         let credentials = Arc::new(Credentials::new(&records, passwords));
-        let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials));
         let leaf_logins = Arc::new(LeafLogins::new(&store, &clock, &credentials));
+        let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials, &leaf_logins));
         let codes = Codes::new(&store, &clock, &audit, &credentials);
         let logins = Arc::new(Logins::new(&store, &clock, &credentials, &sessions, &leaf_logins, codes));
         let uses = Arc::new(TokenUses::new(&store, &clock, &audit, &elapsed));
-        let tokens = Arc::new(Tokens::new(&store, &clock, &audit, &uses, &defects));
+        let tokens = Arc::new(Tokens::new(&store, &clock, &audit, &uses, &leaf_logins, &defects));
 
         // Administration.
         let shares = Arc::new(Shares::new(&store, &clock, &audit));

@@ -27,6 +27,16 @@ fn the_odd_files_of_the_corpus_pass() {
     assert_half_passes(1);
 }
 
+/// The checkers cannot judge these logins, because the leaf shows neither a sign-out nor a sync.
+#[test]
+fn a_leaf_that_can_store_nothing_ends_its_logins() {
+    for name in ["sign-out-unstored.toml", "password-unstored.toml"] {
+        let log = printed(&["replay", path(&Path::new(CORPUS).join(name)), "--log"], 0);
+        assert!(log.contains("10.535000s n2 a login gets 503, and an earlier session 401"), "{name}: {log}");
+        assert!(!log.contains("an earlier session 200"), "{name}: {log}");
+    }
+}
+
 /// The manual's table names each promise with its bugs. The corpus has a file for each bug.
 #[test]
 fn the_checkers_find_planted_bugs() {

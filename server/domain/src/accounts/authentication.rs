@@ -3,8 +3,8 @@
 //! | Part | Job |
 //! |---|---|
 //! | [`credentials`] | stores password hashes and second factors |
-//! | [`sessions`] | begins, checks and ends sessions |
 //! | [`leaf_logins`] | on a leaf, asks the cluster to check a password |
+//! | [`sessions`] | begins, checks and ends sessions |
 //! | [`codes`] | checks and throttles the codes of second factors |
 //! | [`logins`] | checks and throttles passwords |
 //! | [`uses`] | records when each token was last used |

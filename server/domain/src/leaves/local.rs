@@ -60,15 +60,24 @@ impl ClusterLogin for Weak<Uplink> {
         Ok(LeafOwner { id, password_mark })
     }
 
+    fn has_lost_access(&self) -> BoxedFuture<'_, bool> {
+        Box::pin(async move {
+            // Without its uplink, the leaf cannot tell whether it still has access.
+            let Some(uplink) = self.upgrade() else { return true };
+            uplink.ready().await;
+            uplink.has_lost_access()
+        })
+    }
+
     fn last_contact(&self) -> Option<i64> {
         self.upgrade()?.last_contact()
     }
 }
 
-/// A new cluster password or a sign-out ends the leaf's sessions.
+/// Erases the verifier after a new cluster password or a sign-out, which ends its sessions permanently.
 ///
-/// The uplink also ends them before it signs in again. That is not soon enough: it first removes all documents, and
-/// after a failure it retries only with its backoff.
+/// The uplink also erases it before it signs in again. That would leave the hash on the disk for too long: the uplink
+/// first removes all documents, and after a failure it retries only with its backoff.
 async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     uplink.ready().await;
     let mut statuses = uplink.watch();

@@ -244,6 +244,12 @@ impl Uplink {
         self.store.monitor.last_contact()
     }
 
+    /// Whether the leaf has signed out, or has failed to store a sign-out that the cluster demands.
+    pub(super) fn has_lost_access(&self) -> bool {
+        let is_withdrawn = self.store.monitor.observed().is_withdrawn;
+        is_withdrawn || self.store.state.inspect(|saved| saved.signed_out.is_some())
+    }
+
     /// Subscribes to changes of the status.
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.store.monitor.watch()
@@ -380,6 +386,9 @@ impl Uplink {
             if matches!(why, Problem::TokenRevoked | Problem::TokenDeleted | Problem::Disconnected) {
                 return Ok(Backoff::Grow);
             }
+        } else if self.has_lost_access() {
+            // The sign-out was not stored, or was that of another token. Its sessions must not outlast it either.
+            self.revoke_logins().await?;
         }
 
         let servers = self.order_servers(saved.servers, silent, random);
@@ -457,6 +466,11 @@ impl Uplink {
         let is_use_forgotten = problem == Problem::TokenUnused && self.has_recent_contact();
         let is_withdrawn_by_restore = is_withdrawn && (is_token_lost || is_use_forgotten);
 
+        // This precedes all writes, because each of them can fail.
+        if is_withdrawn && !is_withdrawn_by_restore {
+            self.store.monitor.note_withdrawn();
+        }
+
         // Only a cluster that was restored from a backup knows the token under another cluster id.
         let has_new_id = saved.cluster.is_some() && cluster != saved.cluster;
         let may_be_restored = is_withdrawn_by_restore
@@ -508,6 +522,8 @@ impl Uplink {
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Backoff), AccountError> {
+        self.store.monitor.note_password_mark(&connection.grant.password_mark);
+
         let has_new_cluster_id =
             self.store.state.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
         self.store.state.save(|saved| saved.is_in_doubt |= connection.is_push_lost || has_new_cluster_id).await?;
@@ -537,6 +553,7 @@ impl Uplink {
                 saved.signed_out = None;
             })
             .await?;
+        self.store.monitor.observed().is_withdrawn = false;
         self.store.monitor.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
 
         let began = Instant::now();
@@ -566,6 +583,7 @@ impl Uplink {
             .await?;
         sometimes!("leaf signed out");
 
+        self.store.monitor.note_withdrawn();
         self.store.monitor.note_offline().await;
         self.store.monitor.update(|status| {
             status.signed_out = true;
@@ -581,8 +599,11 @@ impl Uplink {
         let reason = is_final.then_some(Reason::SignedOut(why));
         mirror::clear(&self.store).await?;
         self.remove_all_documents(reason.as_ref()).await?;
+        self.revoke_logins().await
+    }
 
-        // If this fails, the leaf must not sign in again: its old sessions would then stay valid.
+    /// Ends the sessions permanently. If this fails, the leaf must not sign in again: they would then be valid again.
+    async fn revoke_logins(&self) -> Result<(), AccountError> {
         match self.local_logins.get() {
             Some(logins) => logins.revoke_verifiers_except(None).await,
             None => Ok(()),

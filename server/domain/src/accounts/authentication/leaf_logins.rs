@@ -7,6 +7,9 @@
 //! - The *local mark*, in the field `mark`, is random. A session is valid only while the mark of its login is current.
 //!   A verifier that is erased and created again gets a new one, even for the same password.
 //!
+//! Erasing an outdated verifier ends its sessions permanently, but a full disk can delay that. Each request therefore
+//! also checks what the uplink has last heard from the cluster, which needs no write.
+//!
 //! A user with a second factor or single sign-on logs in through a link instead, which the leaf gives to its admin token.
 
 use std::fmt;
@@ -54,6 +57,10 @@ pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
 
     /// The id and password mark of the leaf's user, as of the last contact.
     fn owner(&self) -> Result<LeafOwner, Refusal>;
+
+    /// Whether the cluster has withdrawn the leaf's access, even if the leaf could not store that. It waits until the
+    /// uplink has loaded its state.
+    fn has_lost_access(&self) -> BoxedFuture<'_, bool>;
 
     /// When the cluster last accepted the leaf, in Unix milliseconds. Each contact reveals a changed password.
     fn last_contact(&self) -> Option<i64>;
@@ -134,6 +141,24 @@ impl LeafLogins {
         self.store_verifier(&owner.id, &owner.password_mark, json!({})).await
     }
 
+    /// Whether this server is a leaf whose access the cluster has withdrawn. No credential of a user is valid then.
+    pub(crate) async fn has_lost_access(&self) -> bool {
+        let Some(leaf) = self.leaf.get() else { return false };
+        leaf.cluster.has_lost_access().await
+    }
+
+    /// Whether the user's verifier and its sessions are invalid, although the leaf may not have erased it yet.
+    pub(crate) async fn is_revoked(&self, user: &str) -> Result<bool, AccountError> {
+        if self.has_lost_access().await {
+            return Ok(true);
+        }
+
+        // A cluster server has no owner, and neither has a leaf before its first contact.
+        let Ok(owner) = self.owner() else { return Ok(false) };
+        let verifier = self.store.read(PASSWORDS, user).await?.unwrap_or_default();
+        Ok(is_outdated(&verifier, Some(&owner.password_mark)))
+    }
+
     fn owner(&self) -> Result<LeafOwner, Refusal> {
         self.leaf.get().ok_or(Refusal::NotALeaf)?.cluster.owner()
     }
@@ -172,8 +197,7 @@ impl LeafLogins {
         for summary in all {
             let user = summary.id.key();
             let verifier = self.store.read_intact(PASSWORDS, user).await?.unwrap_or_default();
-            let is_outdated = verifier[CLUSTER_MARK].as_str().is_some_and(|known| Some(known) != mark);
-            if !is_outdated {
+            if !is_outdated(&verifier, mark) {
                 continue;
             }
 
@@ -193,6 +217,10 @@ impl LeafLogins {
     /// Whether the leaf has a hash of its user's password, and the cluster has confirmed it recently enough.
     async fn allows_offline_login(&self, leaf: &OnLeaf) -> Result<bool, AccountError> {
         let Some(owner) = self.store.directory().users().next().map(|user| user.id.clone()) else { return Ok(false) };
+        if self.is_revoked(&owner).await? {
+            return Ok(false);
+        }
+
         let verifier = self.store.read(PASSWORDS, &owner).await?.filter(|verifier| verifier["hash"].is_string());
         let Some(verified_at) = verifier.and_then(|verifier| time(&verifier, VERIFIED_AT)) else { return Ok(false) };
 
@@ -200,4 +228,9 @@ impl LeafLogins {
         let is_recent = |at: i64| Duration::from_millis(self.clock.now().abs_diff(at)) < leaf.offline_login;
         Ok(is_recent(verified_at) || leaf.cluster.last_contact().is_some_and(is_recent))
     }
+}
+
+/// Whether the verifier has a cluster mark other than `current`.
+fn is_outdated(verifier: &Value, current: Option<&str>) -> bool {
+    verifier[CLUSTER_MARK].as_str().is_some_and(|known| Some(known) != current)
 }

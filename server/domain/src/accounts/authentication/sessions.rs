@@ -16,6 +16,7 @@ use knot_engine::documents::Scope;
 use serde_json::{Value, json};
 
 use super::credentials::Credentials;
+use super::leaf_logins::LeafLogins;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{PASSWORDS, ROLES, SESSIONS, USERS};
 use crate::accounts::credential::{Credential, WITH_FACTOR};
@@ -62,6 +63,7 @@ pub(crate) struct Sessions {
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
+    leaf_logins: Arc<LeafLogins>,
 }
 
 impl Sessions {
@@ -70,8 +72,15 @@ impl Sessions {
         clock: &Arc<Clock>,
         audit: &AuditLog,
         credentials: &Arc<Credentials>,
+        leaf_logins: &Arc<LeafLogins>,
     ) -> Self {
-        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone(), credentials: credentials.clone() }
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            credentials: credentials.clone(),
+            leaf_logins: leaf_logins.clone(),
+        }
     }
 
     /// Starts the session of a login with a password. `mark` is the login mark that the user has proved.
@@ -152,6 +161,9 @@ impl Sessions {
         let session = Session::read(&document_key, &value).filter(|session| session.is_good(self.clock.now()));
         let Some(session) = session else { return Ok(None) };
 
+        if self.leaf_logins.is_revoked(user).await? {
+            return Ok(None);
+        }
         if !self.is_current(&session, &value, &self.credentials.read(user).await?) {
             return Ok(None);
         }
@@ -349,7 +361,8 @@ mod tests {
         let user = fixture.store().directory().user(ann.user().unwrap()).unwrap().clone();
         let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
         let credentials = Arc::new(Credentials::new(fixture.records(), passwords));
-        let sessions = Sessions::new(fixture.store(), fixture.clock(), fixture.audit(), &credentials);
+        let leaf_logins = Arc::new(LeafLogins::new(fixture.store(), fixture.clock(), &credentials));
+        let sessions = Sessions::new(fixture.store(), fixture.clock(), fixture.audit(), &credentials, &leaf_logins);
         let (mark, from) = (credentials.login_mark(&user.id).await.unwrap(), Fixture::login_from());
         let kept = sessions.begin(&user, mark.clone(), &from).await.unwrap();
         let ended = sessions.begin(&user, mark, &from).await.unwrap();

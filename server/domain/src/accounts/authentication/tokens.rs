@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+use super::leaf_logins::LeafLogins;
 use super::uses::TokenUses;
 use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
@@ -59,6 +60,7 @@ pub(crate) struct Tokens {
     clock: Arc<Clock>,
     audit: AuditLog,
     uses: Arc<TokenUses>,
+    leaf_logins: Arc<LeafLogins>,
     defects: Defects,
 }
 
@@ -68,6 +70,7 @@ impl Tokens {
         clock: &Arc<Clock>,
         audit: &AuditLog,
         uses: &Arc<TokenUses>,
+        leaf_logins: &Arc<LeafLogins>,
         defects: &Defects,
     ) -> Self {
         Self {
@@ -75,6 +78,7 @@ impl Tokens {
             clock: clock.clone(),
             audit: audit.clone(),
             uses: uses.clone(),
+            leaf_logins: leaf_logins.clone(),
             defects: defects.clone(),
         }
     }
@@ -93,6 +97,10 @@ impl Tokens {
         }
         planted!(self.defects, UseUnrevokes, self.store.merge(TOKENS, &id, json!({"used_at": now})).await?);
 
+        // A leaf that signs out removes its copy of the user, but a full disk can delay that.
+        if self.leaf_logins.has_lost_access().await {
+            return Ok(None);
+        }
         let Some(caller) = self.store.directory().active_caller(&token.user, None, token.limits()) else {
             return Ok(None);
         };
@@ -257,7 +265,7 @@ mod tests {
         let fixture = Fixture::start();
         let (store, clock, audit) = (fixture.store(), fixture.clock(), fixture.audit());
         let uses = Arc::new(TokenUses::new(store, clock, audit, &Arc::new(Elapsed::new(fixture.records(), clock))));
-        let tokens = Tokens::new(store, clock, audit, &uses, &Defects::default());
+        let tokens = Tokens::new(store, clock, audit, &uses, fixture.accounts().leaf_logins(), &Defects::default());
         let (ann, expires_at) = (fixture.administrator("ann").await, Some(clock.now() + 3_600_000));
         let new = NewToken { name: "ci".to_owned(), expires_at, ..NewToken::default() };
         let (token, secret) = tokens.create(&ann, new).await.unwrap();

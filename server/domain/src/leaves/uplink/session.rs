@@ -374,6 +374,8 @@ impl<'a> UplinkSession<'a> {
         self.connection.is_grant_new = false;
         let store = self.store;
         let grant = self.connection.grant.clone();
+        store.monitor.note_password_mark(&grant.password_mark);
+
         let user = Some(grant.user);
         let mark = Some(grant.password_mark);
 

@@ -23,6 +23,9 @@ pub(crate) struct Observed {
     /// The latest time of which both sides are known to have received all writes. Unlike `agreed_at`, it also advances
     /// while one side keeps writing.
     pub(crate) confirmed_at: Option<Instant>,
+    /// The cluster has withdrawn the leaf's access, and has not accepted the leaf since. Unlike the stored sign-out,
+    /// this needs no room on the disk.
+    pub(crate) is_withdrawn: bool,
 }
 
 /// Publishes the [`Status`], and keeps its count of unsent changes current.
@@ -75,6 +78,24 @@ impl Monitor {
 
     pub(crate) fn observed(&self) -> MutexGuard<'_, Observed> {
         self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the user's access to the leaf without a write, also on open streams.
+    pub(crate) fn note_withdrawn(&self) {
+        let was_withdrawn = std::mem::replace(&mut self.observed().is_withdrawn, true);
+        if !was_withdrawn {
+            self.handle.rights().note(None);
+        }
+    }
+
+    /// Ends the logins with an earlier password without a write, also on open streams. A leaf that is not signed in
+    /// has no password mark, and gets none here.
+    pub(crate) fn note_password_mark(&self, mark: &str) {
+        let is_new = self.status().password_mark.as_deref().is_some_and(|known| known != mark);
+        if is_new {
+            self.update(|status| status.password_mark = Some(mark.to_owned()));
+            self.handle.rights().note(None);
+        }
     }
 
     /// Adds or removes a warning. It replaces another one with the same code.

@@ -83,6 +83,30 @@ fn login_follows_the_cluster_password_and_works_offline() {
 }
 
 #[test]
+fn a_new_token_does_not_revive_the_sessions_of_a_sign_out() {
+    let origin = Server::start(Setup::new("origin", "au"));
+    let (_, old_token) = user(&origin, "ann");
+    let mut leaf = synced(Server::start(leaf_of(&origin.setup.url(), &old_token, "")));
+    let session = login(&leaf, "ann");
+    let local_token = create(&session, "/api/tokens", &json!({"name": "local"}), "token");
+
+    // Unlike a deactivation, a revoked token leaves the password mark unchanged.
+    wait_until(&origin.client(), "/api/leaves", "/data/0/connected", true);
+    knot(&origin, "leaf disconnect laptop", 0);
+    wait_until(&leaf.client(), "/api/leaf", "/state", "signed_out");
+    session.get("/api/leaf").expect(401);
+    leaf.client().with_token(Some(&local_token)).get("/api/leaf").expect(401);
+
+    let new_token = create(&login(&origin, "ann"), "/api/tokens", &json!({"name": "new"}), "token");
+    leaf.kill();
+    leaf.configure(|setup| setup.extra = setup.extra.replace(&old_token, &new_token));
+    leaf.restart();
+    let leaf = synced(leaf);
+    login(&leaf, "ann").get("/api/leaf").expect(200);
+    session.get("/api/leaf").expect(401);
+}
+
+#[test]
 fn only_an_online_leaf_is_complete() {
     let mut origin = Server::start(Setup::new("origin", "au"));
     let (_, token) = user(&origin, "ann");

@@ -121,19 +121,24 @@ impl<'a> Window<'a> {
 
         let is_buffered = offset >= self.start && (offset - self.start) as usize + length <= self.bytes.len();
         if !is_buffered {
-            self.start = offset;
-            self.bytes.resize(length.max(knob!("store_window_bytes", WINDOW_BYTES)).min(left), 0);
-            if let Err(error) = self.file.read(offset.into(), &mut self.bytes) {
-                self.bytes.clear();
-                return if error.kind() == io::ErrorKind::UnexpectedEof {
-                    Ok(None)
-                } else {
-                    Err(StorageError::Failed(error))
-                };
+            let piece_bytes = length.max(knob!("store_window_bytes", WINDOW_BYTES)).min(left);
+            // If the file has shrunk meanwhile, the wanted bytes can be intact although the piece's end is gone.
+            if !self.fill(offset, piece_bytes)? && !self.fill(offset, length)? {
+                return Ok(None);
             }
         }
 
         Ok(Some(&self.bytes[(offset - self.start) as usize..][..length]))
+    }
+
+    /// Replaces the buffer by `length` bytes at `offset`. Returns false if the file ends before them.
+    fn fill(&mut self, offset: u32, length: usize) -> Result<bool, StorageError> {
+        self.start = offset;
+        self.bytes.resize(length, 0);
+        let Err(error) = self.file.read(offset.into(), &mut self.bytes) else { return Ok(true) };
+
+        self.bytes.clear();
+        if error.kind() == io::ErrorKind::UnexpectedEof { Ok(false) } else { Err(StorageError::Failed(error)) }
     }
 
     /// The payload of the frame at `offset`, and the offset of the next frame. `None` unless the frame verifies.

@@ -3,6 +3,9 @@
 //! The disk has two layers. The *durable image* holds the synced rows. The *tail* holds rows that were written but not
 //! synced, like a page cache. It overlays the image: a restart reads it, but a power cut discards it.
 //!
+//! A batch whose sync has failed is in the tail, but loads show it only after a restart. A real store likewise shows a
+//! commit only after its sync, or after recovery has found it.
+//!
 //! Queued batches commit together, each atomically and all in order.
 
 mod quarantine;
@@ -44,12 +47,14 @@ pub(crate) struct Commit {
 pub(crate) type Key = (Table, Bytes);
 /// The rows of all tables.
 pub(crate) type Image = BTreeMap<Key, Bytes>;
+/// Unsynced rows; `None` is a removal.
+type Tail = BTreeMap<Key, Option<Bytes>>;
 
 /// Disk contents that can move between machines.
 #[derive(Debug, Default)]
 pub(crate) struct DiskContents {
     durable: Image,
-    tail: BTreeMap<Key, Option<Bytes>>,
+    tail: Tail,
     backup: Option<Image>,
 }
 
@@ -59,8 +64,9 @@ pub(crate) struct Disk {
     spec: DiskSpec,
     draw: Draw,
     durable: Image,
-    /// The unsynced rows; `None` is a removal.
-    tail: BTreeMap<Key, Option<Bytes>>,
+    tail: Tail,
+    /// What loads show in place of `tail`, from a failed sync until the restart.
+    tail_before_failure: Option<Tail>,
     /// The batches for later commits.
     waiting: VecDeque<Batch>,
     /// The batches of the current commit.
@@ -84,7 +90,8 @@ impl Disk {
             spec,
             draw,
             durable: Image::new(),
-            tail: BTreeMap::new(),
+            tail: Tail::new(),
+            tail_before_failure: None,
             waiting: VecDeque::new(),
             in_flight: Vec::new(),
             refused_epoch: None,
@@ -124,6 +131,9 @@ impl Disk {
     pub(crate) fn finish_commit(&mut self) -> (Commit, Option<Duration>) {
         let mut commit = Commit { events: Vec::new(), durable: Vec::new(), refused: Vec::new(), tail_written: false };
         let fails = std::mem::take(&mut self.fails_next);
+        if fails && !self.failed {
+            self.tail_before_failure = Some(self.tail.clone());
+        }
 
         for batch in std::mem::take(&mut self.in_flight) {
             if self.failed {
@@ -177,6 +187,7 @@ impl Disk {
     /// Drops queued batches. A random prefix of the current commit survives, either synced or in the tail.
     pub(crate) fn crash(&mut self, is_power_cut: bool) {
         self.waiting.clear();
+        self.tail_before_failure = None;
         let mut in_flight = std::mem::take(&mut self.in_flight);
         if std::mem::take(&mut self.failed) {
             in_flight.clear();
@@ -268,9 +279,10 @@ impl Disk {
             return StorageEvent::LoadFailed(load);
         }
 
+        let tail = self.tail_before_failure.as_ref().unwrap_or(&self.tail);
         let mut bytes = 0;
         let mut entries = Vec::new();
-        for ((table, key), value) in self.rows_from((query.table, query.start.clone())) {
+        for ((table, key), value) in self.rows_from(tail, (query.table, query.start.clone())) {
             let is_in_range = *table == query.table && (query.end.is_empty() || *key < query.end);
             if !is_in_range {
                 break;
@@ -287,15 +299,15 @@ impl Disk {
 
     /// The rows that a restart would read, and whose keys begin with `prefix`.
     pub(crate) fn rows_with_prefix(&self, table: Table, prefix: &[u8]) -> Vec<(&Bytes, &Bytes)> {
-        let rows = self.rows_from((table, Bytes::copy_from_slice(prefix)));
+        let rows = self.rows_from(&self.tail, (table, Bytes::copy_from_slice(prefix)));
         let matching = rows.take_while(|((of, key), _)| *of == table && key.starts_with(prefix));
         matching.filter_map(|((_, key), value)| Some((key, value?))).collect()
     }
 
-    /// Merges the image and the tail in key order. A row that the tail removes has no value.
-    fn rows_from(&self, start: Key) -> impl Iterator<Item = (&Key, Option<&Bytes>)> {
+    /// Merges the image and `tail` in key order. A row that the tail removes has no value.
+    fn rows_from<'a>(&'a self, tail: &'a Tail, start: Key) -> impl Iterator<Item = (&'a Key, Option<&'a Bytes>)> {
         let mut durable = self.durable.range(start.clone()..).peekable();
-        let mut tail = self.tail.range(start..).peekable();
+        let mut tail = tail.range(start..).peekable();
         std::iter::from_fn(move || {
             let next_in_tail = tail.peek().map(|(key, _)| *key);
             if let Some((key, value)) = durable.next_if(|(key, _)| next_in_tail.is_none_or(|next| *key < next)) {

@@ -85,6 +85,21 @@ fn failed_sync_is_readable_but_not_durable() {
 }
 
 #[test]
+fn loads_show_a_failed_batch_only_after_a_restart() {
+    let mut disk = disk(1);
+    disk.fails_next = true;
+    commit(&mut disk, batch(1, 0, false));
+    assert!(keys(&disk).is_empty());
+    disk.crash(false);
+
+    disk.fails_next = true;
+    commit(&mut disk, batch(2, 0, true));
+    assert_eq!(keys(&disk), ["k1"], "the recovered tail stays readable");
+    disk.crash(false);
+    assert_eq!(keys(&disk), ["k1", "k2"]);
+}
+
+#[test]
 fn writing_the_tail_again_makes_it_durable() {
     let mut disk = disk(1);
     disk.fails_next = true;

@@ -17,12 +17,10 @@
 //! | `expiry` | deletes documents whose time to live has ended |
 //! | `joining` | keeps a server that has not met its peers from acting as the cluster |
 //! | `returning` | tells whether a restarted server has caught up |
-//! | `last_writes` | knows the members that are down, and whose last writes this server holds |
-//! | `rumours` | knows the members that are down, and of which only its peers have a record |
-//! | `moves` | knows the members that have left a zone for another one |
-//! | `completeness` | sums these five up: whether this server holds all that its cluster has written |
+//! | `counting` | counts the writes of all members, and those that this server holds |
+//! | `completeness` | sums these three up: whether this server holds all that its cluster has written |
 //! | `handover` | finds a peer that stays and holds the data of a retiring server |
-//! | `claims` | carries what `last_writes`, `rumours`, `moves` and `handover` tell the peers |
+//! | `releases` | knows what earlier releases can do, and speaks to them |
 //! | `absences` | retires members that have been down for a set time |
 //!
 //! An engine goes through these stages:
@@ -40,24 +38,22 @@ mod broadcast;
 mod builder;
 mod causal;
 mod circuits;
-mod claims;
 mod completeness;
 mod context;
+mod counting;
 mod eviction;
 mod expiry;
 #[cfg(test)]
 mod fixture;
 mod handover;
 mod joining;
-mod last_writes;
 mod leaves;
-mod moves;
 mod push;
+mod releases;
 mod repair;
 mod retention;
 mod returning;
 mod routing;
-mod rumours;
 mod sessions;
 mod timeouts;
 mod values;
@@ -66,7 +62,7 @@ mod witnesses;
 mod zone_traffic;
 
 pub use self::builder::EngineBuilder;
-pub use self::completeness::Completeness;
+pub use self::completeness::{Completeness, MissingWrites};
 pub use self::eviction::{EVICTED, eviction_of};
 pub use self::timeouts::{TimeoutReason, TimerKind};
 
@@ -103,6 +99,7 @@ use self::absences::Absences;
 use self::broadcast::BroadcastTree;
 use self::circuits::Circuits;
 use self::context::{IdCounters, context};
+use self::counting::Counting;
 use self::expiry::Expirer;
 use self::joining::Joining;
 use self::push::Push;
@@ -175,6 +172,7 @@ pub struct Engine<D> {
     zone_traffic: ZoneTraffic,
     repair: Repair,
     retainer: Retainer,
+    counting: Counting,
     expirer: Expirer,
     joining: Joining,
     returning: Returning,
@@ -244,6 +242,8 @@ impl<D: Document> Engine<D> {
             membership.recall_departures(departures);
         }
 
+        let counting = Counting::new(&membership, &config.membership, std::mem::take(&mut recovered.counts), now);
+
         let author = LocalAuthor::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
         planted!(faults, DirtyTailTrusted, let rewrite_tail = false);
@@ -265,6 +265,7 @@ impl<D: Document> Engine<D> {
             zone_traffic: ZoneTraffic::default(),
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
+            counting,
             expirer: Expirer::default(),
             joining: Joining::new(has_lost_members),
             returning: Returning::new(now),
@@ -290,7 +291,7 @@ impl<D: Document> Engine<D> {
 
         engine.load_evictions(now);
         // A node without peers lacks nothing, even before its start count is durable.
-        engine.returning.settle(&context!(engine), &engine.repair, now);
+        engine.returning.settle(&context!(engine), &engine.repair, &engine.counting, now);
         engine
     }
 
@@ -349,8 +350,9 @@ impl<D: Document> Engine<D> {
             StorageEvent::Persisted(batch) => self.replica.handle_persisted(batch, now, &mut self.stats),
             StorageEvent::Full(batch) => {
                 self.replica.handle_refused(batch, now + FULL_BACKOFF, now, &mut self.stats);
-                // The batch may have contained the member table.
+                // The batch may have contained the member table, or the table of runs.
                 self.save_members_at.get_or_insert(now + MEMBERS_SAVE);
+                self.run_counting(counting::InEvent::Unsaved, now);
             }
             StorageEvent::Failed(batch) => {
                 planted!(self.faults, FailureIgnored, return self.handle_storage(StorageEvent::Persisted(batch), now));
@@ -386,6 +388,7 @@ impl<D: Document> Engine<D> {
             self.membership.handle_timeout(now);
         }
         self.run_repair(repair::InEvent::Timeout, now);
+        self.run_counting(counting::InEvent::Timeout, now);
 
         // These parts drop history, documents and members, so they must know whether the node has met its cluster.
         let is_joining = self.is_joining();
@@ -417,7 +420,7 @@ impl<D: Document> Engine<D> {
 
         let overdue = absences.handle_timeout(&context!(self), is_joining, now);
         for node in overdue {
-            if self.zone_at_stake(&node).is_none() {
+            if !self.may_lack_last_writes(&node, now) && self.zone_at_stake(&node).is_none() {
                 // It fails only for a member that is no longer down.
                 let _ = self.force_leave(&node, false, now);
             }
@@ -448,6 +451,7 @@ impl<D: Document> Engine<D> {
             self.membership.poll_timeout().map(|(at, kind)| (at, TimeoutReason::Membership(kind))),
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
+            self.counting.poll_timeout().map(|at| (at, TimeoutReason::Counting)),
             self.scrub_at.map(|at| (at, TimeoutReason::Retention)),
             self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
             absences.map(|absences| (absences.poll_timeout(), TimeoutReason::Absences)),
@@ -688,6 +692,7 @@ impl<D: Document> Engine<D> {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.absences = retention.retire_after.map(|retire_after| Absences::new(retire_after, now));
         self.run_retention(retention::InEvent::Enable(retention), now);
+        self.run_counting(counting::InEvent::Enable, now);
         self.begin_first_sync_if_needed(now);
     }
 
@@ -716,7 +721,7 @@ impl<D: Document> Engine<D> {
     pub fn confirm_roots(&mut self, now: Instant) {
         self.run_repair(repair::InEvent::Confirm, now);
         // An earlier release cannot be asked, but the answer to a ping has its roots.
-        for (peer, _) in self.sessions.peers().filter(|(_, session)| !self.sessions.takes_hints(*session)) {
+        for (peer, _) in self.sessions.peers().filter(|(_, session)| !self.sessions.abilities(*session).takes_hints) {
             self.membership.ping_if_silent(peer, now);
         }
         self.settle(now);
@@ -754,6 +759,7 @@ impl<D: Document> Engine<D> {
             // The node record and the member table are whole in memory, so writing them again restores them.
             self.is_record_unsaved = true;
             self.save_members_at = Some(now);
+            self.run_counting(counting::InEvent::Unsaved, now);
         }
         self.run_retention(retention::InEvent::RefreshMembers, now);
         self.replica.on_damage(table, key, now, &mut self.stats);

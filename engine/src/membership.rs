@@ -73,6 +73,7 @@ pub use self::config::Config;
 pub use self::core::{ACTIONS_MAX, Stats};
 pub use self::departures::{Departures, MISSING_MAX, Missing, VACATED_MAX};
 pub use self::evidence::{Accusation, Evidence};
+pub(crate) use self::machine::EndedRun;
 pub use self::machine::Membership;
 pub use self::message::{
     BUCKETS, DATAGRAM_BYTES_MAX, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, UPDATES_MAX, Update, Via,

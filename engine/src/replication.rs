@@ -56,14 +56,13 @@ pub use self::leaf::export::{
 };
 pub use self::leaf::{Transfer, Unsent};
 pub(crate) use self::open::queue::QueuedEdit;
+pub(crate) use self::replica::counts::CountRows;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;
 pub(crate) use self::replica::{Outgoing, Replica};
 pub(crate) use self::retention::Synced;
 pub(crate) use self::retention::actors::{BUCKETS, RANGES_MAX};
 pub(crate) use self::retention::first_sync::Newcomer;
-pub(crate) use self::retention::last_writes::{MemberRun, Rumour, ZoneHash};
-pub(crate) use self::retention::moves::{Move, MoveMap};
 pub(crate) use self::retention::rounds::{Report, RoundList, Rounds, Tally};
 pub(crate) use self::store::LocalAuthor;
 pub(crate) use self::store::base::Rank;

@@ -14,12 +14,18 @@
 //! | `Compare` | `Differences` | locate it |
 //! | `Want` | `Window` | fetch the missing changes |
 
+pub(crate) mod counts;
 pub(crate) mod hint;
 pub(crate) mod history;
+pub(crate) mod report;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::counts::{Counts, WriteNumber};
+use self::hint::Hint;
+use self::history::HistoryMessage;
+use self::report::ScopeReport;
 use crate::circuit::{CircuitId, Step};
 use crate::documents::{DocumentId, Scope, ZONE_BYTES_MAX};
 use crate::identity::{ChangeHash, ClusterId, Span};
@@ -27,7 +33,7 @@ use crate::membership;
 use crate::replication::Sum;
 
 /// The newest version of these messages that this release supports. The handshake announces it.
-pub const WIRE_VERSION: u16 = 2;
+pub const WIRE_VERSION: u16 = 3;
 /// The limit of one encoded frame, before compression.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The length of a hashed name.
@@ -57,6 +63,10 @@ pub type DocumentHeads = (DocumentId, Vec<ChangeHash>);
 /// The approximate size of a document's name and heads, encoded or in memory.
 pub(crate) fn heads_bytes((id, heads): &DocumentHeads) -> usize {
     name_bytes(id) + heads.len() * size_of::<ChangeHash>()
+}
+
+pub(crate) fn count_changes(documents: &[DocumentChanges]) -> usize {
+    documents.iter().map(|document| document.changes.len()).sum()
 }
 
 pub(crate) fn changes_bytes(DocumentChanges { document, changes }: &DocumentChanges) -> usize {
@@ -188,6 +198,45 @@ pub enum Frame {
     },
 }
 
+/// Any frame that this release knows. Only [`Frame`] is public, and it cannot gain variants.
+#[derive(Debug)]
+pub(crate) enum Incoming {
+    /// A push or relay may come with the number of its first change.
+    Frame(Frame, Option<WriteNumber>),
+    History(Scope, HistoryMessage),
+    Hint(Scope, Hint),
+    Report(Scope, ScopeReport),
+    Counts(Counts),
+}
+
+impl Incoming {
+    /// Returns none for an unknown kind.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Self>, BadFrame> {
+        let incoming = if let Some(decoded) = HistoryMessage::decode(bytes) {
+            decoded.map(|(scope, message)| Self::History(scope, message))?
+        } else if let Some(decoded) = Hint::decode(bytes) {
+            decoded.map(|(scope, hint)| Self::Hint(scope, hint))?
+        } else if let Some(decoded) = ScopeReport::decode(bytes) {
+            decoded.map(|(scope, report)| Self::Report(scope, report))?
+        } else if let Some(decoded) = Counts::decode(bytes) {
+            Self::Counts(decoded?)
+        } else {
+            return Ok(Frame::decode_with_number(bytes)?.map(|(frame, first)| Self::Frame(frame, first)));
+        };
+        Ok(Some(incoming))
+    }
+
+    /// The metrics label.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Frame(frame, _) => frame.kind(),
+            Self::History(..) | Self::Report(..) => HistoryMessage::NAME,
+            Self::Hint(..) => Hint::NAME,
+            Self::Counts(_) => Counts::NAME,
+        }
+    }
+}
+
 /// A message of a known kind is malformed or exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("frame does not decode")]
@@ -252,23 +301,36 @@ impl Frame {
         }
     }
 
+    /// Appends the number of its first change to an encoded push or relay, as wire version 3 allows.
+    pub(crate) fn with_number(encoded: &[u8], first: WriteNumber) -> Bytes {
+        let mut bytes = Vec::with_capacity(encoded.len() + size_of::<WriteNumber>());
+        bytes.extend_from_slice(encoded);
+        postcard::to_extend(&first, bytes).unwrap_or_default().into()
+    }
+
     /// Returns none for an unknown kind.
     ///
     /// # Errors
     /// If the body is malformed or exceeds a limit.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, BadFrame> {
+        Ok(Self::decode_with_number(bytes)?.map(|(frame, _)| frame))
+    }
+
+    /// Like [`Frame::decode`]. A push or relay may come with the number of its first change.
+    fn decode_with_number(bytes: &[u8]) -> Result<Option<(Self, Option<WriteNumber>)>, BadFrame> {
         let (&kind, rest) = bytes.split_first().ok_or(BadFrame)?;
+        let mut first = None;
         let frame = match kind {
             MEMBERSHIP => {
                 let (message, roots) = decode_body(rest)?;
                 Self::Membership(message, roots)
             }
             PUSH => {
-                let (seq, ack, changes) = decode_body(rest)?;
+                let (seq, ack, changes) = decode_push(rest, &mut first)?;
                 Self::Push { seq, ack, changes }
             }
             RELAY => {
-                let (seq, ack, span, changes) = decode_body(rest)?;
+                let (seq, ack, span, changes) = decode_push(rest, &mut first)?;
                 Self::Relay { seq, ack, span, changes }
             }
             HELD => Self::Held { seq: decode_body(rest)? },
@@ -304,7 +366,8 @@ impl Frame {
             _ => return Ok(None),
         };
 
-        if frame.is_valid() { Ok(Some(frame)) } else { Err(BadFrame) }
+        let is_valid = frame.is_valid() && first.is_none_or(|first| first.is_valid());
+        if is_valid { Ok(Some((frame, first))) } else { Err(BadFrame) }
     }
 
     fn is_valid(&self) -> bool {
@@ -392,4 +455,18 @@ fn decode_body<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BadFrame> {
         Ok((content, [])) => Ok(content),
         Ok(_) | Err(_) => Err(BadFrame),
     }
+}
+
+/// Decodes a body of wire version 3, and ignores the fields that a later version has appended.
+fn decode_growing_body<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BadFrame> {
+    postcard::from_bytes(bytes).map_err(|_| BadFrame)
+}
+
+/// Decodes the body of a push or relay, and the number that may follow it.
+fn decode_push<'a, T: Deserialize<'a>>(bytes: &'a [u8], first: &mut Option<WriteNumber>) -> Result<T, BadFrame> {
+    let (body, rest) = postcard::take_from_bytes(bytes).map_err(|_| BadFrame)?;
+    if !rest.is_empty() {
+        *first = Some(decode_body(rest)?);
+    }
+    Ok(body)
 }

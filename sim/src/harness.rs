@@ -40,7 +40,7 @@ pub(crate) use self::findings::{ContainerEvent, Findings, Loss, report_leak};
 pub(crate) use self::inspector::Inspector;
 use self::operator::Evictor;
 pub(crate) use self::request::{Answer, HTTP_PORT, Heard, Request, TOKEN, is_refusal, path, rows};
-pub(crate) use self::retention::force_leave;
+pub(crate) use self::retention::{force_leave, give_up_lost_writes};
 pub(crate) use self::schedule::{Command, Schedule};
 pub(crate) use self::site::SharedSite;
 use crate::primitives::shared::Shared;

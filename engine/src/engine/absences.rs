@@ -4,8 +4,8 @@
 //!
 //! 1. Time counts only while this node runs and sees more than half of the expected members alive. So the smaller side
 //!    of a partition retires nobody, and neither does a clock that jumps.
-//! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it, and only one
-//!    that holds its [last writes](super::last_writes). The engine also keeps a member with a
+//! 2. A member may hold the only copy of its zone's documents. So only a server of that zone retires it. The engine
+//!    also keeps a member whose writes it [may lack](super::counting), and one with a
 //!    [zone at stake](super::Engine::zone_at_stake), for which a force-leave would ask the operator.
 //! 3. The count starts again whenever the member has been back.
 
@@ -18,7 +18,6 @@ use crate::documents::{Document, Scope};
 use crate::faults::Faults;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::{Membership, Status};
-use crate::replication::MemberRun;
 use crate::time::Instant;
 
 /// The members are checked this often within the set time, as far as the bounds below allow.
@@ -67,9 +66,7 @@ impl Absences {
 
         for missing in departures.missing() {
             let record = &missing.record;
-            let holds_its_documents = record.zone == cx.config.zone
-                && cx.scopes.iter().all(|scope| cx.replica.holds_last_writes(scope, MemberRun::from(&**record)));
-            if holds_its_documents {
+            if record.zone == cx.config.zone {
                 let key = (record.node, record.incarnation);
                 let down_for = previous.get(&key).map_or(Duration::ZERO, |down_for| *down_for + interval);
                 self.down_for.insert(key, down_for);
@@ -82,7 +79,7 @@ impl Absences {
 }
 
 /// Whether more than half of the expected members are alive. Both counts include this node.
-pub(super) fn is_majority_alive(membership: &Membership) -> bool {
+fn is_majority_alive(membership: &Membership) -> bool {
     let alive = membership.members().filter(|member| member.status == Status::Alive).count();
     let expected = 1 + expected_members(membership, Faults::NONE, &Scope::Global).len();
     2 * alive > expected

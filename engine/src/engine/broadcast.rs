@@ -38,6 +38,7 @@ use crate::identity::{NodeId, SessionId, Span};
 use crate::membership::Status;
 use crate::stats::Queue;
 use crate::time::Instant;
+use crate::wire::counts::WriteNumber;
 use crate::wire::{DocumentChanges, Frame, changes_bytes};
 
 /// The least number of spans in its own zone for an edit that waits for replicas.
@@ -63,6 +64,8 @@ pub(super) enum InEvent<'a> {
         seq: u64,
         /// Whether its recipients must acknowledge it.
         ack: bool,
+        /// The number of the first change.
+        first: Option<WriteNumber>,
     },
     /// A peer has acknowledged the frame `seq`.
     Held {
@@ -97,6 +100,8 @@ pub(super) struct Broadcast {
     /// The zones to reach. `None` stands for all of them.
     pub(super) zones: Option<Vec<String>>,
     pub(super) changes: Vec<DocumentChanges>,
+    /// The number of the first change.
+    pub(super) first: Option<WriteNumber>,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +121,7 @@ struct SharedContent {
     /// Whether the recipients must acknowledge the push.
     ack: bool,
     changes: Vec<DocumentChanges>,
+    first: Option<WriteNumber>,
     bytes: usize,
 }
 
@@ -141,11 +147,14 @@ impl BroadcastTree {
     pub(super) fn handle(&mut self, cx: &mut Context<'_, impl Document>, event: InEvent<'_>, now: Instant) {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),
-            InEvent::Forward { from, span, changes, seq, ack } => {
+            InEvent::Forward { from, span, changes, seq, ack, first } => {
                 let is_closing_probe = ack && changes.is_empty();
+                let received = changes.len();
                 let changes = forwardable(cx, from, changes);
+                // The numbers describe only the whole push.
+                let first = if changes.len() == received { first } else { None };
                 if is_closing_probe || !changes.is_empty() {
-                    self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes }, now);
+                    self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes, first }, now);
                 }
             }
             InEvent::Held { peer, seq } => {
@@ -181,7 +190,7 @@ impl BroadcastTree {
 
     /// Splits each zone that should get this node's changes into spans, and sends to their heads.
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
-        let Broadcast { scope, seq, acks_needed, zones: only, changes } = broadcast;
+        let Broadcast { scope, seq, acks_needed, zones: only, changes, first } = broadcast;
         let whole_ring = Span { from: cx.node, to: cx.node };
         let ack = acks_needed > 0;
 
@@ -196,7 +205,7 @@ impl BroadcastTree {
         let recipients = (acks_needed + SPARE_RECIPIENTS).min(FANOUT_MAX);
         let remote_fanout = if ack { recipients.div_ceil(zones.len().max(1)) } else { 1 };
 
-        let push = Arc::new(SharedContent { seq, ack, bytes: bytes_of(&changes), changes });
+        let push = Arc::new(SharedContent { seq, ack, bytes: bytes_of(&changes), changes, first });
         for (zone, members) in zones {
             let is_held = scope.is_held_in(&zone);
             planted!(cx.faults, ScopeIgnored, let is_held = true);
@@ -334,7 +343,7 @@ impl BroadcastTree {
             Frame::Push { seq, ack, changes }
         };
 
-        cx.send(session, &frame);
+        cx.send_push(session, frame.kind(), &frame.encode(), send.push.first);
         if ack {
             self.events.push_back(OutEvent::Sent { seq, session });
         }

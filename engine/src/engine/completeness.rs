@@ -1,7 +1,7 @@
 //! Answers one question for every caller: does this node hold all that its cluster has written to a scope?
 //!
-//! The answer is a [`Completeness`]. It rests on how far this node has synced with each member that could have written.
-//! Time alone never makes a node complete, and an incomplete node still reads and writes.
+//! The answer is a [`Completeness`]. It rests on the [counts](super::counting) of each member's writes. Time alone
+//! never makes a node complete, and an incomplete node still reads and writes.
 //!
 //! A node first passes through these [stages](Stage):
 //!
@@ -12,29 +12,21 @@
 //! | `Returning` | has restarted, and waits to sync with a majority | [`returning`](super::returning) |
 //! | `Serving` | has synced, or has given up waiting | |
 //!
-//! In every stage, it can have a [`Gap`] for each member whose writes it may lack. A member that is down leaves none if
-//! this node holds its [last writes](super::last_writes). An open [move](super::moves) out of the zone is a gap too.
-//! The ordinary lag behind a connected peer is none, unless the disk is full.
+//! In every stage, it can have a [`Gap`] for each member whose writes it may lack.
 //!
 //! A leaf has no members. It is complete while it follows a server of its cluster, and otherwise cannot tell.
-//!
-//! # Example
-//!
-//! A and B are the servers of a zone, and C is in another zone. A stops, B takes writes and fails, and A returns.
-//!
-//! 1. A has not seen B go down, so it has an `Unconfirmed` gap in both scopes.
-//! 2. C has, and A syncs with C. That closes the gap in the global scope.
-//! 3. No server of the zone can do the same for the zone, so A is `Behind` there.
-//! 4. It stays until B returns and A has fetched from it, or until an operator retires B.
 
-use super::context::{ZONE_SCOPE, context, scope_index};
-use super::repair::CatchUp;
-use super::{Engine, moves, rumours};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Engine;
+use super::context::{ZONE_SCOPE, scope_index};
+use super::counting::{self, Gap, Peers};
 use crate::documents::{Document, Scope};
 use crate::identity::{NodeId, Span};
 use crate::membership::{Member, Record, Status};
-use crate::replication::{MemberRun, Newcomer, ZoneHash};
-use crate::time::Instant;
+use crate::replication::Newcomer;
+use crate::time::{Instant, Wall};
 
 /// What a node knows about the writes to one scope that it may lack. It is complete, behind, or else unknown.
 #[doc(hidden)]
@@ -42,6 +34,7 @@ use crate::time::Instant;
 pub struct Completeness {
     stage: Stage,
     gaps: Vec<Gap>,
+    wall: Option<Wall>,
     /// Every member is alive, and this node holds what each has last reported.
     holds_last_reports: bool,
     /// The node is a leaf that is offline, or has yet to catch up in its session.
@@ -62,30 +55,28 @@ enum Stage {
     },
 }
 
-/// A member whose writes this node may lack.
-#[derive(Clone, Copy, Debug)]
-struct Gap {
-    member: NodeId,
-    cause: Cause,
-}
-
+/// Writes of one member that a node has heard of, and does not know to hold.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
-    /// Nothing tells whether the member has run without this node.
-    Unconfirmed,
-    /// The member has run without this node.
-    Behind,
+#[non_exhaustive]
+pub struct MissingWrites {
+    /// The member that has taken the writes.
+    pub member: NodeId,
+    /// How many they are.
+    pub writes: u64,
+    /// The oldest of them is at least this old. `None` without a wall clock.
+    pub oldest: Option<Duration>,
 }
 
 impl Completeness {
-    /// Whether the node holds every write that it could know of, apart from the lag behind connected peers.
+    /// Whether the node holds every write that it could know of, apart from those of the last few seconds.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.serving_from().is_some() && self.gaps.is_empty() && !self.is_detached_leaf
     }
 
-    /// Whether the node knows that another server has run without it, and has not fetched that server's writes. A
-    /// reader must then not take the absence of a document for a fact.
+    /// Whether the node knows of writes that it lacks. A reader must then not take the absence of a document for a
+    /// fact.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_in_first_sync() || self.behind().next().is_some()
@@ -128,14 +119,27 @@ impl Completeness {
         if let Stage::Serving { from } = self.stage { Some(from) } else { None }
     }
 
-    /// The members that have run without this node.
+    /// The members of which this node lacks writes.
     pub fn behind(&self) -> impl Iterator<Item = NodeId> {
-        self.gaps.iter().filter(|gap| gap.cause == Cause::Behind).map(|gap| gap.member)
+        self.members_with_gaps(true).into_iter()
     }
 
-    /// The members that may have done so.
+    /// The other members of which it may lack some.
     pub fn unconfirmed(&self) -> impl Iterator<Item = NodeId> {
-        self.gaps.iter().filter(|gap| gap.cause == Cause::Unconfirmed).map(|gap| gap.member)
+        let behind = self.members_with_gaps(true);
+        self.members_with_gaps(false).into_iter().filter(move |member| !behind.contains(member))
+    }
+
+    /// How many writes this node lacks of each member, as far as they are counted.
+    #[must_use]
+    pub fn missing(&self) -> Vec<MissingWrites> {
+        let mut missing = sum_by_member(&self.gaps, self.wall);
+        missing.retain(|missing| missing.writes > 0);
+        missing
+    }
+
+    fn members_with_gaps(&self, are_certain: bool) -> BTreeSet<NodeId> {
+        self.gaps.iter().filter(|gap| gap.is_certain == are_certain).map(|gap| gap.member).collect()
     }
 }
 
@@ -152,24 +156,41 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn completeness(&self, scope: &Scope, now: Instant) -> Completeness {
         let scope = &self.scopes[scope_index(scope)];
-        let gaps = self.gaps(scope).collect();
+        let gaps = self.gaps(scope, now);
         let is_held = |member: Member| member.status == Status::Alive && self.holds_last_report(&member, scope);
         let holds_last_reports = self.expected_peers_of(scope).all(is_held);
 
         let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !self.follows_origin;
-        Completeness { stage: self.stage(now), gaps, holds_last_reports, is_detached_leaf }
+        Completeness {
+            stage: self.stage(now),
+            gaps,
+            wall: self.membership.wall(now),
+            holds_last_reports,
+            is_detached_leaf,
+        }
     }
 
     /// Whether this node holds all that the members had at a past time. Call [`Engine::confirm_roots`] after that time.
     #[doc(hidden)]
     #[must_use]
     pub fn is_current_as_of(&self, scope: &Scope, at: Instant, now: Instant) -> bool {
-        let peers = self.expected_peers_of(scope).map(|member| member.record.node);
-        let mut connected = peers.filter(|peer| self.sessions.of(*peer).is_some());
-        let completeness = self.completeness(scope, now);
-        completeness.is_complete()
-            && completeness.is_current()
-            && connected.all(|peer| self.confirmed_with(peer, now) >= Some(at))
+        let has_all_of = |member: Member| {
+            let node = member.record.node;
+            // A member that has only failed may have gone on behind a partition.
+            if self.counting.has_stopped(self.peers(), &member.record) {
+                return true;
+            }
+            let is_confirmed = self.sessions.of(node).is_none() || self.confirmed_with(node, now) >= Some(at);
+            member.status == Status::Alive && self.holds_last_report(&member, scope) && is_confirmed
+        };
+        self.completeness(scope, now).is_complete() && self.expected_peers_of(scope).all(has_all_of)
+    }
+
+    /// Whether waiting would make this node more complete: it has yet to hear from its peers, or is fetching writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expects_writes(&self, now: Instant) -> bool {
+        matches!(self.stage(now), Stage::FirstSync | Stage::Returning) || self.counting.expects_writes(self.peers())
     }
 
     /// Whether this node cannot tell if a backup lacks documents that the cluster holds.
@@ -184,15 +205,51 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn is_partial(&self, now: Instant) -> bool {
         // An empty node that has not met its seeds has nothing to offer, and may well be a replacement.
-        self.stage(now) == Stage::Joining { is_empty: true }
-            || self.scopes.iter().any(|scope| self.completeness(scope, now).is_behind())
+        if matches!(self.stage(now), Stage::Joining { is_empty: true } | Stage::FirstSync) {
+            return true;
+        }
+
+        // A backup reports lost commits as damage, and saves the documents that are intact.
+        let mut undamaged = self.scopes.iter().filter(|scope| !self.replica.has_lost_commits(scope));
+        undamaged.any(|scope| self.completeness(scope, now).is_behind())
     }
 
     /// Whether this node may lack writes of a member, which need not count as down yet.
     #[doc(hidden)]
     #[must_use]
-    pub fn may_lack_last_writes(&self, member: &NodeId) -> bool {
-        self.scopes.iter().any(|scope| self.gaps(scope).any(|gap| gap.member == *member))
+    pub fn may_lack_last_writes(&self, member: &NodeId, now: Instant) -> bool {
+        !self.gaps_to(member, now).is_empty()
+    }
+
+    /// The counted writes of a member that this node lacks in all its scopes together.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_writes_of(&self, member: &NodeId, now: Instant) -> Option<MissingWrites> {
+        sum_by_member(&self.gaps_to(member, now), self.membership.wall(now)).pop().filter(|missing| missing.writes > 0)
+    }
+
+    /// Stops waiting for the writes that this node lacks, unless they belong to a member's present run and that member
+    /// is live. Returns them by scope, with a count of 0 for a member of which this node could not tell.
+    ///
+    /// The cluster keeps whatever some server holds, even if that server returns only later. Returns `None` and changes
+    /// nothing while a peer is supplying missing writes.
+    #[doc(hidden)]
+    pub fn give_up_missing_writes(&mut self, now: Instant) -> Option<Vec<(Scope, Vec<MissingWrites>)>> {
+        let peers =
+            Peers { membership: &self.membership, sessions: &self.sessions, repair: &self.repair, faults: self.faults };
+        if self.counting.is_fetching(peers) {
+            return None;
+        }
+
+        let mut given_up = Vec::new();
+        for scope in &self.scopes {
+            let missing = sum_by_member(&self.counting.give_up(peers, scope), self.membership.wall(now));
+            if !missing.is_empty() {
+                given_up.push((scope.clone(), missing));
+            }
+        }
+        self.settle(now);
+        Some(given_up)
     }
 
     /// The zone that may lose documents if a member is removed: its present zone, or else a former one. The member may
@@ -211,23 +268,11 @@ impl<D: Document> Engine<D> {
         if may_have_only_copy { Some(record.zone.clone()) } else { self.zone_left_behind(member) }
     }
 
-    /// Whether no other live member is known to hold the documents of that server's zone. A member does not hold them if
-    /// it was away while a server of the zone ran, and that server is down.
+    /// Whether no other live member is known to hold the documents of that server's zone.
     #[doc(hidden)]
     #[must_use]
     pub fn is_last_of_zone(&self, server: &Record) -> bool {
-        let is_peer_in_zone = server.zone == self.config.zone && server.node != self.node;
-        if is_peer_in_zone && !self.lacks_zone() {
-            return false;
-        }
-
-        // Otherwise the peers' reports decide. A new peer hears of a reaped server only by a rumour, which may not have
-        // reached it yet, so its report proves nothing about that server.
-        if self.record_and_status(&server.node).is_none() {
-            return true;
-        }
-
-        !self.live_peers_in(&server.zone).any(|node| node != server.node && self.is_known_to_hold_zone(node))
+        !self.is_zone_held(&server.zone, &server.node)
     }
 
     /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
@@ -289,20 +334,12 @@ impl<D: Document> Engine<D> {
     /// count as behind this node. The documents stay on disk.
     #[doc(hidden)]
     pub fn abandon_zone(&mut self, zone: &str, now: Instant) {
-        self.retainer.abandon_zone(&mut context!(self), zone, now);
+        self.run_counting(counting::InEvent::AbandonZone(zone), now);
         self.settle(now);
     }
 
     pub(super) fn has_met_cluster(&self, now: Instant) -> bool {
         self.stage(now).has_met_cluster()
-    }
-
-    /// Keeps what this node reports about its gaps up to date. Call it after every event.
-    pub(super) fn settle_completeness(&mut self, now: Instant) {
-        if self.retainer.refresh_last_writes(&mut context!(self), now) {
-            let lacks_zone = self.lacks_zone();
-            self.retainer.set_lacks_zone(lacks_zone);
-        }
     }
 
     /// The other live members of a zone.
@@ -329,133 +366,42 @@ impl<D: Document> Engine<D> {
 
     /// A zone whose servers may lack the writes that a member took before it moved to another zone.
     fn zone_left_behind(&self, member: &NodeId) -> Option<String> {
-        let mut open_moves = moves::open(&self.membership, &self.replica).filter(|(moved, _)| moved == member);
+        let present = &self.membership.expected_record(member)?.zone;
 
         // A zone without servers was renamed or closed, and no server waits for its documents.
-        open_moves.find_map(|(_, left)| {
-            let mut zones = self.membership.expected_peers().map(|record| &record.zone).chain([&self.config.zone]);
-            zones.find(|zone| ZoneHash::new(zone) == left).cloned()
-        })
+        let zones = self.membership.expected_peers().map(|record| &record.zone).chain([&self.config.zone]);
+        let mut former = zones.collect::<BTreeSet<_>>().into_iter().filter(|zone| *zone != present);
+        former.find(|zone| self.counting.has_written_to(*member, zone) && !self.is_zone_held(zone, member)).cloned()
     }
 
-    /// Whether this node is behind a member of its zone that is down.
-    fn lacks_zone(&self) -> bool {
-        self.gaps_to_down_members(&self.scopes[ZONE_SCOPE]).any(|gap| gap.cause == Cause::Behind)
+    /// Whether a live server of the zone, other than `except`, is known to lack none of its writes.
+    fn is_zone_held(&self, zone: &str, except: &NodeId) -> bool {
+        let is_held_here = zone == self.config.zone
+            && *except != self.node
+            && self.counting.gaps_to_ended_runs(self.peers(), &self.scopes[ZONE_SCOPE]).is_empty();
+        is_held_here || self.live_peers_in(zone).any(|node| node != *except && self.is_known_to_hold_zone(node))
     }
 
-    fn gaps<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Gap> {
-        let to_live_members = self.expected_peers_of(scope).filter_map(|member| {
-            let cause = self.gap_to_live_member(&member, scope)?;
-            Some(Gap { member: member.record.node, cause })
-        });
-        self.gaps_to_down_members(scope).chain(to_live_members)
+    fn gaps(&self, scope: &Scope, now: Instant) -> Vec<Gap> {
+        self.counting.gaps(self.peers(), scope, now)
     }
 
-    /// Whether this node has no stream to a member that answers. Streams outlast a partition for a while.
-    fn is_isolated(&self) -> bool {
-        !self.sessions.peers().any(|(peer, _)| self.membership.is_alive(&peer))
-    }
-
-    fn gaps_to_down_members<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = Gap> {
-        let missing = self.departures().missing().filter_map(|missing| {
-            let cause = self.gap_to_down_member(&missing.record, scope)?;
-            Some(Gap { member: missing.record.node, cause })
-        });
-
-        // This node has never met a rumoured member. The peer that has may share only the global documents with it.
-        let cause = if *scope == Scope::Global { Cause::Unconfirmed } else { Cause::Behind };
-        let rumoured = rumours::runs(&self.replica, scope).filter(|run| !self.replica.holds_last_writes(scope, *run));
-        let rumoured = rumoured.map(move |run| Gap { member: run.node, cause });
-
-        let moved = moves::open(&self.membership, &self.replica).filter(|(_, zone)| zone.is_zone_of(scope));
-        missing.chain(rumoured).chain(moved.map(|(member, _)| Gap { member, cause: Cause::Behind }))
-    }
-
-    fn gap_to_down_member(&self, member: &Record, scope: &Scope) -> Option<Cause> {
-        if !scope.is_held_in(&member.zone) {
-            return None;
-        }
-        let run = MemberRun::from(member);
-        if self.replica.holds_last_writes(scope, run) {
-            // Without any peer, this node would not hear that the member is running again.
-            return if self.is_isolated() { Some(Cause::Unconfirmed) } else { None };
-        }
-
-        // Some server has seen the member go down if this node has its last global writes. So this node was away, and
-        // the member was not. If all servers have stopped together, none of them can tell.
-        let was_outlived = self.replica.holds_last_writes(&Scope::Global, run);
-        let mut others = self.live_peers_in(&member.zone);
-        let has_only_copy = was_outlived && others.all(|peer| self.retainer.peer_lacks(peer, scope, run));
-
-        if has_only_copy || self.has_never_fetched(member.node, scope) {
-            Some(Cause::Behind)
-        } else {
-            Some(Cause::Unconfirmed)
-        }
-    }
-
-    fn gap_to_live_member(&self, member: &Member, scope: &Scope) -> Option<Cause> {
-        let node = member.record.node;
-        let last_writes = self.retainer.last_writes();
-        // Beyond a full mesh, the neighbours stand for the other live members.
-        let is_compared = member.status <= Status::Suspect && self.membership.is_neighbour(&node);
-        if !is_compared {
-            return None;
-        }
-
-        // A full disk refuses the peer's changes, so this lag does not end by itself.
-        if self.replica.is_full() && self.repair.may_have_more(node, scope) {
-            return Some(Cause::Behind);
-        }
-
-        let is_unfetched = self.is_new_to(scope) && self.has_never_fetched(node, scope);
-        if last_writes.is_following(&self.repair, node, scope) {
-            // A copy of a peer that has lost data lacks that data too, and has no report of the damage.
-            if is_unfetched && self.retainer.peer_has_losses(node, scope) {
-                return Some(Cause::Behind);
+    /// The gaps to a member in all scopes. Once its run has ended, even its latest writes count.
+    fn gaps_to(&self, member: &NodeId, now: Instant) -> Vec<Gap> {
+        let mut gaps = Vec::new();
+        for scope in &self.scopes {
+            let mut in_scope = self.counting.gaps_to_ended_runs(self.peers(), scope);
+            in_scope.retain(|gap| gap.member == *member);
+            if in_scope.is_empty() {
+                in_scope.extend(self.gaps(scope, now).into_iter().filter(|gap| gap.member == *member));
             }
-            let is_unreachable = member.status == Status::Suspect && self.is_isolated();
-            return if is_unreachable { Some(Cause::Unconfirmed) } else { None };
+            gaps.append(&mut in_scope);
         }
-        if last_writes.is_owed(node, scope) {
-            // The gap stays open while this node fetches from the member that has returned.
-            return Some(if *scope == Scope::Global { Cause::Unconfirmed } else { Cause::Behind });
-        }
-
-        let is_connected = self.sessions.of(node).is_some();
-        let may_have_more = !is_connected || self.repair.catch_up(node, scope) == CatchUp::Behind;
-        if may_have_more && is_unfetched {
-            Some(Cause::Behind)
-        } else if is_connected {
-            None
-        } else {
-            Some(Cause::Unconfirmed)
-        }
+        gaps
     }
 
-    /// Whether this node has no data of its zone from that member, nor from a server that had synced with it. For the
-    /// global scope, the first sync answers that.
-    fn has_never_fetched(&self, member: NodeId, scope: &Scope) -> bool {
-        if *scope == Scope::Global || !self.retainer.is_enabled() {
-            return false;
-        }
-        let Some(state) = self.replica.scope_state(scope) else { return false };
-
-        // A stability round completes only once its members have synced with each other.
-        let has_fetched_from_all = !self.is_new_to(scope) && !state.sources().is_empty();
-        if has_fetched_from_all || state.sources().contains(&member) {
-            return false;
-        }
-
-        // An earlier release reports no rounds, so it never becomes a source.
-        !self
-            .live_peers_in(&self.config.zone)
-            .any(|peer| !self.retainer.is_current_release(peer) && self.repair.catch_up(peer, scope) == CatchUp::Done)
-    }
-
-    /// Whether neither this node nor a peer that it has synced with has completed a stability round of the scope.
-    fn is_new_to(&self, scope: &Scope) -> bool {
-        self.replica.scope_state(scope).is_some_and(|state| !state.rounds().has_begun())
+    const fn peers(&self) -> Peers<'_> {
+        Peers { membership: &self.membership, sessions: &self.sessions, repair: &self.repair, faults: self.faults }
     }
 
     fn holds_last_report(&self, member: &Member, scope: &Scope) -> bool {
@@ -465,9 +411,8 @@ impl<D: Document> Engine<D> {
     }
 
     fn is_known_to_hold_zone(&self, peer: NodeId) -> bool {
-        // A peer reports if it may lack documents of its zone. Earlier releases never do, so their silence proves
-        // nothing. They are recognised by not knowing the hints of repair either.
-        let would_report_lack = self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session));
+        // A peer reports if it may lack documents of its zone. The silence of a release that cannot proves nothing.
+        let would_report_lack = self.sessions.of(peer).is_some_and(|it| self.sessions.abilities(it).reports_zone_gaps);
         would_report_lack && self.retainer.witnesses().holds_zone(peer)
     }
 
@@ -476,4 +421,15 @@ impl<D: Document> Engine<D> {
         let peers = self.membership.members().filter(|member| member.record.node != self.node);
         peers.filter(|member| member.is_expected() && scope.is_held_in(&member.record.zone))
     }
+}
+
+fn sum_by_member(gaps: &[Gap], now: Option<Wall>) -> Vec<MissingWrites> {
+    let mut by_member = BTreeMap::new();
+    for &Gap { member, missing, oldest, .. } in gaps {
+        let age = oldest.zip(now).map(|(Wall(at), Wall(now))| now.saturating_sub(at).try_into().unwrap_or(0));
+        let sum = by_member.entry(member).or_insert(MissingWrites { member, writes: 0, oldest: None });
+        sum.writes += missing;
+        sum.oldest = sum.oldest.max(age.map(Duration::from_millis));
+    }
+    by_member.into_values().collect()
 }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::counting::Peers;
+use super::repair::Repair;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
 use crate::config::Config;
@@ -13,6 +15,7 @@ use crate::identity::{NodeId, SessionId};
 use crate::membership::Membership;
 use crate::replication::{Replica, Ticket};
 use crate::stats::Stats;
+use crate::wire::counts::WriteNumber;
 use crate::wire::hint::Hint;
 use crate::wire::{Frame, Root};
 
@@ -59,6 +62,18 @@ impl<D: Document> Context<'_, D> {
         self.send_encoded(session, frame.kind(), frame.encode());
     }
 
+    /// Sends an encoded push or relay. A peer that counts writes also gets the number of its `first` change.
+    pub(super) fn send_push(
+        &mut self,
+        session: SessionId,
+        kind: &'static str,
+        bytes: &Bytes,
+        first: Option<WriteNumber>,
+    ) {
+        let first = first.filter(|_| self.sessions.abilities(session).counts_writes);
+        self.send_encoded(session, kind, first.map_or_else(|| bytes.clone(), |first| Frame::with_number(bytes, first)));
+    }
+
     pub(super) fn send_hint(&mut self, session: SessionId, scope: &Scope, hint: &Hint) {
         self.send_encoded(session, Hint::NAME, hint.encode(scope));
     }
@@ -71,6 +86,10 @@ impl<D: Document> Context<'_, D> {
 
     pub(super) fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(super) fn peers<'a>(&'a self, repair: &'a Repair) -> Peers<'a> {
+        Peers { membership: self.membership, sessions: self.sessions, repair, faults: self.faults }
     }
 
     /// Whether the session's queue in the driver is over its limit.

@@ -18,10 +18,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::claims::Claim;
 use crate::documents::Scope;
 use crate::identity::NodeId;
-use crate::replication::RoundList;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
@@ -68,32 +66,19 @@ impl Handover {
         true
     }
 
-    /// Whether a peer's report confirms that it holds all the changes that this node, `me`, has taken.
-    pub(super) fn is_confirmed_by(&self, report: &RoundList, me: NodeId, taken_changes: u64) -> bool {
-        self.requested_at == Some(taken_changes) && report.contains(&Claim::HasFetched.entry(me, self.fetch_request))
+    /// The request that this node's reports make, if it covers all the changes that this node has taken.
+    pub(super) fn fetch_request(&self, taken_changes: u64) -> Option<u64> {
+        if self.requested_at == Some(taken_changes) { Some(self.fetch_request) } else { None }
     }
 
-    /// The claims with which this node asks its peers to fetch, and confirms their requests.
-    pub(super) fn claims(&self, scope: &Scope, me: NodeId, taken_changes: u64) -> RoundList {
-        let mut claims = RoundList::new();
-        if self.requested_at == Some(taken_changes) {
-            claims.push(Claim::AsksToFetch.entry(me, self.fetch_request));
-        }
-
-        for ((_, peer), request) in self.fulfilled.iter().filter(|((of, _), _)| of == scope) {
-            claims.push(Claim::HasFetched.entry(*peer, *request));
-        }
-        claims
+    /// The peer's latest request that this node has fulfilled.
+    pub(super) fn fulfilled(&self, scope: &Scope, peer: NodeId) -> Option<u64> {
+        self.fulfilled.get(&(scope.clone(), peer)).copied()
     }
 
-    /// Whether a peer's report has a fetch request that this node has not fulfilled.
-    pub(super) fn is_news(&self, scope: &Scope, from: NodeId, report: &RoundList) -> bool {
-        self.fulfilled.get(&(scope.clone(), from)).copied() < Claim::AsksToFetch.find(from, report)
-    }
-
-    /// This node must hold everything that the peer held when it sent the report. Returns whether that fulfils a request.
-    pub(super) fn collect(&mut self, scope: &Scope, from: NodeId, report: &RoundList) -> bool {
-        let Some(request) = Claim::AsksToFetch.find(from, report) else { return false };
+    /// This node must hold everything that the peer held when it made the request. Returns whether that is news.
+    pub(super) fn collect(&mut self, scope: &Scope, from: NodeId, request: Option<u64>) -> bool {
+        let Some(request) = request else { return false };
         let fulfilled = self.fulfilled.entry((scope.clone(), from)).or_default();
         let is_new = *fulfilled < request;
         *fulfilled = request.max(*fulfilled);

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::Context;
+use super::counting::Counting;
 use super::repair::{CatchUp, Repair};
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
@@ -177,13 +178,21 @@ impl Joining {
     }
 
     /// Advances the [`JoinPhase`]. Call it after every event.
-    pub(super) fn settle(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, now: Instant) {
+    pub(super) fn settle(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &Repair,
+        counting: &Counting,
+        now: Instant,
+    ) {
         if self.phase == JoinPhase::Done {
             return;
         }
 
         let peers = PeerSurvey::new(cx, repair);
-        if peers.has(CatchUp::Behind) {
+        // An ordinary repair omits the documents that have just changed, so only the counts tell when it has all.
+        let lacks_counted_writes = self.phase == JoinPhase::Fetching && counting.is_fetching(cx.peers(repair));
+        if peers.has(CatchUp::Behind) || lacks_counted_writes {
             self.enter(cx, JoinPhase::Fetching);
             return;
         }

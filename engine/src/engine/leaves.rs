@@ -37,7 +37,7 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn has_earlier_member(&self) -> bool {
-        super::expiry::has_earlier_member(&self.membership)
+        !super::releases::Abilities::of_cluster(&self.membership, self.faults).reads_kept_deadlines
     }
 
     /// On a leaf: records what [`Engine::has_earlier_member`] has returned on its server.

@@ -30,7 +30,8 @@ use crate::knob;
 use crate::membership::Status;
 use crate::replication::{DurableEdit, Ticket};
 use crate::time::Instant;
-use crate::wire::{DocumentChanges, Frame, Root, name_bytes};
+use crate::wire::counts::WriteNumber;
+use crate::wire::{DocumentChanges, Frame, Root, count_changes, name_bytes};
 use crate::{drain, sometimes};
 
 /// The bytes of changes in one frame. A larger change travels alone.
@@ -45,6 +46,8 @@ pub(super) enum InEvent<'a> {
     Durable {
         authored: Vec<(DocumentId, Bytes)>,
         edits: Vec<DurableEdit>,
+        /// For each scope, the number of its first change here.
+        numbers: [Option<WriteNumber>; 2],
     },
     /// A broadcast frame went out on `session`.
     Sent {
@@ -92,6 +95,14 @@ pub(super) struct OwedAck {
     pub(super) forwarded_as: Option<u64>,
 }
 
+/// This node's new changes in one scope.
+#[derive(Default)]
+struct Authored {
+    changes: Vec<(DocumentId, Bytes)>,
+    /// The number of the first change. The others follow in their order.
+    first: Option<WriteNumber>,
+}
+
 #[derive(Debug)]
 pub(super) struct Push {
     pending: PendingAcks,
@@ -120,7 +131,9 @@ impl Push {
         now: Instant,
     ) {
         match event {
-            InEvent::Durable { authored, edits } => self.on_durable(cx, repair, authored, edits, now),
+            InEvent::Durable { authored, edits, numbers } => {
+                self.on_durable(cx, repair, group_by_scope(cx, authored, numbers), edits, now);
+            }
             InEvent::Sent { seq, session } => self.pending.sent(seq, session),
             InEvent::Ack { seq, session, peer } => {
                 if let Some(Some(ack)) = self.forwards.remove(&seq) {
@@ -195,15 +208,10 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
-        authored: Vec<(DocumentId, Bytes)>,
+        by_scope: BTreeMap<Scope, Authored>,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
-        let mut by_scope: BTreeMap<Scope, Vec<(DocumentId, Bytes)>> = BTreeMap::new();
-        for (id, chunk) in authored {
-            by_scope.entry(id.scope().clone()).or_default().push((id, chunk));
-        }
-
         let mut waiting: BTreeMap<Scope, Vec<DurableEdit>> = BTreeMap::new();
         for edit in edits {
             let waits = edit.replicas > 0 && self.pending.len() < cx.config.limits.replica_waits && !cx.has_left;
@@ -261,18 +269,18 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        changes: Vec<(DocumentId, Bytes)>,
+        changes: Authored,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
         let acks_needed = edits.iter().map(|edit| edit.replicas).max().unwrap_or(0);
 
         let mut frames = BTreeMap::new();
-        for changes in split(changes) {
+        for (changes, first) in changes.into_frames() {
             let seq = cx.ids.next_seq();
             // The tree reports the sessions later, with `InEvent::Sent`.
             frames.insert(seq, BTreeSet::new());
-            let broadcast = Broadcast { scope: scope.clone(), seq, acks_needed, zones: None, changes };
+            let broadcast = Broadcast { scope: scope.clone(), seq, acks_needed, zones: None, changes, first };
             self.events.push_back(OutEvent::Broadcast(broadcast));
         }
 
@@ -285,7 +293,7 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        changes: Vec<(DocumentId, Bytes)>,
+        changes: Authored,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
@@ -298,15 +306,15 @@ impl Push {
         let relayed_zones = if ack { Vec::new() } else { take_distant_zones(cx, &mut peers) };
 
         let mut frames = BTreeMap::new();
-        for changes in split(changes) {
+        for (changes, first) in changes.into_frames() {
             let seq = cx.ids.next_seq();
             if !relayed_zones.is_empty() {
                 let zones = Some(relayed_zones.clone());
                 let broadcast =
-                    Broadcast { scope: scope.clone(), seq, acks_needed: 0, zones, changes: changes.clone() };
+                    Broadcast { scope: scope.clone(), seq, acks_needed: 0, zones, changes: changes.clone(), first };
                 self.events.push_back(OutEvent::Broadcast(broadcast));
             }
-            let sent = send_to_all(cx, &peers, &Frame::Push { seq, ack, changes });
+            let sent = send_to_all(cx, &peers, &Frame::Push { seq, ack, changes }, first);
             frames.insert(seq, sent);
         }
 
@@ -349,11 +357,43 @@ impl Push {
     }
 }
 
+impl Authored {
+    /// The contents of each frame, with the number of its first change.
+    fn into_frames(self) -> impl Iterator<Item = (Vec<DocumentChanges>, Option<WriteNumber>)> {
+        let mut next = self.first;
+        split(self.changes).into_iter().map(move |changes| {
+            let first = next;
+            next = first.map(|first| first.plus(count_changes(&changes)));
+            (changes, first)
+        })
+    }
+}
+
+fn group_by_scope(
+    cx: &Context<'_, impl Document>,
+    authored: Vec<(DocumentId, Bytes)>,
+    numbers: [Option<WriteNumber>; 2],
+) -> BTreeMap<Scope, Authored> {
+    let mut by_scope: BTreeMap<Scope, Authored> = BTreeMap::new();
+    for (id, chunk) in authored {
+        by_scope.entry(id.scope().clone()).or_default().changes.push((id, chunk));
+    }
+
+    // A replay in a former zone of this node goes without a number.
+    for (scope, first) in cx.scopes.iter().zip(numbers) {
+        if let Some(authored) = by_scope.get_mut(scope) {
+            authored.first = first;
+        }
+    }
+    by_scope
+}
+
 /// Returns the sessions that took the frame. A congested peer is skipped, and gets the changes by repair.
 fn send_to_all(
     cx: &mut Context<'_, impl Document>,
     peers: &[(NodeId, SessionId)],
     frame: &Frame,
+    first: Option<WriteNumber>,
 ) -> BTreeSet<SessionId> {
     let bytes = frame.encode();
     let mut sent = BTreeSet::new();
@@ -362,7 +402,7 @@ fn send_to_all(
             sometimes!("push without room");
             cx.stats.dropped("push without room");
         } else {
-            cx.send_encoded(session, frame.kind(), bytes.clone());
+            cx.send_push(session, frame.kind(), &bytes, first);
             sent.insert(session);
         }
     }

@@ -646,7 +646,7 @@ impl Repair {
         state.announced.get_or_insert_default();
 
         // Hints name single documents. An empty node skips them, because it fetches whole ranges anyway.
-        let may_ask = cx.sessions.takes_hints(session) && cx.replica.index().root(&scope).count > 0;
+        let may_ask = cx.sessions.abilities(session).takes_hints && cx.replica.index().root(&scope).count > 0;
         let first =
             if may_ask { hints::question(cx, &self.history, &scope, state, now) } else { compare_whole_scope() };
         self.pulls.begin(cx, Pull::new(peer, session, scope, Purpose::Repair, first, now));
@@ -869,7 +869,7 @@ impl Repair {
 
 /// Asks a peer for its present root, if its release can answer and its session has room.
 fn ask_for_root(cx: &mut Context<'_, impl Document>, session: SessionId, scope: &Scope, now: Instant) {
-    if cx.sessions.takes_hints(session) && !cx.is_congested(session) {
+    if cx.sessions.abilities(session).takes_hints && !cx.is_congested(session) {
         cx.send_hint(session, scope, &Hint::AskRoot { number: now.as_micros() });
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Members pass through numbered *stability rounds*. A node has *collected* a round from a member once it holds all
 //! that the member held on entering it. The node enters the next round once it has collected this one from every
-//! member. Its *report* (`Progress` on the wire) lists the last round that it has collected from each.
+//! member. Its *report* lists the last round that it has collected from each.
 //!
 //! 1. B reports "B: 7, C: 7" to A, along with its root.
 //! 2. If A has had that root, it holds all that B held. It collects the report at once: round 7 from both B and C.
@@ -41,9 +41,6 @@
 //! | [`Purges`] | spreads the knowledge of what was purged |
 //! | [`diverged`] | decides between two different bases of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
-//! | [`LastWrites`] | knows the members that are down, and whose last writes this node holds |
-//! | [`rumours`] | knows the members that are down, and of which only its peers have a record |
-//! | [`moves`] | knows the members that have left a zone for another one |
 //! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
 mod diverged;
@@ -52,29 +49,32 @@ mod send;
 mod tree;
 mod trees;
 
+pub(super) use self::trees::has_losses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::purges::{Purges, compare_purged};
 use self::send::{PeerSession, send_history};
 use self::tree::LISTS_AFTER;
-use self::trees::{Trees, has_losses};
-use super::claims::Claim;
-use super::context::{Context, ZONE_SCOPE};
+use self::trees::Trees;
+use super::context::{Context, ZONE_SCOPE, scope_index};
+use super::counting::Outlook;
 use super::handover::Handover;
-use super::last_writes::LastWrites;
+use super::releases;
 use super::repair::{self, FullSync, Repair};
-use super::witnesses::{SenderFlags, Witnesses};
-use super::{moves, rumours};
-use crate::api::MemberChange;
+use super::sessions::Sessions;
+use super::witnesses::Witnesses;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
-use crate::membership::{Membership, Record};
-use crate::replication::{ActorRange, DocKey, MemberRun, Replica, Report, RoundList, Sum, Synced};
+use crate::membership::Membership;
+use crate::replication::{ActorRange, DocKey, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, schedule_by, take_due};
-use crate::wire::history::{Branch, HistoryMessage};
+use crate::wire::counts::WriteNumber;
+use crate::wire::history::HistoryMessage;
+use crate::wire::report::{ScopeReport, SenderFlags};
 use crate::wire::{Frame, Root};
 
 /// The pause between two steps of the *sweep*, the search for history to drop.
@@ -96,13 +96,8 @@ const ROOTS_AWAITED_FOR: Duration = Duration::from_secs(3);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// In a large cluster, one report covers the members that go down within this time.
 const DEPARTURES_BATCH: Duration = Duration::from_secs(1);
-/// A report entry that says that the sender's bases keep the *notes* of changes, which record what an author meant.
-/// Release 4847fd2 ignores it.
-///
-/// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
-const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
 
-pub(super) enum InEvent<'a> {
+pub(super) enum InEvent {
     Enable(Retention),
     /// Gives the replica the expected members now, without waiting for the next round.
     RefreshMembers,
@@ -115,19 +110,18 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         session: SessionId,
     },
-    /// Repair must still know the session.
-    SessionClosed {
-        peer: NodeId,
-    },
-    MemberChanged(&'a MemberChange),
-    /// A member has appeared in another zone than that of this record.
-    ZoneChanged(&'a Record),
-    /// This node has refuted an accusation.
-    Refuted,
+    SessionClosed,
+    OutlookChanged(Outlook),
     /// Roots from the peer's stream, which are therefore no older than its last report.
     Roots {
         peer: NodeId,
         roots: Vec<Root>,
+    },
+    Report {
+        peer: NodeId,
+        session: SessionId,
+        scope: Scope,
+        report: ScopeReport,
     },
     Message {
         peer: NodeId,
@@ -184,9 +178,9 @@ pub(super) struct Retainer {
     purges: Purges,
     handover: Handover,
     witnesses: Witnesses,
-    last_writes: LastWrites,
-    /// This node is behind a member of its zone that is down.
-    lacks_zone: bool,
+    outlook: Outlook,
+    /// Reports carry it to the other zones.
+    last_zone_write: Option<WriteNumber>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -204,40 +198,26 @@ struct MembersVersion {
     evicted: usize,
 }
 
-/// The peers that agree in these properties get the same list of rounds.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Audience {
-    /// The peer's reports carry [`KEEPS_NOTES`].
-    keeps_notes: bool,
-    /// This node has never fetched the peer's data.
-    has_never_fetched: bool,
-}
-
-/// A peer's report, as it has arrived.
-struct ReceivedReport {
-    root: Root,
-    list: RoundList,
-    /// A digest of the actors that wrote the documents which the peer knows to be purged.
-    purged: u64,
-    /// The peer's position in the tree, and its tallies.
-    branch: Branch,
+/// The part of a peer's report that counts only once this node holds all that the peer held.
+#[derive(Clone, Debug, Default)]
+struct Collectable {
+    rounds: Report,
+    fetch_request: Option<u64>,
 }
 
 /// What a peer has reported about one scope, and how the full syncs with it have gone.
 #[derive(Debug, Default)]
 struct PeerState {
     /// The latest report, possibly not collected yet.
-    report: Report,
+    report: Collectable,
+    /// This node's latest fetch request that the peer has fulfilled.
+    has_fetched: Option<u64>,
     /// The peer's root at that report.
     root: Sum,
     /// A later root. A node that holds it has all that a full sync would fetch.
     later_root: Option<Sum>,
     /// Until then, only the replica's need starts a full sync, and news of rounds does not.
     awaits_roots_until: Instant,
-    /// Its reports carry [`KEEPS_NOTES`].
-    keeps_notes: bool,
-    /// It reports no rounds because it may have lost data.
-    has_losses: bool,
     /// The number of the replica's latest request that a complete sync has satisfied.
     satisfied_request: u64,
     /// The incomplete syncs in a row, which set the backoff.
@@ -250,7 +230,7 @@ impl Retainer {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &mut Repair,
-        event: InEvent<'_>,
+        event: InEvent,
         now: Instant,
     ) {
         match event {
@@ -258,7 +238,6 @@ impl Retainer {
                 let interval = retention.round();
                 self.round = Some(RoundTimer { interval, due_at: now + interval });
                 cx.replica.retain(retention, now);
-                moves::note_own_zone(cx);
             }
             InEvent::RefreshMembers => {
                 self.members_version = None;
@@ -270,16 +249,18 @@ impl Retainer {
             InEvent::CancelHandover => self.handover.cancel(),
 
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session, now),
-            InEvent::SessionClosed { peer } => {
-                self.last_writes.handle_session_closed(cx, repair, peer);
-                self.trees.schedule_update(now);
-            }
-            InEvent::MemberChanged(change) => self.last_writes.handle_member_change(cx, repair, change),
-            InEvent::ZoneChanged(previous) => self.on_zone_changed(cx, previous, now),
-            InEvent::Refuted => self.last_writes.handle_refutation(cx, now),
+            InEvent::SessionClosed => self.trees.schedule_update(now),
+            InEvent::OutlookChanged(outlook) => self.on_outlook_changed(cx, outlook, now),
             InEvent::Roots { peer, roots } => self.on_roots(peer, roots, now),
+            InEvent::Report { peer, session, scope, report } => {
+                if self.accepts(cx, peer, &scope) {
+                    self.on_report(cx, repair, (peer, session), scope, report, now);
+                }
+            }
             InEvent::Message { peer, session, scope, message } => {
-                self.on_message(cx, repair, (peer, session), scope, message, now)
+                if self.accepts(cx, peer, &scope) {
+                    self.on_message(cx, repair, (peer, session), scope, message, now);
+                }
             }
 
             InEvent::Diverged { document, peer } => diverged::send_rank(cx, document, peer),
@@ -313,7 +294,7 @@ impl Retainer {
         self.send_first_zone_reports(cx, now);
 
         // Reports also say whether this node can serve as a witness. All peers must hear at once if that changes.
-        if self.witnesses.take_changed_flags(cx, self.lacks_zone) {
+        if self.witnesses.take_changed_flags(cx, self.outlook.lacks_zone) {
             self.report_to_all_at(now);
         }
 
@@ -332,21 +313,21 @@ impl Retainer {
 
     /// Whether a peer's copy of the data counts when this node retires. The peer must have promised to stay, unless its
     /// release cannot be asked.
-    pub(super) fn relies_on(&self, peer: NodeId) -> bool {
-        self.handover.relies_on(peer) || !self.is_current_release(peer)
+    pub(super) fn relies_on(&self, sessions: &Sessions, peer: NodeId) -> bool {
+        let has_reported = self.peers.contains_key(&(Scope::Global, peer));
+        let can_be_asked = sessions.of(peer).is_some_and(|session| sessions.abilities(session).keeps_notes);
+        self.handover.relies_on(peer) || !has_reported || !can_be_asked
     }
 
-    /// The peers that have reported that they have fetched the scope from `me`, which had taken that many changes.
-    pub(super) fn fetchers(&self, scope: &Scope, me: NodeId, taken_changes: u64) -> impl Iterator<Item = NodeId> {
-        let confirms = move |peer: &PeerState| self.handover.is_confirmed_by(&peer.report.list, me, taken_changes);
+    /// The peers that have reported that they have fetched the scope from this node, which had taken that many changes.
+    pub(super) fn fetchers(&self, scope: &Scope, taken_changes: u64) -> impl Iterator<Item = NodeId> {
+        let request = self.handover.fetch_request(taken_changes);
+        let confirms = move |peer: &PeerState| request.is_some() && peer.has_fetched == request;
         self.peers.iter().filter(move |((of, _), peer)| of == scope && confirms(peer)).map(|((_, node), _)| *node)
     }
 
-    /// Runs [`Engine::abandon_zone`](super::Engine::abandon_zone).
-    pub(super) fn abandon_zone(&mut self, cx: &mut Context<'_, impl Document>, zone: &str, now: Instant) {
-        if moves::abandon(cx, zone) {
-            self.report_to_all_at(now);
-        }
+    pub(super) const fn set_last_zone_write(&mut self, write: Option<WriteNumber>) {
+        self.last_zone_write = write;
     }
 
     pub(super) const fn gives_up_zone(&self) -> bool {
@@ -368,52 +349,6 @@ impl Retainer {
         &self.witnesses
     }
 
-    pub(super) const fn last_writes(&self) -> &LastWrites {
-        &self.last_writes
-    }
-
-    pub(super) const fn is_enabled(&self) -> bool {
-        self.round.is_some()
-    }
-
-    /// Brings the report entries about the members that are down up to date. Returns false if nothing can have changed.
-    pub(super) fn refresh_last_writes(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) -> bool {
-        if !self.last_writes.is_stale(cx) {
-            return false;
-        }
-
-        rumours::refresh(cx);
-        let has_new_entry = self.last_writes.refresh(cx);
-        if has_new_entry && self.is_enabled() && !cx.has_left {
-            let delay = if cx.membership.is_full_mesh() { Duration::ZERO } else { DEPARTURES_BATCH };
-            self.report_to_all_at(now + delay);
-            // A peer may have offered the last writes before this node knew that it lacks them.
-            self.sync_at = Some(now);
-        }
-        true
-    }
-
-    /// Sets what this node's reports say about its zone.
-    pub(super) const fn set_lacks_zone(&mut self, lacks_zone: bool) {
-        self.lacks_zone = lacks_zone;
-    }
-
-    /// Whether a peer has reported that it may have lost data of the scope.
-    pub(super) fn peer_has_losses(&self, peer: NodeId, scope: &Scope) -> bool {
-        self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.has_losses)
-    }
-
-    /// Whether a peer has reported that it lacks the last writes of a member.
-    pub(super) fn peer_lacks(&self, peer: NodeId, scope: &Scope, run: MemberRun) -> bool {
-        let lacks = Claim::LacksLastWrites.about_run(run);
-        self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.report.list.contains(&lacks))
-    }
-
-    /// Whether the peer's reports carry [`KEEPS_NOTES`]. Other peers take no part in rounds or in a handover.
-    pub(super) fn is_current_release(&self, peer: NodeId) -> bool {
-        self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
-    }
-
     /// Reports the zone's scope to each new peer, once its member record shows that it shares the zone.
     fn send_first_zone_reports(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         for peer in std::mem::take(&mut self.unknown_zone) {
@@ -432,7 +367,7 @@ impl Retainer {
     fn hand_over(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let attempt = self.handover.begin();
         let mut peers = cx.holders(&Scope::Global);
-        peers.retain(|(peer, _)| !self.relies_on(*peer));
+        peers.retain(|(peer, _)| !self.relies_on(cx.sessions, *peer));
         send_history(cx, &peers, &Scope::Global, &HistoryMessage::Retiring { attempt });
 
         if self.handover.update_fetch_request(cx.stats.changes_authored) {
@@ -507,15 +442,17 @@ impl Retainer {
         cx: &Context<'_, impl Document>,
         scope: &Scope,
         from: NodeId,
-        report: &Report,
+        report: &Collectable,
         now: Instant,
     ) -> bool {
-        if self.last_writes.is_news(scope, from, &report.list) || self.handover.is_news(scope, from, &report.list) {
+        if self.handover.fulfilled(scope, from) < report.fetch_request {
             return true;
         }
 
         let needs_lists = self.needs_lists(cx.membership, cx.replica, scope, now);
-        cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(from, report, cx.node, needs_lists))
+        cx.replica
+            .scope_state(scope)
+            .is_some_and(|state| state.rounds().is_news(from, &report.rounds, cx.node, needs_lists))
     }
 
     /// Finds this node's place in the tree, and reports to the neighbours for which something has changed.
@@ -572,7 +509,6 @@ impl Retainer {
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
         self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
         self.handover.retain_peers(|peer| cx.sessions.of(peer).is_some());
-        self.last_writes.mark_stale();
 
         cx.replica.advance_rounds(is_joining, now);
         cx.replica.review_unplaced(now, cx.stats);
@@ -585,15 +521,29 @@ impl Retainer {
         }
     }
 
-    fn on_zone_changed(&mut self, cx: &mut Context<'_, impl Document>, previous: &Record, now: Instant) {
-        if !self.is_enabled() || cx.has_left {
-            return;
+    fn on_outlook_changed(&mut self, cx: &mut Context<'_, impl Document>, outlook: Outlook, now: Instant) {
+        if outlook.absent != self.outlook.absent {
+            let delay = if cx.membership.is_full_mesh() { Duration::ZERO } else { DEPARTURES_BATCH };
+            self.report_to_all_at(now + delay);
         }
 
-        moves::note_zone_change(cx, previous);
-        self.last_writes.mark_stale();
-        // Even a move that was closed in advance is news, because the peers have just opened it.
-        self.report_to_all_at(now + DEPARTURES_BATCH);
+        self.outlook = outlook;
+        for scope in cx.scopes {
+            if self.has_witness(cx, scope) {
+                cx.replica.on_witness(scope);
+            }
+        }
+    }
+
+    /// Whether a full sync with the connected peers would confirm this node's doubtful documents.
+    fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+        self.outlook.holds_own[scope_index(scope)] && self.witnesses.has_witness(cx, scope)
+    }
+
+    /// Whether to handle a peer's message about a scope.
+    fn accepts(&self, cx: &mut Context<'_, impl Document>, peer: NodeId, scope: &Scope) -> bool {
+        // Every member replicates the global scope, and its first report can precede its member record.
+        self.round.is_some() && (*scope == Scope::Global || cx.is_entitled(peer, scope))
     }
 
     /// Forgets what the peer has said in earlier sessions, and sends the first report, which precedes all changes.
@@ -604,7 +554,6 @@ impl Retainer {
         session: SessionId,
         now: Instant,
     ) {
-        self.last_writes.handle_session_opened(peer, now);
         if self.round.is_none() {
             return;
         }
@@ -632,24 +581,9 @@ impl Retainer {
         now: Instant,
     ) {
         let (peer, session) = from;
-        if self.round.is_none() {
-            return;
-        }
-        // Every member replicates the global scope, and its first report can precede its member record.
-        if scope != Scope::Global && !cx.is_entitled(peer, &scope) {
-            return;
-        }
-
         match message {
-            HistoryMessage::Progress { root, list, purged } => {
-                let received =
-                    ReceivedReport { root: Root { scope, sum: root }, list, purged, branch: Branch::default() };
-                self.on_report(cx, repair, from, received, now);
-            }
-            HistoryMessage::TreeProgress { root, list, purged, branch } => {
-                let received = ReceivedReport { root: Root { scope, sum: root }, list, purged, branch };
-                self.on_report(cx, repair, from, received, now);
-            }
+            // The module `releases` has turned these into reports.
+            HistoryMessage::Progress(..) | HistoryMessage::TreeProgress(..) => {}
             HistoryMessage::CompareAll { request, prefix, sums } => {
                 if !cx.is_congested(session) {
                     let differences = repair::differences(cx, &scope, &prefix, &sums, Duration::ZERO, now);
@@ -681,37 +615,30 @@ impl Retainer {
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
         from: PeerSession,
-        received: ReceivedReport,
+        scope: Scope,
+        received: ScopeReport,
         now: Instant,
     ) {
         let (peer, _) = from;
-        let ReceivedReport { root: Root { scope, sum }, mut list, purged, branch } = received;
-
-        // The list ends with entries that describe its sender.
-        let keeps_notes = list.pop_if(|last| *last == KEEPS_NOTES).is_some();
-        self.witnesses.handle_report(peer, &scope, &mut list);
-        // The first report of a session has no rounds in any case.
-        let has_losses = list.is_empty() && self.peers.get(&(scope.clone(), peer)).is_some_and(|peer| peer.keeps_notes);
-        self.record_peer_release(cx, from, &scope, keeps_notes, now);
-        if self.witnesses.is_witness(peer, &scope) {
+        let ScopeReport { root, purged, rounds, branch, flags, asks_to_fetch, has_fetched, .. } = received;
+        self.witnesses.handle_report(peer, &scope, flags);
+        if !self.peers.contains_key(&(scope.clone(), peer)) {
+            self.on_first_report(cx, from, &scope, now);
+        }
+        if self.has_witness(cx, &scope) {
             cx.replica.on_witness(&scope);
         }
-
         compare_purged(cx, from, &scope, purged);
-        if scope == Scope::Global && !list.is_empty() {
-            rumours::handle_report(cx, peer, &list);
-            if moves::handle_report(cx, &list) {
-                self.report_to_all_at(now + DEPARTURES_BATCH);
-            }
-        }
 
+        let branch = branch.unwrap_or_default();
         self.update_members(cx);
         self.trees.handle_branch(&scope, peer, branch);
         self.trees.schedule_update(now);
 
         // This node collects the report at once if it holds all that the peer held. Otherwise news needs a full sync.
-        let report = Report { list, subtree: branch.subtree, all: branch.all };
-        if repair.has_held(&scope, &sum, now) {
+        let rounds = Report { list: rounds, subtree: branch.subtree, all: branch.all };
+        let report = Collectable { rounds, fetch_request: asks_to_fetch };
+        if repair.has_held(&scope, &root, now) {
             self.collect(cx, &scope, peer, &report, now);
         }
         if self.is_news(cx, &scope, peer, &report, now) {
@@ -720,26 +647,16 @@ impl Retainer {
 
         let known = self.peers.entry((scope, peer)).or_default();
         known.report = report;
-        known.has_losses = has_losses;
-        known.root = sum;
+        known.has_fetched = has_fetched;
+        known.root = root;
         known.later_root = None;
-        self.last_writes.mark_stale();
     }
 
-    /// Records whether the peer's release keeps notes. When that first shows, the peer gets the rounds, which the
-    /// earlier reports have left out.
-    fn record_peer_release(
-        &mut self,
-        cx: &mut Context<'_, impl Document>,
-        from: PeerSession,
-        scope: &Scope,
-        keeps_notes: bool,
-        now: Instant,
-    ) {
-        let (peer, _) = from;
+    /// Answers a peer's first report with this node's rounds, which the earlier reports have left out.
+    fn on_first_report(&mut self, cx: &mut Context<'_, impl Document>, from: PeerSession, scope: &Scope, now: Instant) {
+        let (peer, session) = from;
         let known = self.peers.entry((scope.clone(), peer)).or_default();
-        let was_known = std::mem::replace(&mut known.keeps_notes, keeps_notes);
-        if was_known || !keeps_notes {
+        if !cx.sessions.abilities(session).keeps_notes {
             return;
         }
 
@@ -768,7 +685,7 @@ impl Retainer {
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
         from: NodeId,
-        report: &Report,
+        report: &Collectable,
         now: Instant,
     ) {
         // In a partial mesh, some members hear the news only if this node passes it on.
@@ -780,12 +697,11 @@ impl Retainer {
             self.report_at.get_or_insert(now + interval / REPORTS_PER_ROUND);
         }
 
-        if self.handover.collect(scope, from, &report.list) {
+        if self.handover.collect(scope, from, report.fetch_request) {
             self.report_to_all_at(now);
         }
 
-        cx.replica.collect(scope, from, report, now);
-        self.last_writes.collect(cx, scope, from, &report.list);
+        cx.replica.collect(scope, from, &report.rounds, now);
         self.trees.schedule_update(now);
     }
 
@@ -808,7 +724,7 @@ impl Retainer {
             let must_await_peers = is_joining && cx.holders(scope).is_empty() && cx.replica.is_healing();
             if request != NO_REQUEST && may_replay && !must_await_peers && self.is_synced(cx, repair, scope, request) {
                 self.replay_after = now + REPLAY_INTERVAL;
-                let has_witness = self.witnesses.has_witness(cx, scope);
+                let has_witness = self.has_witness(cx, scope);
                 cx.replica.on_synced(scope, Synced { wanted: request, has_witness }, now, cx.stats);
             }
         }
@@ -852,7 +768,8 @@ impl Retainer {
         }
 
         if peer.retry_after <= now && (is_requested || peer.awaits_roots_until <= now) {
-            let sync = FullSync { report: peer.report.clone(), wanted: request };
+            let Collectable { rounds, fetch_request } = peer.report.clone();
+            let sync = FullSync { began: now, report: rounds, fetch_request, wanted: request };
             repair.handle(cx, repair::InEvent::FullSync { peer: node, scope, sync }, now);
         }
 
@@ -892,7 +809,8 @@ impl Retainer {
         if is_complete {
             peer.satisfied_request = peer.satisfied_request.max(sync.wanted);
             peer.failures = 0;
-            self.collect(cx, scope, node, &sync.report, now);
+            let report = Collectable { rounds: sync.report.clone(), fetch_request: sync.fetch_request };
+            self.collect(cx, scope, node, &report, now);
         } else {
             peer.retry_after = now + SYNC_RETRY * (1 << peer.failures);
             peer.failures = (peer.failures + 1).min(SYNC_DOUBLINGS_MAX);
@@ -915,32 +833,43 @@ impl Retainer {
             } else {
                 rounds.push((cx.node, state.rounds().round()));
             }
-            rounds.extend(self.last_writes.entries(scope));
-            rounds.extend(self.handover.claims(scope, cx.node, cx.stats.changes_authored));
-            if *scope == Scope::Global {
-                rounds.extend(rumours::claims(cx.membership));
-                rounds.extend(moves::claims(cx.membership, cx.replica));
+        }
+
+        let is_global = *scope == Scope::Global;
+        let common = ScopeReport {
+            root: cx.replica.index().root(scope),
+            purged: state.purged().digest(),
+            last_zone_write: if is_global { self.last_zone_write } else { None },
+            ..ScopeReport::default()
+        };
+        let has_doubts = cx.replica.has_doubts(scope);
+        let lacks_zone = is_global && self.outlook.lacks_zone;
+
+        for &(peer, session) in peers {
+            if cx.is_congested(session) {
+                cx.stats.dropped("history message without room");
+                // Until the next round, the peer would take this node for a full copy of its zone.
+                if lacks_zone {
+                    self.report_to_all_at(now + REFRESH_INTERVAL);
+                }
+                continue;
             }
-        }
-        let root = cx.replica.index().root(scope);
-        let purged = state.purged().digest();
-        let lacks_zone = *scope == Scope::Global && self.lacks_zone;
 
-        // Flags about the sender travel as extra entries at the end of the list, and depend on the receiver.
-        let mut groups: BTreeMap<Audience, Vec<_>> = BTreeMap::new();
-        for (node, session) in peers.iter().copied() {
-            let keeps_notes = self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
-            let has_never_fetched = !state.sources().contains(&node);
-            groups.entry(Audience { keeps_notes, has_never_fetched }).or_default().push((node, session));
-        }
+            let has_never_fetched = cx.replica.scope_state(scope).is_none_or(|state| !state.sources().contains(&peer));
+            let mut report = ScopeReport {
+                flags: SenderFlags { has_never_fetched, has_doubts, lacks_zone },
+                branch: self.trees.take_branch(cx, scope, (peer, session)),
+                ..common.clone()
+            };
+            // The peer's own report shows that it takes part in rounds.
+            if !rounds.is_empty() && self.peers.contains_key(&(scope.clone(), peer)) {
+                report.rounds.clone_from(&rounds);
+                report.asks_to_fetch = self.handover.fetch_request(cx.stats.changes_authored);
+                report.has_fetched = self.handover.fulfilled(scope, peer);
+            }
 
-        // In reverse order, the peers that get rounds come first.
-        for (Audience { keeps_notes, has_never_fetched }, peers) in groups.into_iter().rev() {
-            let mut list = if keeps_notes { rounds.clone() } else { RoundList::new() };
-            SenderFlags { has_never_fetched, has_doubts: cx.replica.has_doubts(scope), lacks_zone }
-                .append_to(&mut list);
-            list.push(KEEPS_NOTES);
-            self.trees.send_with_branches(cx, scope, peers, root, list, purged);
+            let bytes = releases::reports::encode(cx, (peer, session), scope, &report, &self.outlook.absent);
+            cx.send_encoded(session, HistoryMessage::NAME, bytes);
         }
     }
 }

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use super::context::Context;
+use super::counting::Counting;
 use super::repair::{CatchUp, Repair};
 use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
-use crate::replication::MemberRun;
 use crate::time::Instant;
 
 /// After this time, unreachable members count as a partition, in which a node serves what it has. That ends the wait,
@@ -34,7 +34,13 @@ impl Returning {
     }
 
     /// Call after every event. The node must have synced with all connected peers, and with them be a majority.
-    pub(super) fn settle(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) {
+    pub(super) fn settle(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        repair: &Repair,
+        counting: &Counting,
+        now: Instant,
+    ) {
         if self.caught_up_at.is_some() {
             return;
         }
@@ -42,7 +48,7 @@ impl Returning {
             return;
         }
 
-        if self.awaits_until <= now || cx.scopes.iter().all(|scope| has_enough_peers(cx, scope)) {
+        if self.awaits_until <= now || cx.scopes.iter().all(|scope| has_enough_peers(cx, repair, counting, scope)) {
             self.caught_up_at = Some(cx.replica.index().sequence());
         }
     }
@@ -59,7 +65,7 @@ fn has_synced_with(cx: &Context<'_, impl Document>, repair: &Repair, peer: NodeI
 }
 
 /// Whether the connected peers can stand for all replicas of the scope.
-fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+fn has_enough_peers(cx: &Context<'_, impl Document>, repair: &Repair, counting: &Counting, scope: &Scope) -> bool {
     let connected = cx.holders(scope).len();
 
     // Beyond a full mesh, a node has sessions only to some members.
@@ -71,8 +77,8 @@ fn has_enough_peers(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
     if *scope != Scope::Global {
         // Some server has seen such a member go down, and the majority of the global scope would know if it had run
         // again. If this node lacks the member's writes, that is a gap, which waiting does not close.
-        let down = cx.membership.departures().missing().map(|missing| MemberRun::from(&*missing.record));
-        for member in down.filter(|run| cx.scopes.iter().any(|scope| cx.replica.holds_last_writes(scope, *run))) {
+        let down = cx.membership.departures().missing().map(|missing| &missing.record);
+        for member in down.filter(|record| counting.has_ended(cx.peers(repair), record)) {
             members.remove(&member.node);
         }
     }

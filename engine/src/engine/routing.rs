@@ -1,28 +1,33 @@
 //! Routes frames and events between membership, the replica and the protocols.
 //!
-//! [`push`], [`broadcast`], [`repair`], [`circuits`], [`retention`] and [`expiry`] each own their state. A protocol handles an
-//! `InEvent`, sends frames through its [`Context`](super::context::Context), and queues `OutEvent`s for other
-//! protocols, which the `run_*` methods deliver immediately. Push, retention and expiry build on repair and borrow it.
+//! [`push`], [`broadcast`], [`repair`], [`circuits`], [`retention`], [`counting`] and [`expiry`] each own their state.
+//! A protocol handles an `InEvent`, sends frames through its [`Context`](super::context::Context), and queues
+//! `OutEvent`s for other protocols, which the `run_*` methods deliver immediately. Push, retention and expiry build on
+//! repair and borrow it.
 //!
 //! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] routes both at the end of each
 //! call into the engine.
 //!
 //! A *delivery* is a group of changes from a peer. Its *ticket* lets the replica report when all of them are durable.
 
-use super::context::context;
+use bytes::Bytes;
+
+use super::context::{context, scope_index};
 use super::expiry::Expirer;
 use super::push::OwedAck;
-use super::{EVICTED, Engine, broadcast, circuits, expiry, push, repair, retention};
+use super::{EVICTED, Engine, broadcast, circuits, counting, expiry, push, releases, repair, retention};
 use crate::api::{Event, MemberChange, Output, Summary};
 use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
-use crate::documents::Document;
+use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Action, Closed, Message, Via};
-use crate::replication::{Effect, Origin, Outgoing, Ticket};
+use crate::replication::{DurableEdit, Effect, Origin, Outgoing, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
-use crate::wire::{DocumentChanges, Frame, Packet, Root};
+use crate::wire::counts::{Counts, WriteNumber};
+use crate::wire::history::{Branch, HistoryMessage, Progress};
+use crate::wire::{DocumentChanges, Frame, Incoming, Packet, Root, count_changes};
 
 impl<D: Document> Engine<D> {
     pub(super) fn run_push(&mut self, event: push::InEvent<'_>, now: Instant) {
@@ -50,9 +55,26 @@ impl<D: Document> Engine<D> {
         self.route_repair_events(now);
     }
 
-    pub(super) fn run_retention(&mut self, event: retention::InEvent<'_>, now: Instant) {
+    pub(super) fn run_retention(&mut self, event: retention::InEvent, now: Instant) {
         self.retainer.handle(&mut context!(self), &mut self.repair, event, now);
         self.route_repair_events(now);
+    }
+
+    pub(super) fn run_counting(&mut self, event: counting::InEvent<'_>, now: Instant) {
+        self.counting.handle(&mut context!(self), &mut self.repair, event, now);
+        self.route_counting_events(now);
+        self.route_repair_events(now);
+    }
+
+    fn route_counting_events(&mut self, now: Instant) {
+        while let Some(event) = self.counting.poll_event() {
+            match event {
+                counting::OutEvent::Datagram { to, body } => self.send_sealed(to, &body),
+                counting::OutEvent::OutlookChanged(outlook) => {
+                    self.run_retention(retention::InEvent::OutlookChanged(outlook), now);
+                }
+            }
+        }
     }
 
     pub(super) fn run_expiry(&mut self, event: expiry::InEvent, now: Instant) {
@@ -71,6 +93,8 @@ impl<D: Document> Engine<D> {
         while let Some(event) = self.repair.poll_event() {
             match event {
                 repair::OutEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
+                    let ended = counting::InEvent::FullSyncEnded { peer, scope: &scope, sync: &sync, is_complete };
+                    self.counting.handle(&mut context!(self), &mut self.repair, ended, now);
                     self.run_retention(retention::InEvent::FullSyncEnded { peer, scope, sync, is_complete }, now);
                 }
                 repair::OutEvent::CheckEnded { peer, scope, check, is_complete } => {
@@ -85,12 +109,13 @@ impl<D: Document> Engine<D> {
     pub(super) fn settle(&mut self, now: Instant) {
         self.route_until_idle(now);
 
-        self.settle_completeness(now);
         self.retainer.settle(&mut context!(self), now);
         if self.started {
+            self.counting.settle(&mut context!(self), &self.repair, now);
+            self.route_counting_events(now);
             self.expirer.settle(&mut context!(self), now);
-            self.joining.settle(&mut context!(self), &self.repair, now);
-            self.returning.settle(&context!(self), &self.repair, now);
+            self.joining.settle(&mut context!(self), &self.repair, &self.counting, now);
+            self.returning.settle(&context!(self), &self.repair, &self.counting, now);
         }
 
         self.copy_membership_stats();
@@ -109,8 +134,8 @@ impl<D: Document> Engine<D> {
                 && let Some(action) = self.membership.poll_action()
             {
                 self.on_action(action, now);
-            } else if let Some(previous) = self.membership.poll_zone_change() {
-                self.run_retention(retention::InEvent::ZoneChanged(&previous), now);
+            } else if let Some(ended) = self.membership.poll_ended_run() {
+                self.run_counting(counting::InEvent::RunEnded(&ended), now);
             } else {
                 break;
             }
@@ -137,10 +162,19 @@ impl<D: Document> Engine<D> {
     }
 
     pub(super) fn on_packet(&mut self, from: NodeId, body: &[u8], now: Instant) {
+        self.counting.handle_contact(&context!(self), now);
+        if let Some(Ok(message)) = Counts::decode(body) {
+            self.stats.received("datagram", body.len());
+            self.run_counting(counting::InEvent::Message { peer: from, via: Via::Datagram, message }, now);
+            return;
+        }
+
         match Packet::decode(body) {
             Ok(Some(packet)) => {
                 self.stats.received("datagram", body.len());
                 self.membership.on_datagram_verified(from, now);
+                let roots = counting::InEvent::Roots { peer: from, via: Via::Datagram, roots: &packet.roots };
+                self.run_counting(roots, now);
                 self.run_repair(repair::InEvent::UnorderedRoots { peer: from, roots: packet.roots }, now);
                 self.membership.handle_message(from, Via::Datagram, packet.message, now);
             }
@@ -152,7 +186,53 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    pub(super) fn on_peer_frame(&mut self, session: SessionId, peer: NodeId, frame: Frame, now: Instant) {
+    pub(super) fn on_peer_message(&mut self, session: SessionId, peer: NodeId, incoming: Incoming, now: Instant) {
+        match incoming {
+            Incoming::Frame(frame, first) => self.on_peer_frame(session, peer, frame, first, now),
+            Incoming::Hint(scope, hint) => self.run_repair(repair::InEvent::Hint { peer, session, scope, hint }, now),
+            Incoming::Counts(message) => {
+                self.run_counting(counting::InEvent::Message { peer, via: Via::Stream, message }, now);
+            }
+            Incoming::Report(scope, report) => {
+                if let Some(write) = report.last_zone_write {
+                    self.run_counting(counting::InEvent::ZoneWrite(write), now);
+                }
+                self.run_retention(retention::InEvent::Report { peer, session, scope, report }, now);
+            }
+            Incoming::History(scope, HistoryMessage::Progress(progress)) => {
+                self.on_earlier_report((peer, session), scope, progress, None, now);
+            }
+            Incoming::History(scope, HistoryMessage::TreeProgress(progress, branch)) => {
+                self.on_earlier_report((peer, session), scope, progress, Some(branch), now);
+            }
+            Incoming::History(scope, message) => {
+                self.run_retention(retention::InEvent::Message { peer, session, scope, message }, now);
+            }
+        }
+    }
+
+    fn on_earlier_report(
+        &mut self,
+        from: (NodeId, SessionId),
+        scope: Scope,
+        progress: Progress,
+        branch: Option<Branch>,
+        now: Instant,
+    ) {
+        let (peer, session) = from;
+        let translated = releases::reports::decode(&mut context!(self), from, progress, branch);
+        self.run_counting(counting::InEvent::Mentioned(&translated.runs), now);
+        self.on_peer_message(session, peer, Incoming::Report(scope, translated.report), now);
+    }
+
+    fn on_peer_frame(
+        &mut self,
+        session: SessionId,
+        peer: NodeId,
+        frame: Frame,
+        first: Option<WriteNumber>,
+        now: Instant,
+    ) {
         match frame {
             Frame::Membership(message, roots) => {
                 self.on_session_roots(peer, roots, now);
@@ -160,7 +240,7 @@ impl<D: Document> Engine<D> {
             }
             Frame::Push { seq, ack, changes } => {
                 let owed = OwedAck { session, seq, forwarded_as: None };
-                self.receive_push(peer, ack.then_some(owed), changes, now);
+                self.receive_push(peer, ack.then_some(owed), changes, first, now);
             }
             Frame::Relay { seq, ack, span, changes } => {
                 // In a full mesh, no edit waits for the acknowledgement of a relay. It only tests this node as a head.
@@ -175,12 +255,13 @@ impl<D: Document> Engine<D> {
                     changes: &changes,
                     seq: forwarded_as,
                     ack: is_probe,
+                    first,
                 };
                 self.run_broadcast(forward, now);
 
                 planted!(self.faults, RelayBeforePersist if ack, self.send(session, &Frame::Held { seq }));
                 let owed = OwedAck { session, seq, forwarded_as: is_probe.then_some(forwarded_as) };
-                self.receive_push(peer, ack.then_some(owed), changes, now);
+                self.receive_push(peer, ack.then_some(owed), changes, first, now);
             }
             Frame::Held { seq } => {
                 self.run_broadcast(broadcast::InEvent::Held { peer, seq }, now);
@@ -217,29 +298,46 @@ impl<D: Document> Engine<D> {
     }
 
     /// Stores a peer's push. With `ack`, the peer gets an acknowledgement once it is durable.
-    fn receive_push(&mut self, peer: NodeId, ack: Option<OwedAck>, changes: Vec<DocumentChanges>, now: Instant) {
-        let mut delivery = None;
-        if let Some(ack) = ack {
-            let ticket = self.ids.next_ticket();
+    fn receive_push(
+        &mut self,
+        peer: NodeId,
+        ack: Option<OwedAck>,
+        changes: Vec<DocumentChanges>,
+        first: Option<WriteNumber>,
+        now: Instant,
+    ) {
+        let delivery = (ack.is_some() || first.is_some()).then(|| self.ids.next_ticket());
+        if let Some((ticket, ack)) = delivery.zip(ack) {
             self.run_push(push::InEvent::AckRequested { ticket, ack }, now);
-            delivery = Some(ticket);
+        }
+        if let Some((ticket, first)) = delivery.zip(first)
+            && let Some(DocumentChanges { document, .. }) = changes.first()
+        {
+            let count = count_changes(&changes);
+            self.run_counting(counting::InEvent::Pushed { ticket, scope: document.scope(), first, count }, now);
         }
         self.replica.receive(peer, Origin::Push, changes, delivery, now, &mut self.stats);
     }
 
     fn on_session_roots(&mut self, peer: NodeId, roots: Vec<Root>, now: Instant) {
         self.run_push(push::InEvent::Roots { peer, roots: &roots }, now);
+        self.run_counting(counting::InEvent::Roots { peer, via: Via::Stream, roots: &roots }, now);
         self.run_retention(retention::InEvent::Roots { peer, roots: roots.clone() }, now);
         self.run_repair(repair::InEvent::Roots { peer, roots }, now);
     }
 
     /// Reports the end of a delivery to the part that holds its ticket.
     fn on_delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) {
+        let is_numbered_push = self.counting.awaits(ticket);
+        if is_numbered_push {
+            self.run_counting(counting::InEvent::Delivered { ticket, complete }, now);
+        }
+
         if self.transfers.pending.remove(&ticket) {
             self.transfers.done.push_back((ticket.0, complete));
         } else if self.push.awaits(ticket) {
             self.run_push(push::InEvent::Delivered { ticket, complete }, now);
-        } else {
+        } else if !is_numbered_push {
             self.run_repair(repair::InEvent::Delivered { ticket, complete }, now);
         }
     }
@@ -262,7 +360,7 @@ impl<D: Document> Engine<D> {
                 for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
                     self.run_expiry(expiry::InEvent::Deleted(own.id, Ok(own.edited)), now);
                 }
-                self.run_push(push::InEvent::Durable { authored, edits }, now);
+                self.on_durable(authored, edits, now);
             }
             Effect::Delivered { ticket, complete } => self.on_delivered(ticket, complete, now),
             Effect::Searched { ticket, document, landmarks } => {
@@ -279,6 +377,21 @@ impl<D: Document> Engine<D> {
             Effect::Window { session, request, changes, next } => {
                 self.send(session, &Frame::Window { request, changes, next });
             }
+        }
+    }
+
+    /// Numbers this node's new changes, and pushes them.
+    fn on_durable(&mut self, authored: Vec<(DocumentId, Bytes)>, edits: Vec<DurableEdit>, now: Instant) {
+        let mut counts = [0; 2];
+        for (document, _) in &authored {
+            counts[scope_index(document.scope())] += 1;
+        }
+
+        let numbers = self.counting.next_writes();
+        self.run_push(push::InEvent::Durable { authored, edits, numbers }, now);
+        if counts != [0; 2] {
+            self.run_counting(counting::InEvent::Written(counts), now);
+            self.retainer.set_last_zone_write(self.counting.last_zone_write());
         }
     }
 
@@ -332,7 +445,6 @@ impl<D: Document> Engine<D> {
 
             // This node has raised its incarnation. The start count is part of that, and must survive a restart.
             Action::Refuted { incarnation } => {
-                self.run_retention(retention::InEvent::Refuted, now);
                 if incarnation.starts > self.record.starts {
                     self.record.starts = incarnation.starts;
                     self.replica.save_node(&self.record);
@@ -351,7 +463,7 @@ impl<D: Document> Engine<D> {
 
     fn on_member_changed(&mut self, change: MemberChange, now: Instant) {
         self.run_repair(repair::InEvent::PeersChanged, now);
-        self.run_retention(retention::InEvent::MemberChanged(&change), now);
+        self.run_counting(counting::InEvent::MemberChanged(&change), now);
         self.schedule_idle_check(now);
         self.emit(Event::Member(change));
 

@@ -28,7 +28,9 @@ pub(super) use self::table::Sessions;
 use std::time::Duration;
 
 use self::table::SessionEntry;
-use super::{Engine, broadcast, circuits, repair, retention};
+use super::context::context;
+use super::releases::Abilities;
+use super::{Engine, broadcast, circuits, counting, repair, retention};
 use crate::api::{Event, Output};
 use crate::documents::Document;
 use crate::faults::planted;
@@ -36,9 +38,8 @@ use crate::identity::{Address, ClusterId, NodeId, PeerIdentity, SessionId};
 use crate::membership::Closed;
 use crate::sometimes;
 use crate::time::{Instant, take_due};
-use crate::wire::hint::{self, Hint};
-use crate::wire::history::HistoryMessage;
-use crate::wire::{BadFrame, Frame};
+use crate::wire::counts::WriteNumber;
+use crate::wire::{BadFrame, Frame, Incoming};
 
 /// Sessions opened this close together are simultaneous. Covers connecting and the handshake.
 const COLLISION_WINDOW: Duration = Duration::from_secs(7);
@@ -177,7 +178,7 @@ impl<D: Document> Engine<D> {
         if let Some(session) = self.sessions.get_mut(id) {
             session.peer = Some((peer, identity.boot));
             session.foreign = foreign;
-            session.takes_hints = identity.wire.min(self.faults.wire_version(self.node)) >= hint::FIRST_VERSION;
+            session.abilities = Abilities::of_session(identity.wire.min(self.faults.wire_version(self.node)));
         }
 
         if foreign {
@@ -235,7 +236,7 @@ impl<D: Document> Engine<D> {
         let they_are_empty = identity.empty;
 
         // Between two empty servers, the lower cluster id wins.
-        let we_are_empty = self.replica.is_empty();
+        let we_are_empty = self.is_empty();
         if they_are_empty && (!we_are_empty || self.record.cluster < theirs) {
             self.send(id, &Frame::Adopt { cluster: self.record.cluster, secret: self.record.secret });
             if let Some(session) = self.sessions.get_mut(id) {
@@ -246,6 +247,12 @@ impl<D: Document> Engine<D> {
             self.emit(Event::ForeignCluster { node: peer, theirs, ours: self.record.cluster });
             self.close_session(id, "another cluster's data", now);
         }
+    }
+
+    /// Whether this node may take over another cluster's identity. A member whose peers have written must not, even if
+    /// their zone keeps the documents from it: they would only bring it back.
+    pub(super) fn is_empty(&self) -> bool {
+        self.replica.is_empty() && !self.counting.has_writing_peer(&self.membership)
     }
 
     /// Takes over the cluster identity that a peer has offered.
@@ -352,13 +359,15 @@ impl<D: Document> Engine<D> {
         self.membership.on_session_opened(peer, route, now);
         self.run_repair(repair::InEvent::SessionOpened { peer, session: id }, now);
         self.run_retention(retention::InEvent::SessionOpened { peer, session: id }, now);
+        self.counting.handle_contact(&context!(self), now);
+        self.run_counting(counting::InEvent::SessionOpened(peer), now);
         self.run_expiry(super::expiry::InEvent::SessionOpened(peer), now);
         self.run_broadcast(broadcast::InEvent::SessionOpened { peer, session: id }, now);
     }
 
     fn deactivate(&mut self, peer: NodeId, now: Instant) {
         self.sessions.clear_active(peer);
-        self.run_retention(retention::InEvent::SessionClosed { peer }, now);
+        self.run_retention(retention::InEvent::SessionClosed, now);
         self.run_repair(repair::InEvent::SessionClosed { peer }, now);
     }
 
@@ -438,33 +447,10 @@ impl<D: Document> Engine<D> {
             session.bytes.received += bytes.len() as u64;
         }
 
-        // History messages and hints are no variants of `Frame`. Each decoder returns `None` for other kinds.
-        match (HistoryMessage::decode(bytes), Hint::decode(bytes)) {
-            (None, None) => self.on_plain_frame(id, bytes, now),
-            (Some(Ok((scope, message))), _) => {
-                self.stats.received(HistoryMessage::NAME, bytes.len());
-                if let Some(peer) = self.accept_sender(id, now) {
-                    self.run_retention(retention::InEvent::Message { peer, session: id, scope, message }, now);
-                }
-            }
-            (_, Some(Ok((scope, hint)))) => {
-                self.stats.received(Hint::NAME, bytes.len());
-                if let Some(peer) = self.accept_sender(id, now) {
-                    self.run_repair(repair::InEvent::Hint { peer, session: id, scope, hint }, now);
-                }
-            }
-            (Some(Err(_)), _) | (_, Some(Err(_))) => {
-                self.stats.dropped("malformed frame");
-                self.on_protocol_violation(id, now);
-            }
-        }
-    }
-
-    fn on_plain_frame(&mut self, id: SessionId, bytes: &[u8], now: Instant) {
-        let decoded = Frame::decode(bytes);
+        let decoded = Incoming::decode(bytes);
         planted!(self.faults, UnknownRefused if matches!(decoded, Ok(None)), let decoded = Err(BadFrame));
-        let frame = match decoded {
-            Ok(Some(frame)) => frame,
+        let incoming = match decoded {
+            Ok(Some(incoming)) => incoming,
             Ok(None) => {
                 sometimes!("later version spoke");
                 self.stats.dropped("unknown frame kind");
@@ -476,8 +462,16 @@ impl<D: Document> Engine<D> {
                 return;
             }
         };
-        self.stats.received(frame.kind(), bytes.len());
+        self.stats.received(incoming.kind(), bytes.len());
 
+        if let Incoming::Frame(frame, first) = incoming {
+            self.on_plain_frame(id, frame, first, now);
+        } else if let Some(peer) = self.accept_sender(id, now) {
+            self.on_peer_message(id, peer, incoming, now);
+        }
+    }
+
+    fn on_plain_frame(&mut self, id: SessionId, frame: Frame, first: Option<WriteNumber>, now: Instant) {
         // These two frames are valid before the session is established.
         if let Frame::Adopt { cluster, secret } = frame {
             self.adopt(id, cluster, secret, now);
@@ -498,7 +492,7 @@ impl<D: Document> Engine<D> {
         if !matches!(frame, Frame::Roots(_)) {
             self.sessions.note_use(id, now);
         }
-        self.on_peer_frame(id, peer, frame, now);
+        self.on_peer_message(id, peer, Incoming::Frame(frame, first), now);
     }
 
     /// The peer that has sent a frame, if the session may carry data. A frame on a standby session activates it.
@@ -511,6 +505,7 @@ impl<D: Document> Engine<D> {
             sometimes!("waiting session spoken on");
             self.activate(id, peer, now);
         }
+        self.counting.handle_contact(&context!(self), now);
         Some(peer)
     }
 

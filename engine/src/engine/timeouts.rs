@@ -32,6 +32,8 @@ pub enum TimeoutReason {
     CatchUpRate,
     /// Retire the members that have been down for too long.
     Absences,
+    /// Seal the runs that have ended, ask peers about missing writes, and store the counts.
+    Counting,
 }
 
 /// A coarser [`TimeoutReason`], from the deprecated [`Engine::poll_timeout`](super::Engine::poll_timeout).
@@ -61,6 +63,7 @@ impl From<TimeoutReason> for TimerKind {
             TimeoutReason::Membership(kind) => Self::Membership(kind),
             TimeoutReason::RootComparison
             | TimeoutReason::Retention
+            | TimeoutReason::Counting
             | TimeoutReason::ReplayHold
             | TimeoutReason::Expiry => Self::Roots,
             TimeoutReason::StalledPull | TimeoutReason::CatchUpRate => Self::Pull,

@@ -96,7 +96,7 @@ impl<D: Document> Engine<D> {
             public: self.config.node_key.public(),
             boot: self.boot,
             cluster: self.record.cluster,
-            empty: self.replica.is_empty(),
+            empty: self.is_empty(),
             wire: self.faults.wire_version(self.node),
         }
     }
@@ -225,7 +225,7 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn can_confirm(&self, peer: NodeId) -> bool {
-        self.sessions.of(peer).is_some_and(|session| self.sessions.takes_hints(session))
+        self.sessions.of(peer).is_some_and(|session| self.sessions.abilities(session).takes_hints)
     }
 
     /// The earliest time that `time_of` gives for a shared scope and its root, unless edits awaited their replay then.
@@ -325,9 +325,9 @@ impl<D: Document> Engine<D> {
             return true;
         }
 
-        let fetchers = self.retainer.fetchers(scope, self.node, self.stats.changes_authored);
+        let fetchers = self.retainer.fetchers(scope, self.stats.changes_authored);
         let fetchers = fetchers.filter(|peer| self.sessions.of(*peer).is_some());
-        self.repair.in_sync(scope, root).chain(fetchers).any(|peer| self.retainer.relies_on(peer))
+        self.repair.in_sync(scope, root).chain(fetchers).any(|peer| self.retainer.relies_on(&self.sessions, peer))
     }
 
     /// The live documents of this node's zone, if it is the zone's last server.
@@ -389,6 +389,7 @@ impl<D: Document> Engine<D> {
             Queue { name: "sessions", depth: self.sessions.len(), limit: limits.sessions },
             Queue { name: "strangers", depth: self.membership.strangers(), limit: STRANGERS_MAX },
             self.repair.queue(),
+            self.counting.queue(),
             relays,
             relay_bytes,
             Queue { name: "circuits_carried", depth: self.circuits.carried(), limit: CIRCUITS_MAX },

@@ -4,24 +4,20 @@
 //! A *witness* is a peer that has fetched this node's data before, and has no doubts itself. A full sync with a witness
 //! ends the doubts. Until then, this node withholds the scope from peers that have never fetched it.
 //!
-//! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. A report is a list of
-//! members and their stability rounds, so each flag travels as an extra entry with a reserved node id.
+//! A peer that was away when the lost commits were written would confirm outdated documents. So a sync ends doubts only
+//! if this node is then known to hold all the writes that it has [counted](super::counting).
 //!
-//! One flag concerns another gap: the sender is [behind](super::completeness) a member of its zone that is down. That
-//! tells the servers of other zones that the sender is no copy of that member.
+//! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. One flag concerns
+//! another gap: the sender lacks writes to its zone. That tells the servers of other zones that it is no full copy.
 
 use std::collections::BTreeMap;
 
 use super::context::Context;
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
-use crate::replication::{Replica, RoundList};
+use crate::replication::Replica;
 use crate::wire::Wanted;
-
-// The report entries that stand for the fields of `SenderFlags`. Earlier releases ignore them.
-const HAS_NEVER_FETCHED: (NodeId, u64) = (NodeId([0xff; 16]), 0);
-const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
-const LACKS_ZONE: (NodeId, u64) = (NodeId([0xfd; 16]), 0);
+use crate::wire::report::SenderFlags;
 
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
@@ -39,39 +35,9 @@ struct Gaps {
     lacks_zone: bool,
 }
 
-/// What a report says about its sender.
-#[derive(Debug)]
-pub(super) struct SenderFlags {
-    /// The sender has never fetched the receiver's data of this scope.
-    pub(super) has_never_fetched: bool,
-    /// The sender has doubtful documents in this scope.
-    pub(super) has_doubts: bool,
-    /// The sender is behind a member of its zone that is down. Only the report of the global scope says so.
-    pub(super) lacks_zone: bool,
-}
-
-impl SenderFlags {
-    /// Adds the flags to a report. [`Witnesses::handle_report`] takes them off in the reverse order.
-    pub(super) fn append_to(self, report: &mut RoundList) {
-        if self.lacks_zone {
-            report.push(LACKS_ZONE);
-        }
-        if self.has_doubts {
-            report.push(HAS_DOUBTS);
-        }
-        if self.has_never_fetched {
-            report.push(HAS_NEVER_FETCHED);
-        }
-    }
-}
-
 impl Witnesses {
-    /// Takes the peer's [`SenderFlags`] from the end of its report.
-    pub(super) fn handle_report(&mut self, peer: NodeId, scope: &Scope, report: &mut RoundList) {
-        let has_never_fetched = report.pop_if(|last| *last == HAS_NEVER_FETCHED).is_some();
-        let has_doubts = report.pop_if(|last| *last == HAS_DOUBTS).is_some();
-        let lacks_zone = report.pop_if(|last| *last == LACKS_ZONE).is_some();
-        self.peers.insert((scope.clone(), peer), SenderFlags { has_never_fetched, has_doubts, lacks_zone });
+    pub(super) fn handle_report(&mut self, peer: NodeId, scope: &Scope, flags: SenderFlags) {
+        self.peers.insert((scope.clone(), peer), flags);
     }
 
     /// Whether the peer has reported, and has not said that it may lack documents of its zone.

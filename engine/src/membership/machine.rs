@@ -75,16 +75,22 @@ pub struct Membership {
     reaped: Reaped,
     /// The members that are restored, so that listing them does not go through the table.
     restored: BTreeSet<NodeId>,
-    /// For each member that has appeared in another zone, its last record in the former one, until the engine polls it.
-    zone_changes: BTreeMap<NodeId, Record>,
+    /// See [`Self::poll_ended_run`].
+    ended_runs: BTreeMap<NodeId, EndedRun>,
     /// Whether [`Self::persistent`] has changed since [`Self::take_dirty`].
     dirty: bool,
     /// [`Departures::changes`] at the last [`Self::take_dirty`].
     departures_taken: u64,
-    /// When this node last heard that it had been declared failed, or been retired, while it was running.
-    declared_down_at: Option<Instant>,
     /// See [`Self::was_away_at`].
     was_away_at: Option<Instant>,
+}
+
+/// A run of a member that a later one has replaced.
+#[derive(Clone, Debug)]
+pub(crate) struct EndedRun {
+    pub(crate) record: Record,
+    /// The member was live until then, and this node knew that from its own run.
+    pub(crate) was_heard: bool,
 }
 
 impl Membership {
@@ -106,10 +112,9 @@ impl Membership {
             suspicions: BTreeMap::new(),
             reaped: Reaped::default(),
             restored: BTreeSet::new(),
-            zone_changes: BTreeMap::new(),
+            ended_runs: BTreeMap::new(),
             dirty: true,
             departures_taken: 0,
-            declared_down_at: None,
             was_away_at: None,
         };
 
@@ -503,10 +508,6 @@ impl Membership {
         self.core.view_hash()
     }
 
-    pub(crate) const fn declared_down_at(&self) -> Option<Instant> {
-        self.declared_down_at
-    }
-
     /// When this node last learned that it had been away: it was accused, or its process was suspended.
     pub(crate) fn was_away_at(&self, now: Instant) -> Option<Instant> {
         // A process that resumes may handle messages before its timers.
@@ -645,9 +646,9 @@ impl Membership {
         &self.departures
     }
 
-    /// Returns the previous record of a member that has appeared in another zone.
-    pub(crate) fn poll_zone_change(&mut self) -> Option<Record> {
-        self.zone_changes.pop_first().map(|(_, record)| record)
+    /// Returns the previous run of a member that has started again.
+    pub(crate) fn poll_ended_run(&mut self) -> Option<EndedRun> {
+        self.ended_runs.pop_first().map(|(_, ended)| ended)
     }
 
     /// The record of a member that is live or expected to return, even if it has been reaped. It may be this node.

@@ -19,6 +19,7 @@
 mod causal;
 mod changes;
 mod corrections;
+pub(super) mod counts;
 mod deadlines;
 mod drafts;
 pub(crate) mod job;
@@ -77,6 +78,8 @@ pub(crate) struct Replica<D> {
     /// Whether to mark the changes that leave a document's time to live as it is. Earlier releases would not show the
     /// editor of a change with that mark.
     records_kept_deadlines: bool,
+    /// Whether all members recognise a replayed increment by its key.
+    replays_by_key: bool,
     /// On a leaf, whether its cluster may have a member of an earlier release.
     is_cluster_earlier: bool,
     /// The jobs for the engine. To keep the order, each follows the effects that were in the store's outbox before it.
@@ -113,6 +116,7 @@ impl<D: Document> Replica<D> {
             awaited: AwaitedDots::default(),
             totals: BTreeMap::new(),
             records_kept_deadlines: false,
+            replays_by_key: false,
             is_cluster_earlier: false,
             outgoing: VecDeque::new(),
             is_closed: false,

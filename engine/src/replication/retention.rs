@@ -28,8 +28,6 @@
 pub(crate) mod actors;
 mod expiry;
 pub(crate) mod first_sync;
-pub(crate) mod last_writes;
-pub(crate) mod moves;
 pub(crate) mod purge;
 pub(crate) mod rounds;
 mod timeline;
@@ -42,16 +40,12 @@ use std::time::Duration;
 use self::actors::{OwnActors, PurgedActors};
 use self::expiry::{Marks, Sweep};
 use self::first_sync::FirstSync;
-use self::last_writes::HeldLastWrites;
-use self::moves::Moves;
 use self::rounds::{Report, Rounds};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
 use super::open::rewrite::Clearance;
-use super::store::meta::{
-    HISTORY, JUMPED, LAST_WRITES, MARKS, MOVES, PURGED, SOURCES, document_in, meta_removal, meta_write,
-};
+use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
 use super::store::{LocalAuthor, Store};
@@ -75,8 +69,6 @@ const NOT_IN_THIS_RUN: u64 = u64::MAX;
 #[derive(Debug)]
 pub(crate) struct Retained<D> {
     pub(crate) first_sync: FirstSync,
-    pub(crate) last_writes: HeldLastWrites,
-    pub(crate) moves: Moves,
     /// Without a retention, the node keeps everything and runs no rounds.
     retention: Option<Retention>,
     timeline: Timeline,
@@ -137,8 +129,6 @@ pub(crate) struct Synced {
 #[derive(Debug, Default)]
 pub(crate) struct StoredRetained {
     first_sync: FirstSync,
-    last_writes: HeldLastWrites,
-    moves: Moves,
     timeline: Timeline,
     rounds: BTreeMap<Scope, Rounds>,
     sources: BTreeMap<Scope, BTreeSet<NodeId>>,
@@ -155,10 +145,6 @@ impl StoredRetained {
             (self.timeline, self.rounds, self.last_problem_number) = decode(Table::Meta, value)?;
         } else if key == SOURCES {
             self.sources = decode(Table::Meta, value)?;
-        } else if key == LAST_WRITES {
-            self.last_writes = HeldLastWrites::from_row(value)?;
-        } else if key == MOVES {
-            self.moves = Moves::from_row(value)?;
         } else if key == JUMPED {
             self.clock_trusted_from_ms = Some(decode(Table::Meta, value)?);
         } else if key.starts_with(PURGED) {
@@ -201,8 +187,6 @@ impl StoredRetained {
         Retained {
             scopes,
             first_sync: self.first_sync,
-            last_writes: self.last_writes,
-            moves: self.moves,
             retention: None,
             timeline: self.timeline,
             marks: self.marks,
@@ -384,24 +368,12 @@ impl<D: Document> Retained<D> {
             store.write(meta_write(JUMPED, &[], Some(clock_trusted_from_ms)));
         }
         self.save_sources(store);
-
-        // A full disk may have refused these rows when they changed.
-        if !self.last_writes.is_empty() {
-            self.last_writes.save(store);
-        }
-        if !self.moves.known.is_empty() {
-            self.moves.save(store);
-        }
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
         if [HISTORY, JUMPED, SOURCES].contains(&key) {
             self.save_history(store, now);
-        } else if key == LAST_WRITES {
-            self.last_writes.save(store);
-        } else if key == MOVES {
-            self.moves.save(store);
         } else if let Some(first_actor) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
             // The row holds a range of purged actors, and its key ends with the first of them.
             for state in self.scopes.values_mut() {

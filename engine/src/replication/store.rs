@@ -277,6 +277,11 @@ impl Store {
         self.batches.write_node(row);
     }
 
+    /// See [`Batches::count_writes`].
+    pub(crate) fn count_writes(&mut self, added: [u64; 2]) {
+        self.batches.count_writes(added);
+    }
+
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
         self.batches.extend(writes);
     }

@@ -12,8 +12,6 @@ use crate::documents::Scope;
 use crate::replication::{Settled, Sum};
 
 const KIND: u8 = 14;
-/// The first [`WIRE_VERSION`](super::WIRE_VERSION) that has these messages.
-pub(crate) const FIRST_VERSION: u16 = 2;
 
 /// A part of the responder's change feed: the sequence numbers above `after`, up to `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

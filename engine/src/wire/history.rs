@@ -24,15 +24,8 @@ const ROUND_MAX: u64 = 1 << 62;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum HistoryMessage {
-    /// A report without a branch. The receiver counts it only once it holds the sender's data.
-    Progress {
-        /// The digest of the sender's documents. A receiver with the same root holds that data already.
-        root: Sum,
-        /// For each listed member, a round: the sender holds all that the member held on entering it. Flags follow.
-        list: RoundList,
-        /// The digest of the sender's purged actors.
-        purged: u64,
-    },
+    /// A [report](super::report) of wire versions 1 and 2.
+    Progress(Progress),
     /// As [`Frame::Compare`](super::Frame::Compare), but the answer also lists recently changed documents.
     /// An ordinary repair leaves those to their pushes, whereas a full sync may omit nothing.
     CompareAll { request: u32, prefix: Vec<u8>, sums: Vec<Sum> },
@@ -51,13 +44,19 @@ pub(crate) enum HistoryMessage {
     Retiring { attempt: u64 },
     /// Answers [`Self::Retiring`]: the sender stays.
     Staying { attempt: u64 },
-    /// As `Progress`, in a large cluster. Sent only if both ends have the wire version
-    /// [`FIRST_VERSION`](super::hint::FIRST_VERSION) or a later one.
-    TreeProgress { root: Sum, list: RoundList, purged: u64, branch: Branch },
+    /// As `Progress`, in a large cluster of wire version 2.
+    TreeProgress(Progress, Branch),
 }
 
-/// Beside the other members, a report has its sender's round and up to four flags under reserved node ids: the three
-/// `SenderFlags`, and `KEEPS_NOTES`. Claims about members are further entries.
+/// Only `engine/releases/reports.rs` reads and writes it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) root: Sum,
+    pub(crate) list: RoundList,
+    pub(crate) purged: u64,
+}
+
+/// Beside the other members, a list has its sender's round. Earlier releases add flags, and claims about members.
 const OWN_ENTRIES_MAX: usize = 5;
 
 /// What a node tells one neighbour about the tree of rounds.
@@ -72,6 +71,12 @@ pub(crate) struct Branch {
     /// Whether a node has a neighbour whose release sends no tallies, so that reports must list the members again. A
     /// parent hears this about the sender's subtree, and a child about the whole tree.
     pub(crate) borders_earlier_release: bool,
+}
+
+impl Branch {
+    pub(super) fn is_valid(&self) -> bool {
+        self.subtree.iter().chain(&self.all).all(|tally| tally.round <= ROUND_MAX)
+    }
 }
 
 impl HistoryMessage {
@@ -92,10 +97,8 @@ impl HistoryMessage {
 
     fn is_valid(&self, scope: &Scope) -> bool {
         match self {
-            Self::Progress { list, .. } => are_valid_rounds(list),
-            Self::TreeProgress { list, branch, .. } => {
-                are_valid_rounds(list) && branch.subtree.iter().chain(&branch.all).all(|tally| tally.round <= ROUND_MAX)
-            }
+            Self::Progress(progress) => are_valid_rounds(&progress.list),
+            Self::TreeProgress(progress, branch) => are_valid_rounds(&progress.list) && branch.is_valid(),
             Self::CompareAll { prefix, sums, .. } => prefix.len() < PREFIX_BYTES_MAX && sums.len() == FANOUT,
             Self::Purged { ranges, documents } => are_valid_ranges(ranges) && documents.len() <= RANGES_MAX,
             Self::WantPurged { sums, .. } => sums.len() == BUCKETS,
@@ -106,7 +109,7 @@ impl HistoryMessage {
     }
 }
 
-fn are_valid_rounds(list: &RoundList) -> bool {
+pub(super) fn are_valid_rounds(list: &RoundList) -> bool {
     list.len() <= MEMBERS_MAX + 3 * MISSING_MAX + OWN_ENTRIES_MAX && list.iter().all(|(_, round)| *round <= ROUND_MAX)
 }
 

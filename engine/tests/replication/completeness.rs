@@ -12,11 +12,11 @@ use knot_testkit::{Disk, id};
 use serde_json::json;
 
 /// Enough to declare a member failed, and to end the wait after a restart.
-const DETECTION_MS: u64 = 70_000;
+pub(super) const DETECTION_MS: u64 = 70_000;
 const RETIRE_AFTER: Duration = Duration::from_secs(600);
 
 /// The first two servers are the zone `au`, and the others are in `gb`.
-fn cluster(nodes: usize) -> Cluster {
+pub(super) fn cluster(nodes: usize) -> Cluster {
     let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
     cluster.retention.retire_after = Some(RETIRE_AFTER);
     cluster.abroad = (2..nodes).collect();
@@ -25,12 +25,12 @@ fn cluster(nodes: usize) -> Cluster {
     cluster
 }
 
-fn zone() -> Scope {
+pub(super) fn zone() -> Scope {
     Scope::Zone("au".into())
 }
 
 /// The server's answers for the global scope, and for its zone.
-fn answers(cluster: &Cluster, node: usize) -> [&'static str; 2] {
+pub(super) fn answers(cluster: &Cluster, node: usize) -> [&'static str; 2] {
     [Scope::Global, zone()].map(|scope| match cluster.nodes[node].engine.completeness(&scope, cluster.now) {
         answer if answer.is_complete() => "complete",
         answer if answer.is_behind() => "behind",
@@ -172,7 +172,9 @@ fn servers_that_have_stopped_together_cannot_tell() {
 
     // The lost member counts as suspect at first, and as failed later.
     let lost = cluster.nodes[1].engine.me().record.node;
-    cluster.run_watching(DETECTION_MS, &mut |cluster| assert!(cluster.nodes[2].engine.may_lack_last_writes(&lost)));
+    cluster.run_watching(DETECTION_MS, &mut |cluster| {
+        assert!(cluster.nodes[2].engine.may_lack_last_writes(&lost, cluster.now))
+    });
     assert_eq!(answers(&cluster, 0), ["unknown"; 2]);
     assert!(!cluster.nodes[0].engine.is_partial(cluster.now));
 }

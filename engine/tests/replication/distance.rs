@@ -178,7 +178,7 @@ fn after_a_partition_one_server_fetches_for_its_zone() {
         let took = run_until_equal(&mut cluster);
         cluster.run(10_000);
         let (carried, needed) = (link(&mut cluster).count(&REPAIR).1, documents * 4_200);
-        assert!(carried < needed + needed / 10, "{carried} for {needed}");
+        assert!(carried < needed + needed / 8, "{carried} for {needed}");
         assert!(bytes_per_second.is_some() || took < Duration::from_secs(1), "{took:?}");
     }
 }

@@ -278,6 +278,8 @@ fn a_server_that_joined_meanwhile_is_complete_once_the_lost_commits_are_dismisse
     let mut cluster = Cluster::keeping(1, Duration::MAX);
     cluster.abroad.insert(1);
     cluster.start(1, Disk::new());
+    let zone = Scope::Zone(cluster.nodes[0].engine.me().record.zone.as_str().into());
+    cluster.patch(0, &id(zone, "order"), json!({"n": 1}));
     cluster.run(5_000);
     cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
     cluster.start(2, Disk::new());

@@ -4,6 +4,7 @@ mod absences;
 mod acknowledgements;
 mod circuits;
 mod completeness;
+mod counts;
 mod damaged;
 mod defaults;
 mod displaced;

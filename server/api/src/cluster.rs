@@ -255,6 +255,9 @@ pub struct MemberOutcome {
     /// The server that responds may lack writes that the removed server took before it went down. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unconfirmed: bool,
+    /// The writes of the removed server that the server which responds is known to lack. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<MissingWrites>,
 }
 
 /// The body of `POST /api/cluster/leave`, which retires the server that receives it.
@@ -385,19 +388,88 @@ pub struct ScopeCompleteness {
     pub scope: String,
     /// `complete`, `behind` or `unknown`.
     pub state: Completeness,
-    /// The names of the members that have run without this server, and whose writes it has not fetched. It can be empty
-    /// during the first sync.
+    /// The names of the members of which this server lacks writes. It can be empty during the first sync.
     pub behind: Vec<String>,
-    /// The names of the members that may have done so.
+    /// The names of the other members of which it may lack some.
+    pub unconfirmed: Vec<String>,
+    /// How many writes it lacks of each member, as far as they are counted. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<MissingWrites>,
+}
+
+impl ScopeCompleteness {
+    /// Lists the missing writes as a part of a sentence.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_missing(&self) -> String {
+        self.missing.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// The writes of one member that a server has heard of, and does not know to hold.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct MissingWrites {
+    /// The id of the member that has taken the writes.
+    pub id: String,
+    /// Its name, or its id if the server knows no name.
+    pub name: String,
+    /// The number of writes.
+    pub writes: u64,
+    /// The oldest of them is at least this old. Null if that is not known.
+    pub oldest_s: Option<u64>,
+}
+
+/// For example, `6,754 writes of knot2, the oldest from 40 s ago`.
+impl std::fmt::Display for MissingWrites {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let digits = self.writes.to_string();
+        let thousands: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+        let noun = if self.writes == 1 { "write" } else { "writes" };
+        write!(f, "{} {noun} of {}", thousands.join(","), self.name)?;
+
+        let which = if self.writes == 1 { "" } else { "the oldest " };
+        match self.oldest_s {
+            None => Ok(()),
+            Some(seconds @ ..120) => write!(f, ", {which}from {seconds} s ago"),
+            Some(seconds @ ..7_200) => write!(f, ", {which}from {} min ago", seconds / 60),
+            Some(seconds) => write!(f, ", {which}from {} h ago", seconds / 3_600),
+        }
+    }
+}
+
+/// The response of `POST /api/cluster/give-up`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct GivenUp {
+    /// The scopes in which the server has given writes up.
+    pub scopes: Vec<GivenUpInScope>,
+}
+
+/// The writes to one scope for which a server no longer waits.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct GivenUpInScope {
+    /// `global`, or the scope of the server's zone.
+    pub scope: String,
+    /// The writes that were counted.
+    pub missing: Vec<MissingWrites>,
+    /// The names of the members that may have taken further writes.
     pub unconfirmed: Vec<String>,
 }
 
 open_enum! {
     /// What a server knows about the writes that it may lack.
     pub enum Completeness {
-        /// It holds every write that it could know of, apart from the lag behind connected peers.
+        /// It holds every write that it could know of, apart from those of the last few seconds.
         Complete = "complete",
-        /// It is in its first sync, or another member has run without it.
+        /// It is in its first sync, or knows of writes that it lacks.
         Behind = "behind",
         /// It has not met the members that could tell.
         Unknown = "unknown",

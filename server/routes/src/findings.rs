@@ -200,8 +200,15 @@ fn check_completeness(status: &ServerStatus, members: &MemberList, found: &mut F
         return found.add(Kind::Behind, "this server has not fetched its cluster's data yet", next);
     };
 
-    let names = scope.behind.join(", ");
-    let message = format!("this server may lack documents of {} that {names} took in its absence", scope.scope);
+    let message = if scope.missing.is_empty() {
+        format!(
+            "this server may lack documents of {} that {} took in its absence",
+            scope.scope,
+            scope.behind.join(", ")
+        )
+    } else {
+        format!("in {}, this server lacks {}", scope.scope, scope.describe_missing())
+    };
     found.add(Kind::Behind, message, remedy_for_gap(status, members, &scope.scope, first));
 }
 
@@ -221,9 +228,9 @@ fn remedy_for_gap(status: &ServerStatus, members: &MemberList, scope: &str, name
     } else if status.missing.iter().any(|missing| missing.name == name) {
         format!("restart {name}; to give those documents up: knot cluster force-leave {name} --close-zone")
     } else if namesakes.is_empty() {
-        "knot status on another server, which lists that member as missing".to_owned()
+        "start the servers that are down, which `knot status` on another server lists; if the writes are lost for good: knot cluster give-up".to_owned()
     } else {
-        "knot wait --in-sync".to_owned()
+        "knot wait --in-sync; if that makes no progress: knot netcheck; if the writes are lost for good: knot cluster give-up".to_owned()
     }
 }
 

@@ -3,6 +3,7 @@
 //! A server that leaves first makes a *handover*: it waits until another server holds all of its data.
 
 mod force_leave;
+mod give_up;
 mod keys;
 mod quarantine;
 pub(super) mod recovery;
@@ -22,6 +23,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::force_leave::ForceLeaveArgs;
+use self::give_up::GiveUpArgs;
 use self::keys::KeysCommand;
 use self::quarantine::QuarantineCommand;
 use self::recovery::{DamagedCommand, UnplacedCommand};
@@ -74,6 +76,9 @@ pub(super) enum ClusterCommand {
     /// Remove a permanently lost member
     #[command(after_help = force_leave::EXAMPLES)]
     ForceLeave(ForceLeaveArgs),
+    /// Stop waiting for writes that are lost for good
+    #[command(after_help = give_up::EXAMPLES)]
+    GiveUp(GiveUpArgs),
     /// Block a server, even if it has the cluster key
     #[command(after_help = EVICT_EXAMPLES)]
     Evict {
@@ -164,6 +169,7 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Status { client } => status(&client).await,
         ClusterCommand::Leave { wait, close_zone, client } => leave(wait, close_zone, &client).await,
         ClusterCommand::ForceLeave(args) => force_leave::run(args).await,
+        ClusterCommand::GiveUp(args) => give_up::run(args).await,
         ClusterCommand::Evict { member: MemberArgs { name, id }, reason, client } => {
             let body = build!(EvictionRequest { name, id, reason });
             update_member("/api/cluster/evict", &body, &client).await

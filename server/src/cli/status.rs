@@ -100,6 +100,11 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<Row> {
     for scope in &status.scopes {
         rows.push(row(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted)));
     }
+    for scope in &status.completeness {
+        rows.extend(
+            scope.missing.iter().map(|missing| row(&format!("missing in {}", scope.scope), &missing.to_string())),
+        );
+    }
     if let Some(progress) = &status.catch_up {
         rows.push(row("catching up", &progress.to_string()));
     }

@@ -323,7 +323,8 @@ fn peers_pending(args: &WaitArgs, view: &SyncStatus, confirmed: &BTreeSet<String
 
     for scope in view.completeness.iter().filter(|scope| scope.state == Completeness::Behind) {
         let source = if scope.behind.is_empty() { "its cluster".to_owned() } else { scope.behind.join(", ") };
-        problems.push(format!("the server is behind {source} in {}", scope.scope));
+        let amounts = if scope.missing.is_empty() { String::new() } else { format!(" ({})", scope.describe_missing()) };
+        problems.push(format!("the server is behind {source} in {}{amounts}", scope.scope));
     }
 
     // A new server knows no peers until it has joined.

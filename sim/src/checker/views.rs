@@ -9,7 +9,7 @@ use super::{Context, Invariant};
 
 const PAGE_KEYS: usize = 3;
 /// The queues that need not drain: streams stay open, and an orphan's dependencies may never arrive.
-const NEED_NOT_DRAIN: [&str; 3] = ["sessions", "orphans", "orphan_bytes"];
+const NEED_NOT_DRAIN: [&str; 4] = ["sessions", "runs", "orphans", "orphan_bytes"];
 
 /// Checks that the full, paged and prefix listings give `keys`. `list` takes a prefix, the key after which to start,
 /// and a limit.

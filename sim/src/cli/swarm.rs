@@ -59,9 +59,6 @@ pub(super) struct SwarmArgs {
     /// Also print in how many runs each pair of features has met; --json always does
     #[arg(long)]
     pairs: bool,
-    /// Also check the rules of completeness that servers do not follow yet
-    #[arg(long)]
-    strict_completeness: bool,
     #[command(flatten)]
     level: LevelArgs,
     /// Print JSON
@@ -148,19 +145,14 @@ fn run_campaign(args: &SwarmArgs) -> Result<SwarmTotals, CliError> {
 /// Runs one seed, and reports its failure at once.
 fn run_seed(args: &SwarmArgs, seed: u64, run_options: RunOptions) -> Result<SeedResult, CliError> {
     let swarm_bug = args.plant.and_then(|bugs| bugs.in_swarm);
-    let mut selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
-    let Input::Swarm { swarm, level } = &mut selection.input else { unreachable!("a swarm was picked") };
-    swarm.settings.strict_completeness = args.strict_completeness;
+    let selection = Selection::from_swarm_seed(seed, run_options)?.with_swarm_bug(swarm_bug)?;
+    let Input::Swarm { swarm, level } = &selection.input else { unreachable!("a swarm was picked") };
     let Outcome { report, cases, pairs, .. } = run_swarm(swarm, *level, selection.planted)?;
     if report.violations.is_empty() {
         return Ok(SeedResult { failure: None, cases, pairs });
     }
 
     let out = args.out.clone().unwrap_or_else(page::default_folder);
-    if args.strict_completeness {
-        // The seed alone does not repeat this run.
-        selection = Selection::save(selection.input, &selection.name, &out, selection.planted)?;
-    }
     Ok(SeedResult { failure: Some(report_failure(args, &selection, report, &out)), cases, pairs })
 }
 

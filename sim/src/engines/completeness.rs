@@ -2,10 +2,12 @@
 
 use knot_engine::documents::{Document, Scope};
 
+use super::World;
 use super::cluster::Cluster;
 use crate::checker::complete::Absences;
 use crate::checker::convergence::Gap;
 use crate::checker::{Context, Facts, Invariant};
+use crate::scenario::Fault;
 
 /// Judges each server that calls one of its scopes complete.
 pub(super) fn check_all_clears<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, absences: &Absences) {
@@ -18,6 +20,19 @@ pub(super) fn check_all_clears<D: Document>(cluster: &Cluster<D>, cx: &mut Conte
             if is_complete {
                 absences.check_all_clear(cx, node, &scope);
             }
+        }
+    }
+}
+
+/// Gives up the missing writes as an operator would, once the servers agree. Only a lost disk entitles it to.
+pub(super) fn give_up_lost_writes<D: Document>(world: &mut World<D>) {
+    if !world.cluster.scenario.faults.iter().any(Fault::may_lose_data) {
+        return;
+    }
+    for node in 0..world.cluster.nodes.len() {
+        let lacks_writes = answers(&world.cluster, node).iter().any(|(_, is_complete)| !is_complete);
+        if lacks_writes && let Some(process) = world.cluster.process_of(node) {
+            world.call_engine(process, |engine, now| _ = engine.give_up_missing_writes(now));
         }
     }
 }

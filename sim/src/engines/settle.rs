@@ -75,6 +75,10 @@ pub(super) fn settle<D: Document>(world: &mut World<D>) -> Option<Duration> {
             return Some(world.cluster.now.since(since));
         };
 
+        if stage == Stage::Dropping {
+            completeness::give_up_lost_writes(world);
+        }
+
         let time = stages.entry(stage).or_insert_with(|| StageTime::new(world, stage));
         if time.spent >= time.allowed {
             let detail = format!("{}, after {:?} for the work that was left", gap.detail, time.spent);

@@ -50,3 +50,9 @@ pub(crate) async fn force_leave(site: &SharedSite, node: usize, history: &Value)
     }
     count
 }
+
+/// Accepts the loss of the writes that no server can supply, as an operator does after a disk was lost or damaged.
+pub(crate) async fn give_up_lost_writes(site: &SharedSite, node: usize) {
+    // The server refuses while it is fetching, and the caller's next attempt repeats the request.
+    let _ = Request::json("POST", "/api/cluster/give-up", &json!({})).ask(site, node).await;
+}

@@ -137,9 +137,6 @@ pub(crate) struct Settings {
     /// After the final state, the operator applies each listed edit.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) applies: bool,
-    /// Also checks the rules of completeness that servers do not follow yet.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) strict_completeness: bool,
     #[serde(rename = "mistake", skip_serializing_if = "is_default")]
     pub(crate) planted_bug: Option<PlantedBug>,
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use steps::operate::Shell;
 use support::accounts::{create_administrator, create_user, log_in};
-use support::{Client, Server, Setup, cluster, free_port, wait_until};
+use support::{Client, Server, Setup, cluster, copy_folder, free_port, wait_until};
 
 /// The value of the first series that begins with these words.
 fn metric(client: &Client, series: &str) -> Option<u64> {
@@ -110,7 +110,7 @@ fn a_server_that_was_down_gives_no_all_clear_for_its_zone() {
     let stale = servers[0].client();
     wait_until("it knows that it is behind", || stale.get(ORDERS).json()["incomplete"] == true);
     let shell = Shell::on(&servers[0]);
-    shell.expect("knot status", 1, "may lack documents of zone:au that n1 took");
+    shell.expect("knot status", 1, "in zone:au, this server lacks 1 write of n1");
     shell.expect("knot wait --in-sync --timeout 1s", 1, "behind n1 in zone:au");
     shell.expect("knot doc export orders --zone au", 1, "documents may be missing");
     shell.expect("knot backup create today", 1, "documents may be missing");
@@ -162,4 +162,34 @@ fn a_zone_is_behind_a_server_that_has_moved_away_until_that_abandons_it() {
     servers[1].restart();
     wait_until("the zone is complete", || cluster::status(&servers[0])["completeness"][1]["state"] == "complete");
     assert!(!is_behind(&servers[0]));
+}
+
+#[test]
+fn a_server_counts_the_writes_that_an_older_copy_of_its_disk_lacks_until_they_are_given_up() {
+    const ORDERS: &str = "/api/zones/au/documents/orders";
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
+    Shell::on(&servers[0]).expect("knot wait --in-sync --servers 2", 0, "in sync");
+    servers[0].stop();
+    let older = tempfile::tempdir().unwrap();
+    copy_folder(&servers[0].data_dir(), older.path());
+
+    servers[0].restart();
+    Shell::on(&servers[0]).expect("knot wait --in-sync --servers 2", 0, "in sync");
+    for key in 0..12 {
+        servers[0].client().put(&format!("{ORDERS}/{key}"), &json!({})).expect(201);
+    }
+    servers[0].stop();
+    std::fs::remove_dir_all(servers[0].data_dir()).unwrap();
+    copy_folder(older.path(), &servers[0].data_dir());
+    servers[0].restart();
+
+    let lacked = || cluster::status(&servers[0])["completeness"][1]["missing"][0]["writes"].clone();
+    wait_until("it has heard of the lost writes", || lacked() == 12);
+    assert_eq!(metric(&servers[0].client(), r#"knot_completeness{scope="zone:au",state="behind"}"#), Some(1));
+    let shell = Shell::on(&servers[0]);
+    shell.expect("knot status", 1, "in zone:au, this server lacks 12 writes of n0, the oldest from");
+
+    shell.expect("knot cluster give-up", 0, "zone:au: gave up 12 writes of n0");
+    wait_until("it is complete", || cluster::status(&servers[0])["completeness"][1]["state"] == "complete");
+    shell.expect("knot cluster give-up", 0, "no writes to give up");
 }

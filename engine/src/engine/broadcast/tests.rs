@@ -6,7 +6,14 @@ fn changes() -> Vec<DocumentChanges> {
 }
 
 fn broadcast(acks_needed: usize) -> InEvent<'static> {
-    InEvent::Broadcast(Broadcast { scope: Scope::Global, seq: 1, acks_needed, zones: None, changes: changes() })
+    InEvent::Broadcast(Broadcast {
+        scope: Scope::Global,
+        seq: 1,
+        acks_needed,
+        zones: None,
+        changes: changes(),
+        first: None,
+    })
 }
 
 #[test]
@@ -43,7 +50,7 @@ fn forwards_at_once_what_its_zone_holds() {
         let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["a", "a", "b"]));
         let changes = &[DocumentChanges { document: document(Scope::Zone(zone.into())), ..changes().remove(0) }];
         let (from, span) = (node(3), Span { from: node(3), to: node(3) });
-        tree.handle(&mut local.cx(), InEvent::Forward { from, span, changes, seq: 1, ack: false }, NOW);
+        tree.handle(&mut local.cx(), InEvent::Forward { from, span, changes, seq: 1, ack: false, first: None }, NOW);
         assert_eq!(local.frames().len(), forwarded);
     }
 }
@@ -78,7 +85,8 @@ fn another_head_takes_over_the_relays_since_the_last_acknowledgement() {
     let mut relays = Vec::new();
     for seq in 1..=3 {
         let now = NOW + Duration::from_millis(400 * seq);
-        let write = Broadcast { scope: Scope::Global, seq, acks_needed: 0, zones: None, changes: changes() };
+        let write =
+            Broadcast { scope: Scope::Global, seq, acks_needed: 0, zones: None, changes: changes(), first: None };
         tree.handle(&mut local.cx(), InEvent::Broadcast(write), now);
         relays.extend(local.frames());
         tree.handle(&mut local.cx(), InEvent::Held { peer: node(relays[0].0), seq: 1 }, now);

@@ -15,7 +15,7 @@ fn edit(scope: Scope, replicas: usize) -> InEvent<'static> {
     let edited = Edited { etag: Etag([0; 16]), created: true, changed: true, held_by: 0, replicated: replicas == 0 };
     let authored = vec![(document(scope.clone()), Bytes::from_static(&[0; 32]))];
     let edit = DurableEdit { id: EditId(1), edited, document: document(scope), replicas, timeout: TIMEOUT };
-    InEvent::Durable { authored, edits: vec![edit] }
+    InEvent::Durable { authored, edits: vec![edit], numbers: [None; 2] }
 }
 
 fn ack(n: u8) -> InEvent<'static> {

@@ -85,5 +85,5 @@ pub(super) fn tell_zone(cx: &mut Context<'_, impl Document>) {
 /// Whether the peer is in this zone and follows these rules. `Busy` is one of the repair messages called *hints*, and
 /// a release without those neither sends it nor defers.
 fn takes_part(cx: &Context<'_, impl Document>, peer: NodeId, session: SessionId) -> bool {
-    !is_far(cx, peer) && cx.sessions.takes_hints(session)
+    !is_far(cx, peer) && cx.sessions.abilities(session).takes_hints
 }

@@ -117,7 +117,7 @@ impl Pulls {
 
         if let Some(budget) = &self.budget
             && is_catch_up_traffic(cx, &pull)
-            && cx.sessions.takes_hints(pull.session)
+            && cx.sessions.abilities(pull.session).takes_hints
         {
             cx.send_hint(pull.session, &pull.scope, &Hint::LimitWindows { bytes: budget.window_bytes() });
         }

@@ -78,7 +78,7 @@ fn full_sync_is_complete_only_if_answered() {
     let answer = InEvent::Differences { peer: node(1), request: 1, differences: Differences::default() };
     for (event, expected) in [(answer, true), (InEvent::Timeout, false)] {
         let (mut repair, mut local) = setup();
-        let sync = FullSync { report: Default::default(), wanted: 1 };
+        let sync = FullSync { wanted: 1, ..FullSync::default() };
         repair.handle(&mut local.cx(), InEvent::FullSync { peer: node(1), scope: &Scope::Global, sync }, NOW);
         repair.handle(&mut local.cx(), event, NOW + PULL_TIMEOUT);
         let OutEvent::FullSyncEnded { is_complete, .. } = repair.poll_event().unwrap() else {

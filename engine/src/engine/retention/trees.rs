@@ -9,14 +9,14 @@
 
 use std::time::Duration;
 
-use super::send::{PeerSession, send_history};
+use super::send::PeerSession;
 use super::tree::SpanningTree;
 use crate::documents::{Document, Scope};
 use crate::engine::context::{Context, scope_index};
 use crate::identity::{NodeId, SessionId};
-use crate::replication::{Report, RoundList, Sum};
+use crate::replication::Report;
 use crate::time::{Instant, take_due};
-use crate::wire::history::{Branch, HistoryMessage};
+use crate::wire::history::Branch;
 
 /// Gathers changes of a tree into one report.
 const TREE_DELAY: Duration = Duration::from_millis(20);
@@ -134,45 +134,24 @@ impl Trees {
         self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &branch))
     }
 
-    /// Sends one report to `peers`. Each peer that takes part in the tree also gets its branch.
-    ///
-    /// `root` is the digest of the scope's documents, and `purged` that of its purged actors. `list` has the rounds
-    /// that are reported member by member.
-    pub(super) fn send_with_branches(
+    /// The branch for a report that the peer is about to get. `None` unless the peer takes part in a tree.
+    pub(super) fn take_branch(
         &mut self,
-        cx: &mut Context<'_, impl Document>,
+        cx: &Context<'_, impl Document>,
         scope: &Scope,
-        peers: Vec<PeerSession>,
-        root: Sum,
-        list: RoundList,
-        purged: u64,
-    ) {
-        let mut without_branch = Vec::new();
-        for (peer, session) in peers {
-            // A congested session drops the message, so its branch must not count as told.
-            if let Some(branch) = self.branch(cx, scope, peer, session)
-                && !cx.is_congested(session)
-            {
-                if let Some(tree) = self.tree_mut(scope) {
-                    tree.on_told(peer, branch);
-                }
-                let message = HistoryMessage::TreeProgress { root, list: list.clone(), purged, branch };
-                send_history(cx, &[(peer, session)], scope, &message);
-            } else {
-                without_branch.push((peer, session));
-            }
-        }
-
-        send_history(cx, &without_branch, scope, &HistoryMessage::Progress { root, list, purged });
+        (peer, session): PeerSession,
+    ) -> Option<Branch> {
+        let branch = self.branch(cx, scope, peer, session)?;
+        self.tree_mut(scope)?.on_told(peer, branch);
+        Some(branch)
     }
 }
 
-/// Whether the peer's release takes part in trees. They need the same wire version as hints.
 fn knows_trees(cx: &Context<'_, impl Document>, session: SessionId) -> bool {
-    cx.sessions.takes_hints(session)
+    cx.sessions.abilities(session).sends_tallies
 }
 
 /// Whether this node may have lost data of the scope. It then reports no rounds, so that no peer relies on its copy.
-pub(super) fn has_losses(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+pub(in crate::engine) fn has_losses(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
     cx.replica.is_healing() || cx.replica.has_doubts(scope) || cx.replica.has_lost_commits(scope)
 }

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::COLLISION_WINDOW;
+use crate::engine::releases::Abilities;
 use crate::engine::zone_traffic::ByteCounts;
 use crate::identity::{Address, Boot, NodeId, SessionId};
 use crate::membership::Route;
@@ -34,8 +35,8 @@ pub(super) struct SessionEntry {
     pub(super) peer: Option<(NodeId, Boot)>,
     /// The peer has another cluster id, and neither side has adopted the other's yet.
     pub(super) foreign: bool,
-    /// Both ends speak a wire version with [hints](crate::wire::hint::Hint), the messages that shorten a repair.
-    pub(super) takes_hints: bool,
+    /// What both ends can do.
+    pub(super) abilities: Abilities,
     pub(super) bytes: ByteCounts,
     /// Unsent bytes in the driver.
     queued_bytes: usize,
@@ -127,8 +128,16 @@ impl Sessions {
             .map_or(Duration::ZERO, |since| now.since(since))
     }
 
-    pub(in crate::engine) fn takes_hints(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.takes_hints)
+    /// What both ends of the session can do. That is nothing for an unknown session.
+    pub(in crate::engine) fn abilities(&self, session: SessionId) -> Abilities {
+        self.sessions.get(&session).map(|session| session.abilities).unwrap_or_default()
+    }
+
+    /// The peer has shown an ability that its wire version does not tell.
+    pub(in crate::engine) fn note_keeps_notes(&mut self, session: SessionId) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.abilities.keeps_notes = true;
+        }
     }
 
     /// The bytes of the open sessions.

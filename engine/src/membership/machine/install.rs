@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Membership;
+use super::{EndedRun, Membership};
 use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::membership::action::Action;
@@ -62,9 +62,10 @@ impl Membership {
     pub(super) fn install(&mut self, state: MemberState, standing: Standing, now: Instant) {
         let node = state.record.node;
         if let Some(previous) = self.expected_record(&node)
-            && previous.zone != state.record.zone
+            && previous.boot != state.record.boot
         {
-            self.zone_changes.insert(node, previous.clone());
+            let was_heard = self.core.table.get(&node).is_some_and(|entry| entry.is_live() && !entry.restored);
+            self.ended_runs.insert(node, EndedRun { record: previous.clone(), was_heard });
         }
 
         let old = self.core.table.remove(&node);

@@ -227,9 +227,6 @@ impl Membership {
             if is_accusation {
                 self.was_away_at = Some(now);
             }
-            if update.standing().status > Status::Suspect {
-                self.declared_down_at = Some(now);
-            }
             self.refute(from, incarnation, now);
         } else if is_accusation {
             self.repeat_refutation(from, now);

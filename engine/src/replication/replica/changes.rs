@@ -296,10 +296,9 @@ impl<D: Document> Replica<D> {
 
     /// Takes the next step of an unplaced edit, which may be a slice of its replay.
     pub(super) fn replay_unplaced(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
-        // The releases that record kept deadlines are also those that replay increments with keys.
-        let are_members_current = self.records_kept_deadlines;
+        let replays_by_key = self.replays_by_key;
         let (recovery, mut cx) = self.recovery();
-        let Some(mut placement) = recovery.unplaced.begin_placing(&mut cx, key, number, are_members_current) else {
+        let Some(mut placement) = recovery.unplaced.begin_placing(&mut cx, key, number, replays_by_key) else {
             return;
         };
 

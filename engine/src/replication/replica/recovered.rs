@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::counts::CountRows;
 use crate::documents::DocumentId;
 use crate::identity::ClusterId;
 use crate::membership::Departures;
@@ -28,6 +29,7 @@ pub struct Recovered {
     /// The greatest sequence number that a purge has removed from the change feed. It is in the row [`TRIMMED`].
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
+    pub(crate) counts: CountRows,
     pub(super) recovery: Recovery,
     pub(super) leaf: Leaf,
     /// The rows of changes that each document has. They are counted only for a salvaged store.
@@ -95,6 +97,7 @@ impl Recovered {
             (Table::Meta, DEPARTURES) => self.departures = Departures::decode(value),
             (Table::Meta, TRIMMED) => self.removed = Some(decode(table, value)?),
             (Table::Meta, _) => {
+                self.counts.recover(key, value);
                 self.retained.recover(key, value)?;
                 self.recovery.recover(key, value)?;
                 self.leaf.recover(key, value)?;

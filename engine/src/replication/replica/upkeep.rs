@@ -15,7 +15,7 @@
 //! - **Recovery.** Healing and replays must first see all that the peers hold, so the replica asks for a full sync with
 //!   `want_sync`. The engine runs it and calls `on_synced`, which does a bounded amount of work, and may ask again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Replica;
@@ -24,8 +24,6 @@ use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::first_sync::Newcomer;
-use crate::replication::retention::last_writes::{MemberRun, Rumour};
-use crate::replication::retention::moves::Moves;
 use crate::replication::retention::rounds::Report;
 use crate::replication::retention::{ScopeState, Synced};
 use crate::replication::store::batch::Completion;
@@ -79,36 +77,6 @@ impl<D: Document> Replica<D> {
     /// Makes a newcomer an ordinary member.
     pub(crate) fn end_first_sync(&mut self) {
         self.retained.first_sync.end(&mut self.store);
-    }
-
-    /// Whether this node holds all that a member had written to the scope by the end of that run.
-    pub(crate) fn holds_last_writes(&self, scope: &Scope, run: MemberRun) -> bool {
-        self.retained.last_writes.contains(scope, run)
-    }
-
-    pub(crate) fn hold_last_writes(&mut self, scope: &Scope, run: MemberRun) {
-        self.retained.last_writes.insert(&mut self.store, scope, run);
-    }
-
-    pub(crate) fn forget_last_writes(&mut self, is_forgotten: impl Fn(&NodeId) -> bool) {
-        self.retained.last_writes.remove(&mut self.store, is_forgotten);
-    }
-
-    pub(crate) const fn moves(&self) -> &Moves {
-        &self.retained.moves
-    }
-
-    /// Returns whether they differ from the earlier ones.
-    pub(crate) fn set_moves(&mut self, moves: Moves) -> bool {
-        self.retained.moves.replace(&mut self.store, moves)
-    }
-
-    pub(crate) const fn rumours(&self) -> &BTreeMap<NodeId, Rumour> {
-        self.retained.last_writes.rumours()
-    }
-
-    pub(crate) fn set_rumours(&mut self, rumours: BTreeMap<NodeId, Rumour>) {
-        self.retained.last_writes.set_rumours(&mut self.store, rumours);
     }
 
     /// Sets the other members that the scope's rounds wait for.
@@ -200,6 +168,11 @@ impl<D: Document> Replica<D> {
     /// Records that a peer's base of the document ranks above the local one, and so must replace it.
     pub(crate) fn note_outranked(&mut self, document: &DocumentId) {
         self.recovery.note_outranked(self.store.index().key(document));
+    }
+
+    /// Sets whether all members recognise a replayed increment by its key.
+    pub(crate) const fn set_replays_by_key(&mut self, is_enabled: bool) {
+        self.replays_by_key = is_enabled;
     }
 
     /// Whether repair must request the whole document, to get a peer's base.

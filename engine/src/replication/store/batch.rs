@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::base::Rank;
+use super::meta::{WRITTEN, meta_write};
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
@@ -100,6 +101,8 @@ pub(crate) struct Batches {
     /// The disk has refused that row, so it joins the next batch. It names the cluster, and documents that were stored
     /// without it could belong to another cluster after a restart.
     is_node_row_refused: bool,
+    /// This node's writes to the global scope and to its zone, with those in flight. `None` unless they are counted.
+    written: Option<[u64; 2]>,
 }
 
 /// A batch for the driver to write.
@@ -122,6 +125,7 @@ impl Batches {
             in_flight_bytes: 0,
             node_row: None,
             is_node_row_refused: false,
+            written: None,
         }
     }
 
@@ -137,6 +141,14 @@ impl Batches {
         self.is_node_row_refused = false;
         self.write(row);
         self.then(Completion::Node);
+    }
+
+    /// Adds to the counts of this node's writes, and stores them. From then on, each batch counts its local changes.
+    pub(crate) fn count_writes(&mut self, added: [u64; 2]) {
+        let [global, zone] = self.written.unwrap_or_default();
+        let written = [global + added[0], zone + added[1]];
+        self.written = Some(written);
+        self.write(meta_write(WRITTEN, &[], Some(&written)));
     }
 
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
@@ -181,6 +193,11 @@ impl Batches {
             self.write_node(row);
         }
 
+        let authored = count_authored(&self.completions);
+        if self.written.is_some() && authored != [0; 2] {
+            self.count_writes(authored);
+        }
+
         assert!(
             self.in_flight.back().is_none_or(|last| last.id.0 + 1 == self.open_id),
             "pending batches have consecutive ids"
@@ -209,6 +226,12 @@ impl Batches {
         let mut pending = self.in_flight.iter().flat_map(|batch| &batch.completions).chain(&self.completions);
         self.is_node_row_refused |= pending.any(|done| matches!(done, Completion::Node));
 
+        for batch in &self.in_flight {
+            for (written, refused) in self.written.iter_mut().flatten().zip(count_authored(&batch.completions)) {
+                *written = written.saturating_sub(refused);
+            }
+        }
+
         self.epoch += 1;
         self.writes.clear();
         self.bytes = 0;
@@ -219,6 +242,17 @@ impl Batches {
         self.open_id += 1;
         done
     }
+}
+
+/// Counts the local changes and those of leaves, in the global scope and in zones.
+fn count_authored(completions: &[Completion]) -> [u64; 2] {
+    let mut counts = [0; 2];
+    for done in completions {
+        if let Completion::Update { record, authored: Some(_), .. } = done {
+            counts[usize::from(*record.id.scope() != Scope::Global)] += 1;
+        }
+    }
+    counts
 }
 
 #[cfg(test)]

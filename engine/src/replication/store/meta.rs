@@ -18,9 +18,12 @@ pub(crate) const NEWCOMER: &[u8] = b"newcomer";
 pub(crate) const FETCHING: &[u8] = b"fetching";
 /// For each scope, the servers whose data this node has fetched at some time.
 pub(crate) const SOURCES: &[u8] = b"sources";
-/// For each scope, the members that are down and whose last writes this node holds. Exists while there are any.
+/// The runs of the members, with the writes that this node has heard of and those that it holds.
+pub(crate) const RUNS: &[u8] = b"runs";
+/// The counts of this node's own writes.
+pub(crate) const WRITTEN: &[u8] = b"own";
+/// Release 0.1.3 has this row and the next in place of [`RUNS`].
 pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
-/// This node's zone, and the members that have changed theirs.
 pub(crate) const MOVES: &[u8] = b"moves";
 /// An uptime of this node. Deadlines that it stored earlier ignore the wall clock, because a clock has jumped since.
 /// Exists after the first jump.

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::InSync;
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use serde_json::json;
@@ -108,10 +107,9 @@ impl Schedule {
             sleep(POLL_INTERVAL).await;
 
             let waited = started.elapsed();
-            let is_zonal = self.task.is_zonal();
-            let is_ready = move |engine: &ServerEngine, _| {
+            let is_ready = move |engine: &ServerEngine, now| {
                 let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
-                may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
+                may_write(engine) && (waited >= timeout || !engine.expects_writes(now))
             };
             if self.store.handle().query(is_ready).await? {
                 return Ok(());
@@ -172,19 +170,4 @@ impl Schedule {
 /// identity only while it is empty.
 fn may_write(engine: &ServerEngine) -> bool {
     engine.key_ids().is_empty() || engine.sequence() > 0
-}
-
-/// Whether this server has caught up with the documents that a task needs.
-fn is_current(engine: &ServerEngine, is_zonal: bool) -> bool {
-    let me = &engine.me().record;
-    let mut peers = live_members(engine);
-    peers.retain(|peer| peer.node != me.node);
-
-    // A server of another zone proves nothing about this zone's documents. It counts only if this zone has no other
-    // live server.
-    if is_zonal && peers.iter().any(|peer| peer.zone == me.zone) {
-        peers.retain(|peer| peer.zone == me.zone);
-    }
-
-    engine.lacks_nothing() || peers.iter().any(|peer| engine.in_sync_with(peer.node) == Some(InSync::Yes))
 }

@@ -36,7 +36,7 @@ use super::member_status::status_name;
 use super::operation::{self as op, Needs, Operation, get, post};
 use super::query::{self, NoQuery};
 use super::state::Shared;
-use super::{body, eviction, quarantine, recovery, status, timeline};
+use super::{body, eviction, quarantine, recovery, status, sync, timeline};
 
 pub(super) const TAG: &str = "Cluster";
 /// How long a request waits for this server to retire. It must exceed the server's own retirement deadline.
@@ -103,7 +103,8 @@ pub fn force_leave_member(
 ) -> Result<MemberOutcome, MemberError> {
     let (node, name) = find_gone(engine, selector)?;
     let closed_zone = engine.zone_at_stake(&node);
-    let unconfirmed = engine.may_lack_last_writes(&node);
+    let unconfirmed = engine.may_lack_last_writes(&node, now);
+    let missing = sync::missing_of(engine, node, now);
     engine.force_leave(&node, force, now).map_err(|error| match error {
         ForceLeaveError::Unknown => MemberError::Unknown,
         ForceLeaveError::Alive => MemberError::Alive,
@@ -111,7 +112,7 @@ pub fn force_leave_member(
     })?;
 
     let status = status_name(Status::Left).to_owned();
-    Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone, unconfirmed }))
+    Ok(build!(MemberOutcome { id: node.to_string(), name: Some(name), status, closed_zone, unconfirmed, missing }))
 }
 
 async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {

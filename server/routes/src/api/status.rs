@@ -295,6 +295,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
         EngineSample::of(engine)
             .with_expiry(engine.expiry_status(now))
             .with_catch_up(engine.catch_up_status(now))
+            .with_completeness(sync::completeness(engine, now))
             .with_lags(sync::lags(engine, &links, now))
     };
     let sample = api.handle.query(sample).await?;

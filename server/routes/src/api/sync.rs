@@ -7,17 +7,20 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use knot_api::build;
-use knot_api::cluster::{CatchUpProgress, Completeness, PeerSync, ScopeCompleteness, SyncQuery, SyncStatus};
+use knot_api::cluster::{
+    CatchUpProgress, Completeness, GivenUp, GivenUpInScope, MissingWrites, PeerSync, ScopeCompleteness, SyncQuery,
+    SyncStatus,
+};
 use knot_engine::documents::Scope;
 use knot_engine::membership::{Member, Record, Status};
 use knot_engine::{CatchUpStatus, InSync, Instant, NodeId};
 use knot_node::handle::ServerEngine;
 use knot_node::links::Links;
 
-use super::cluster::{TAG, VIEW};
-use super::error::ApiError;
-use super::operation::{Operation, get};
-use super::query;
+use super::cluster::{MANAGE, TAG, VIEW};
+use super::error::{ApiError, MemberError};
+use super::operation::{Operation, get, post};
+use super::query::{self, NoQuery};
 use super::state::Shared;
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -25,6 +28,7 @@ pub(super) fn operations() -> Vec<Operation> {
         get("/api/cluster/sync", TAG, "Compare this server's data with its peers", VIEW, sync)
             .query::<SyncQuery>()
             .gives::<SyncStatus>(),
+        post("/api/cluster/give-up", TAG, "Give up writes that are lost for good", MANAGE, give_up).gives::<GivenUp>(),
     ]
 }
 
@@ -78,7 +82,45 @@ fn describe_completeness(engine: &ServerEngine, scope: &Scope, now: Instant) -> 
 
     let behind = completeness.behind().map(|node| name_of(engine, node)).collect();
     let unconfirmed = completeness.unconfirmed().map(|node| name_of(engine, node)).collect();
-    build!(ScopeCompleteness { scope: scope.to_string(), state, behind, unconfirmed })
+    let missing = completeness.missing().iter().map(|missing| describe_missing(engine, missing)).collect();
+    build!(ScopeCompleteness { scope: scope.to_string(), state, behind, unconfirmed, missing })
+}
+
+fn describe_missing(engine: &ServerEngine, missing: &knot_engine::MissingWrites) -> MissingWrites {
+    build!(MissingWrites {
+        id: missing.member.to_string(),
+        name: name_of(engine, missing.member),
+        writes: missing.writes,
+        oldest_s: missing.oldest.map(|age| age.as_secs()),
+    })
+}
+
+/// The writes of a member that this server lacks in all its scopes.
+pub(super) fn missing_of(engine: &ServerEngine, member: NodeId, now: Instant) -> Vec<MissingWrites> {
+    engine.missing_writes_of(&member, now).iter().map(|missing| describe_missing(engine, missing)).collect()
+}
+
+async fn give_up(State(api): State<Shared>, uri: Uri) -> Result<Json<GivenUp>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    let give_up = |engine: &mut ServerEngine, now| {
+        let mut scopes = Vec::new();
+        for (scope, members) in engine.give_up_missing_writes(now)? {
+            let (counted, uncounted): (Vec<_>, Vec<_>) = members.iter().partition(|missing| missing.writes > 0);
+            scopes.push(build!(GivenUpInScope {
+                scope: scope.to_string(),
+                missing: counted.into_iter().map(|missing| describe_missing(engine, missing)).collect(),
+                unconfirmed: uncounted.into_iter().map(|missing| name_of(engine, missing.member)).collect(),
+            }));
+        }
+        Some(scopes)
+    };
+    let scopes = api.handle.look(give_up).await?.ok_or(MemberError::StillFetching)?;
+
+    for scope in &scopes {
+        let writes: u64 = scope.missing.iter().map(|missing| missing.writes).sum();
+        tracing::warn!(scope = scope.scope, writes, "an operator has given up the writes that this server lacks");
+    }
+    Ok(Json(build!(GivenUp { scopes })))
 }
 
 /// The name of a member, which the member table may have dropped. Its id if the server knows no name.

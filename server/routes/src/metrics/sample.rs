@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use knot_api::cluster::{Completeness, ScopeCompleteness};
 use knot_api::status::Finding;
 use knot_engine::membership::{Record, Status};
 use knot_engine::{CatchUpStatus, ExpiryStatus, Queue, ScopeStatus, ZoneBytes};
@@ -26,6 +27,7 @@ pub struct EngineSample {
     traffic: Vec<TrafficSample>,
     zones: Vec<ZoneBytes>,
     documents_to_fetch: u64,
+    completeness: Vec<ScopeCompleteness>,
     /// The number of dropped items for each reason.
     drops: Vec<(&'static str, u64)>,
     work: Vec<CounterSample>,
@@ -90,6 +92,7 @@ impl EngineSample {
             traffic,
             zones: engine.bytes_by_zone(),
             documents_to_fetch: 0,
+            completeness: Vec::new(),
             drops: stats.drops.iter().map(|(reason, count)| (*reason, *count)).collect(),
             work: vec![
                 CounterSample::new("edits", "Edit requests", stats.edits),
@@ -151,6 +154,10 @@ impl EngineSample {
         Self { documents_to_fetch: catch_up.map_or(0, |status| status.documents_left), ..self }
     }
 
+    pub(crate) fn with_completeness(self, completeness: Vec<ScopeCompleteness>) -> Self {
+        Self { completeness, ..self }
+    }
+
     pub(crate) fn with_store(self, store: Option<StoreStats>) -> Self {
         Self { store, ..self }
     }
@@ -170,6 +177,7 @@ impl EngineSample {
         self.register_documents(registry);
         self.register_members(registry);
         self.register_replica(registry);
+        self.register_completeness(registry);
         self.register_expiry(registry);
         self.register_server(registry);
         if let Some(stats) = &self.store {
@@ -240,6 +248,23 @@ impl EngineSample {
         gauge(registry, "sequence", "Document updates persisted on this server", self.sequence);
         gauge(registry, "disk_full", "1 if the disk is full", u64::from(self.disk_full));
         gauge(registry, "index_bytes", "Estimated memory of all indexes", to_u64(self.index_bytes));
+    }
+
+    fn register_completeness(&self, registry: &mut Registry) {
+        let states = gauges(registry, "completeness", "1 for the state of each scope");
+        let writes = gauges(registry, "missing_writes", "Writes of a member that this server lacks");
+        let ages = gauges(registry, "missing_writes_age_seconds", "Age of the oldest of those writes");
+
+        for ScopeCompleteness { scope, state, missing, .. } in &self.completeness {
+            for known in [Completeness::Complete, Completeness::Behind, Completeness::Unknown] {
+                set(&states, [("scope", scope.clone()), ("state", known.to_string())], u64::from(*state == known));
+            }
+            for missing in missing {
+                let labels = [("scope", scope.clone()), ("member", missing.name.clone()), ("id", missing.id.clone())];
+                set(&writes, labels.clone(), missing.writes);
+                set(&ages, labels, missing.oldest_s.unwrap_or(0));
+            }
+        }
     }
 
     fn register_expiry(&self, registry: &mut Registry) {

@@ -1,21 +1,16 @@
 //! A server calls a scope complete only if it is, and does so when it is. Its status and its lists are judged alike.
 //!
-//! | The server | must | Checked |
-//! |---|---|---|
-//! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them | always |
-//! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, while its own full disk is their only obstacle | always |
-//! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them | if strict |
-//! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup | always |
-//! | the same | have those too that a client has just written to | if strict |
-//! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`] | always |
-//! | the same, soon after another fault | the same | if strict |
-//! | is healthy, and every server that is down has said goodbye to it | say `complete` | always |
-//! | the same, but has been partitioned since that goodbye | say `complete` | if strict |
+//! | The server | must |
+//! |---|---|
+//! | says `complete` | have the writes that it missed while it was down, if its cluster could know of them |
+//! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, while its own full disk is their only obstacle |
+//! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them |
+//! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup |
+//! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`], unless all have said goodbye |
+//! | is healthy, and every server that is down has said goodbye to it | say `complete`, also after a partition |
 //!
 //! The cluster could know of a write if its author was undisturbed around that time, and the other servers have been
 //! undisturbed since. They have then seen the author run without the absent server.
-//!
-//! The setting `strict_completeness` turns the strict rules on. Servers do not follow them yet.
 
 use std::time::Duration;
 
@@ -107,7 +102,7 @@ impl Judge<'_> {
                 continue;
             }
 
-            let is_overdue = swarm.settings.strict_completeness && self.could_have_heard(write, answer);
+            let is_overdue = self.could_have_heard(write, answer);
             let excuse = if is_overdue || self.has_only_full_disk(write, answer) {
                 self.may_be_given_up(write, answer)
             } else if self.was_missed(write, answer) {
@@ -132,12 +127,6 @@ impl Judge<'_> {
             return;
         }
 
-        // A repair omits a document that has just changed, and the first sync ends without it.
-        let is_recent = |write: &Write| write.sent <= answer.at && answer.at <= write.sent + SPREAD;
-        if !swarm.settings.strict_completeness && history.writes_to(step).any(is_recent) {
-            return;
-        }
-
         // The server can be replaced between the two requests.
         let is_replaced = history.has_lost_disk(step.node, answer.at, answer.at + SPREAD);
         let excuse = if is_replaced { Some(LOST_DISK) } else { self.may_have_removed_member(answer) };
@@ -145,7 +134,7 @@ impl Judge<'_> {
         verdicts.judge(Promise::Complete, state.value[LIST].is_array(), excuse, answer.at, step.node, &what);
     }
 
-    /// Whether all other servers have been down or partitioned from this one for a while, and are still members.
+    /// Whether all other servers have been down or partitioned from this one for a while, and one may still be running.
     fn is_alone(&self, answer: &CompletenessAnswer) -> bool {
         let Self { swarm, history, .. } = self;
         let node = answer.step.node;
@@ -159,16 +148,11 @@ impl Judge<'_> {
         let lasts = |fault: &&Disturbance<'_>| {
             fault.from + NOTICED_WITHIN <= answer.at && answer.at + ANSWER_WITHIN <= fault.until
         };
-        // A server that has just been wrongly suspected takes longer to suspect others.
-        let is_recent = |fault: &&Disturbance<'_>| fault.matters_in(answer.at, answer.at);
-        if !swarm.settings.strict_completeness && !self.disturbances.iter().filter(is_recent).all(|fault| lasts(&fault))
-        {
-            return false;
-        }
-
         let is_out_of_reach =
             |other: usize| self.disturbances.iter().filter(lasts).any(|fault| fault.separates(node, other));
-        swarm.servers().count() > 1 && swarm.servers().filter(|other| *other != node).all(is_out_of_reach)
+        let has_stopped = |other: usize| self.disturbances.iter().any(|fault| fault.has_stopped(other, answer.at));
+        let others = || swarm.servers().filter(|other| *other != node);
+        others().all(is_out_of_reach) && !others().all(has_stopped)
     }
 
     /// Whether the disk of the answering server is still full, and no other fault or cap has kept the write from it.
@@ -277,12 +261,10 @@ impl Judge<'_> {
     /// Whether this is the stop of another server, whose last writes the answering server has seen.
     fn has_said_goodbye(&self, stop: &Disturbance<'_>, answer: &CompletenessAnswer) -> bool {
         let &FaultKind::Stop { node, .. } = stop.kind else { return false };
-        // A server without a peer could not hear of the member's return.
-        let has_peer = self.swarm.servers().count() > 2;
         // Beyond a full mesh, a server learns of the last writes from others.
         let is_neighbour = self.swarm.servers().count() <= self.swarm.scenario.bounds.full_mesh;
         let is_down = stop.from + SPREAD <= answer.at && answer.at + SPREAD <= stop.until;
-        if node == answer.step.node || !has_peer || !is_neighbour || !is_down || self.may_be_joining(stop.from) {
+        if node == answer.step.node || !is_neighbour || !is_down || self.may_be_joining(stop.from) {
             return false;
         }
 
@@ -290,7 +272,7 @@ impl Judge<'_> {
         others.all(|other| {
             let is_later_partition =
                 matches!(other.kind, FaultKind::Partition { .. }) && stop.from + GOODBYE_WITHIN <= other.from;
-            !other.matters_in(stop.from, answer.at) || (is_later_partition && self.swarm.settings.strict_completeness)
+            !other.matters_in(stop.from, answer.at) || is_later_partition
         })
     }
 }
@@ -310,6 +292,11 @@ impl Disturbance<'_> {
     /// The server that the fault keeps down.
     const fn stops(&self) -> Option<usize> {
         if let FaultKind::Crash { node, .. } | FaultKind::Stop { node, .. } = self.kind { Some(*node) } else { None }
+    }
+
+    /// Whether the fault has stopped the server in good order by then. It may have started again since.
+    fn has_stopped(&self, server: usize, at: Instant) -> bool {
+        matches!(self.kind, FaultKind::Stop { node, .. } if *node == server) && self.from <= at
     }
 
     /// Whether nothing passes between `node` and `other`, because of a partition or because `other` is down.

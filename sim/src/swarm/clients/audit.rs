@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{Client, collection_path, feed, logins, operator, reads, rights, secrets, text};
-use crate::harness::{joined, rows};
+use crate::harness::{give_up_lost_writes, joined, rows};
 use crate::scenario::Target;
 use crate::swarm::history::secrets::Setting;
 use crate::swarm::history::{DocumentState, FinalState, Lag, Lookup, NotInSync};
@@ -76,6 +76,11 @@ fn still_changing() -> NotInSync {
 
 /// Does what the manual leaves to the operator. If anything was needed, it updates `repaired_at` and fails.
 async fn repair(client: &Client, repaired_at: &mut Instant) -> Result<(), NotInSync> {
+    let faults = client.swarm.scenario.faults.iter();
+    for node in faults.filter_map(|fault| fault.kind.damages()).filter(|node| !client.swarm.is_leaf(*node)) {
+        give_up_lost_writes(&client.site, node).await;
+    }
+
     let has_tidied = operator::tidy_up(client).await;
     let has_repeated = rights::repeat_lost(client).await;
     if has_tidied || has_repeated {
@@ -280,6 +285,9 @@ async fn check_complete(client: &Client) -> Result<(), NotInSync> {
         // The first release has no such route.
         let Ok(status) = client.get(node, "/api/cluster/sync").await else { continue };
         if let Some(scope) = rows(&status["completeness"]).find(|scope| scope["state"] != "complete") {
+            if client.findings.lock().losses().iter().any(|loss| !client.swarm.is_leaf(loss.node)) {
+                give_up_lost_writes(&client.site, node).await;
+            }
             return Err(NotInSync { node, why: format!("it holds what all others hold, but says {scope}") });
         }
         if rows(&status["peers"]).count() + 1 < client.swarm.servers().count() {

@@ -24,6 +24,8 @@ pub enum MemberError {
     /// The number of unplaced edits, which exist only on this server.
     HasUnplaced(usize),
     NotEvicted,
+    /// A peer is supplying writes that this server lacks.
+    StillFetching,
     Check(CheckError),
 }
 
@@ -58,6 +60,11 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
             StatusCode::NOT_FOUND,
             "no such server is evicted",
             "GET /api/cluster/status lists the ids of evicted servers",
+        ),
+        MemberError::StillFetching => parts(
+            StatusCode::CONFLICT,
+            "this server is still fetching missing writes from a peer",
+            "retry when that has ended; `knot status` shows the progress",
         ),
         MemberError::OnlyReplica => parts(
             StatusCode::CONFLICT,

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::checker::phantom::written_fields;
 use crate::checker::settle_bound;
 use crate::harness::status::{Scopes, alive, scopes};
-use crate::harness::{force_leave, living, rows};
+use crate::harness::{force_leave, give_up_lost_writes, living, rows};
 use crate::scenario::Scenario;
 use crate::swarm::clients::{Client, reads};
 use crate::swarm::history::operations::Expired;
@@ -37,6 +37,11 @@ pub(super) async fn settle(client: &Client, quiet: Instant) -> Result<Duration, 
 async fn check_settled(client: &Client) -> Result<(), String> {
     let scenario = &client.swarm.scenario;
     compare_servers(client).await?;
+    let damaged: BTreeSet<usize> = scenario.faults.iter().filter_map(|fault| fault.kind.damages()).collect();
+    for node in living(scenario).into_iter().filter(|node| damaged.contains(node)) {
+        give_up_lost_writes(&client.site, node).await;
+    }
+
     if scenario.bounds.history_ms.is_none() {
         return Ok(());
     }

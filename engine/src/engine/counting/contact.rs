@@ -1,0 +1,88 @@
+//! Tells whether this node would have heard of new writes.
+//!
+//! An idle cluster sends no counts, so a node takes silence for "nothing new". That holds only while it is *in
+//! contact*, which means that some member has just been heard. After a start or a longer silence, the node must also be
+//! *informed* again: it needs the table of a peer that is informed, or else those of all its neighbours.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::identity::NodeId;
+use crate::membership::Config;
+use crate::time::Instant;
+
+/// A shorter silence is only a few lost probes.
+const SILENCE_MIN: Duration = Duration::from_secs(4);
+/// The same, in probe intervals.
+const SILENT_PROBES: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Contact {
+    silence_max: Duration,
+    last_heard: Option<Instant>,
+    /// When the present contact began.
+    since: Instant,
+    is_informed: bool,
+    /// While this node is not informed: the peers that have sent their tables in the present contact.
+    answered: BTreeSet<NodeId>,
+}
+
+impl Contact {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            silence_max: SILENCE_MIN.max(config.probe_interval * SILENT_PROBES),
+            last_heard: None,
+            since: Instant::ZERO,
+            is_informed: false,
+            answered: BTreeSet::new(),
+        }
+    }
+
+    /// Notes a message of any member. Returns whether it ends a silence.
+    pub(super) fn hear(&mut self, now: Instant) -> bool {
+        let was_silent = !self.lasts(now);
+        if was_silent {
+            self.since = now;
+            self.is_informed = false;
+            self.answered.clear();
+        }
+        self.last_heard = Some(now);
+        was_silent
+    }
+
+    pub(super) fn lasts(&self, now: Instant) -> bool {
+        self.last_heard.is_some_and(|heard| now.since(heard) <= self.silence_max)
+    }
+
+    /// Whether this node has been in contact from that time until it last heard a member.
+    pub(super) fn covers(&self, at: Instant) -> bool {
+        self.since <= at
+    }
+
+    pub(super) fn has_heard_after(&self, at: Instant) -> bool {
+        self.last_heard > Some(at)
+    }
+
+    pub(super) const fn is_informed(&self) -> bool {
+        self.is_informed
+    }
+
+    pub(super) fn has_answer_of(&self, peer: NodeId) -> bool {
+        self.is_informed || self.answered.contains(&peer)
+    }
+
+    /// Notes that a peer has sent its table, for which this node asked at that time.
+    pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, is_peer_informed: bool) {
+        if self.covers(asked_at) && !self.is_informed {
+            self.answered.insert(peer);
+            self.is_informed = is_peer_informed;
+        }
+    }
+
+    /// Counts this node as informed if all these neighbours have answered, and at least one peer has.
+    pub(super) fn settle(&mut self, mut neighbours: impl Iterator<Item = NodeId>) {
+        if !self.is_informed && !self.answered.is_empty() {
+            self.is_informed = neighbours.all(|peer| self.answered.contains(&peer));
+        }
+    }
+}

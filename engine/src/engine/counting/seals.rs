@@ -1,0 +1,185 @@
+//! Decides when a run has ended without saying so, and when its missing writes are given up.
+//!
+//! | The run | Effect |
+//! |---|---|
+//! | is an earlier one of this node | This node seals it, unless lost commits may have held more of its writes. |
+//! | has fallen silent while this node was in contact | This node seals it, unless it may be partitioned itself. |
+//! | belongs to a retired member | Its count drops to the most that any node holds. |
+//! | belongs to a zone that this node has left and abandoned | The same. |
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Counting;
+use super::run::{FIRST_INCARNATION, News, Run, first_run, uncounted};
+use crate::documents::{Document, Scope};
+use crate::engine::context::{Context, ZONE_SCOPE};
+use crate::engine::repair::Repair;
+use crate::faults::planted;
+use crate::membership::{Membership, Record, Status};
+use crate::time::Instant;
+use crate::wire::counts::{Ranges, RunTag, Seal, Statement, ZoneHash};
+
+/// The first messages after an absence may have waited in a buffer for this long.
+const BUFFERED_FOR: Duration = Duration::from_secs(2);
+
+impl Counting {
+    /// Makes sure that the table has the run of a member's record, which is no longer live.
+    pub(super) fn enter_run(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        repair: &Repair,
+        record: &Record,
+        now: Instant,
+    ) -> RunTag {
+        let survey = self.survey(cx.peers(repair));
+        let incarnation = record.incarnation;
+        let statement = match survey.run_of(record) {
+            Some(run) if run.statement.incarnation >= incarnation => return run.statement.run,
+            Some(run) => Statement { incarnation, seal: Seal::Open, ..run.statement.clone() },
+            None if survey.counts(record) && incarnation.starts == FIRST_INCARNATION.starts => {
+                Statement { incarnation, ..first_run(record) }
+            }
+            None => uncounted(record.node, ZoneHash::new(&record.zone), incarnation, Seal::Open),
+        };
+        self.learn(&statement, now);
+        statement.run
+    }
+
+    /// Seals the run of a member that tells no counts, at its goodbye. An equal root proves that this node holds it.
+    pub(super) fn take_uncounted_goodbye(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, tag: RunTag) {
+        let Some(run) = self.table.get_mut(tag).filter(|run| run.is_uncounted()) else { return };
+        run.statement.seal = Seal::Final;
+        for (writes, scope) in run.writes.iter_mut().zip(cx.scopes) {
+            if repair.has_nothing_new(run.statement.node, scope) {
+                writes.held = Ranges::up_to(1);
+            }
+        }
+        self.note_change(tag, News::State);
+    }
+
+    /// Applies the rules of the module doc to all runs.
+    pub(super) fn review_runs(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) {
+        for missing in cx.membership.departures().missing() {
+            if !cx.membership.evicted().contains(&missing.record.node) {
+                self.enter_run(cx, repair, &missing.record, now);
+            }
+        }
+        planted!(cx.faults, AbsentServerVouches, self.assume_all_held(cx));
+
+        let seals = self.due_seals(cx, repair, now);
+        for (tag, seal) in seals {
+            if let Some(run) = self.table.get_mut(tag) {
+                run.statement.seal = seal;
+            }
+            self.note_change(tag, News::State);
+        }
+
+        let mut unwanted = Vec::new();
+        for run in self.table.others() {
+            let is_retired = is_retired(cx.membership, &run.statement);
+            for scope in (0..2).filter(|scope| run.statement.counts[*scope].given_up == 0) {
+                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, &self.abandoned)) {
+                    unwanted.push((run.statement.run, scope));
+                }
+            }
+        }
+        for (tag, scope) in unwanted {
+            self.give_up_run(tag, scope);
+        }
+    }
+
+    pub(super) fn give_up_run(&mut self, tag: RunTag, scope: usize) {
+        let is_replicated = self.table.get(tag).is_some_and(|run| self.table.replicates(&run.statement, scope));
+        if let Some(run) = self.table.get_mut(tag) {
+            run.give_up(scope, is_replicated);
+            self.note_change(tag, News::State);
+        }
+    }
+
+    /// Only for the planted bug `AbsentServerVouches`.
+    fn assume_all_held(&mut self, cx: &Context<'_, impl Document>) {
+        for missing in cx.membership.departures().missing() {
+            if let Some(run) = self.table.get_mut(RunTag::of_boot(missing.record.boot)) {
+                for scope in 0..2 {
+                    run.writes[scope].held = Ranges::up_to(run.count(scope));
+                }
+            }
+        }
+    }
+
+    fn due_seals(&self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) -> Vec<(RunTag, Seal)> {
+        let survey = self.survey(cx.peers(repair));
+        let own = &self.table.own().statement;
+        let has_lost_commits = cx.scopes.iter().any(|scope| cx.replica.has_lost_commits(scope));
+
+        let mut seals = Vec::new();
+        let mut has_quorum = None;
+        for run in self.table.others().filter(|run| !run.is_sealed()) {
+            let Statement { node, run: tag, incarnation, .. } = run.statement;
+            if node == own.node && incarnation < own.incarnation && !has_lost_commits {
+                seals.push((tag, Seal::Final));
+            } else if !survey.is_running(run, 0)
+                && self.has_watched(cx, run, now)
+                && *has_quorum.get_or_insert_with(|| self.has_quorum(cx, repair))
+            {
+                seals.push((tag, Seal::Silent));
+            }
+        }
+        seals
+    }
+
+    /// Whether this node would have heard of the run's writes until that fell silent.
+    fn has_watched(&self, cx: &Context<'_, impl Document>, run: &Run, now: Instant) -> bool {
+        planted!(cx.faults, AbsentServerVouches, return true);
+        let Some(last_seen) = run.last_seen.filter(|_| !run.is_uncounted()) else { return false };
+        let was_away = cx.membership.was_away_at(now).is_some_and(|returned| last_seen <= returned + BUFFERED_FOR);
+        if was_away || !self.contact.covers(last_seen) || !self.contact.is_informed() {
+            return false;
+        }
+
+        // If there are other members, one of them must show that this node is not the one that has gone silent.
+        let declared_at = cx.membership.member(&run.statement.node).map_or(last_seen, |member| member.since);
+        cx.membership.zones().all(|(_, live)| live == 0) || self.contact.has_heard_after(declared_at)
+    }
+
+    /// Whether at most one member is silent, or more members answer than are silent.
+    fn has_quorum(&self, cx: &Context<'_, impl Document>, repair: &Repair) -> bool {
+        let survey = self.survey(cx.peers(repair));
+        let running = cx.membership.expected_peers().filter(|record| !survey.has_ended(record));
+        let (alive, silent): (Vec<_>, Vec<_>) = running.partition(|record| cx.membership.is_alive(&record.node));
+        silent.len() <= 1 || alive.len() + 1 > silent.len()
+    }
+}
+
+fn is_retired(membership: &Membership, run: &Statement) -> bool {
+    if run.node == membership.me().record.node {
+        return false;
+    }
+
+    // A statement of a later incarnation shows that the member has returned.
+    let has_left = |(record, status): (&Record, Status)| {
+        status == Status::Left
+            && record.incarnation >= run.incarnation
+            && membership.expected_record(&run.node).is_none()
+    };
+    membership.evicted().contains(&run.node) || membership.record_and_status(&run.node).is_some_and(has_left)
+}
+
+/// Whether the run is one of this node in a former zone, and that zone need not wait for it.
+fn is_abandoned(cx: &Context<'_, impl Document>, run: &Run, abandoned: &BTreeSet<ZoneHash>) -> bool {
+    let Statement { node, zone, .. } = run.statement;
+    if node != cx.node || zone == ZoneHash::new(&cx.config.zone) {
+        return false;
+    }
+    if abandoned.contains(&zone) {
+        return true;
+    }
+
+    // The peers can only assume that an uncounted run has written. Deleted documents count: the zone may lack the
+    // delete.
+    let is_of_zone = |scope: &Scope| matches!(scope, Scope::Zone(name) if ZoneHash::new(name) == zone);
+    let has_documents =
+        || cx.replica.index().scopes().iter().any(|it| is_of_zone(&it.scope) && it.documents + it.deleted > 0);
+    run.is_uncounted() && !has_documents()
+}

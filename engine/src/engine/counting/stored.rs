@@ -1,0 +1,147 @@
+//! Stores the table of runs, and begins this node's run from what an earlier one has stored.
+
+use serde::{Deserialize, Serialize};
+
+use super::run::{Run, first_run, uncounted};
+use super::table::Table;
+use crate::documents::Document;
+use crate::engine::context::Context;
+use crate::engine::releases;
+use crate::identity::Incarnation;
+use crate::replication::CountRows;
+use crate::time::{Instant, Wall};
+use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Statement};
+
+/// The row `runs`.
+#[derive(Serialize, Deserialize)]
+struct Row {
+    /// The index position at which the row was written.
+    sequence: u64,
+    /// The run that has written it.
+    own: RunTag,
+    runs: Vec<StoredRun>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredRun {
+    entry: Entry,
+    first_lacked: [Option<(u64, Wall)>; 2],
+}
+
+pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, now: Instant) {
+    let store = |run: &Run| StoredRun {
+        entry: run.to_entry(now),
+        first_lacked: run.writes.each_ref().map(|writes| writes.first_lacked),
+    };
+    let sequence = cx.replica.index().sequence();
+    cx.replica.count_writes([0; 2]);
+    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs: table.iter().map(store).collect() });
+}
+
+/// Builds the table with which this node starts, and stores it.
+pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, now: Instant) -> Table {
+    let row = rows.table::<Row>().filter(|row| row.runs.iter().all(|run| run.entry.is_valid()));
+    let has_table = row.is_some();
+    let mut runs = Vec::new();
+    let mut previous = None;
+    if let Some(mut row) = row {
+        // Under another id, the data is a copy of some other member's.
+        let own = row.runs.iter_mut().map(|run| &mut run.entry).find(|entry| entry.statement.run == row.own);
+        if let Some(entry) = own.filter(|entry| entry.statement.node == cx.node) {
+            end_previous_run(entry, row.sequence, rows);
+            previous = Some(entry.statement.clone());
+        }
+        runs = row.runs;
+    }
+
+    // An earlier release may also have run since the table was stored.
+    if !has_table || rows.has_replaced_rows() {
+        let entries = releases::rows::read(rows, cx.membership);
+        runs.extend(entries.into_iter().map(|entry| StoredRun { entry, first_lacked: [None; 2] }));
+    }
+
+    let own = own_run(cx, previous.as_ref(), rows, now);
+    cx.replica.count_writes([own.count(0), own.count(1)]);
+    let mut table = Table::new(own);
+    for run in runs {
+        restore(&mut table, run, rows.lost_until.is_none(), now);
+    }
+    if let Some(forgotten) = forgotten_run(cx, previous.as_ref(), rows) {
+        table.merge(&forgotten, [0; 2], now);
+    }
+
+    cx.replica.remove_replaced_rows(rows);
+    save(cx, &table, now);
+    table
+}
+
+/// Gives the previous run its last counts, and seals them unless lost commits may have raised them.
+fn end_previous_run(entry: &mut Entry, saved_at: u64, rows: &CountRows) {
+    for (scope, written) in rows.written().unwrap_or_default().into_iter().enumerate() {
+        let count = &mut entry.statement.counts[scope];
+        count.writes = count.writes.max(written);
+        entry.held[scope] = Ranges::up_to(count.writes);
+    }
+    if rows.lost_until.is_none_or(|lost_until| lost_until < saved_at) {
+        entry.statement.seal = Seal::Final;
+    }
+}
+
+/// This node's new run, which holds all of its own writes.
+fn own_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, rows: &CountRows, now: Instant) -> Run {
+    let record = &cx.membership.me().record;
+    let mut own = Statement { incarnation: record.incarnation, ..first_run(record) };
+
+    let intact = previous.filter(|_| rows.lost_until.is_none());
+    if let Some(previous) = intact
+        && let Numbering::Counted { lineage, .. } = previous.numbering
+        && previous.zone == own.zone
+    {
+        own.numbering = Numbering::Counted { lineage, from: previous.counts.map(|count| count.writes) };
+        own.counts = previous.counts;
+        own.written_at = previous.written_at;
+    }
+
+    // Data that no run has counted, such as that of a backup or of an earlier release, is one more write.
+    let is_all_counted = intact.is_some_and(|previous| !has_run_since(cx, previous)) && rows.written().is_some();
+    for (count, scope) in own.counts.iter_mut().zip(cx.scopes) {
+        count.writes += u64::from(!is_all_counted && cx.replica.index().root(scope).count > 0);
+    }
+
+    let counts = own.counts.map(|count| count.writes);
+    let mut run = Run::new(own, counts, now);
+    for (writes, count) in run.writes.iter_mut().zip(counts) {
+        writes.held = Ranges::up_to(count);
+    }
+    run
+}
+
+/// A store that has lost commits no longer `holds` any write for certain, because it cannot tell which are gone.
+fn restore(table: &mut Table, StoredRun { entry, first_lacked }: StoredRun, holds: bool, now: Instant) {
+    let Entry { statement, held, .. } = entry;
+    table.merge(&statement, statement.counts.map(|count| count.writes), now);
+
+    let Some(run) = table.get_mut(statement.run) else { return };
+    run.was_stored = true;
+    for ((writes, held), first_lacked) in run.writes.iter_mut().zip(held).zip(first_lacked) {
+        writes.held = if holds { held } else { Ranges::default() };
+        writes.first_lacked = first_lacked;
+    }
+}
+
+/// The last run before this one, if the lost commits held all that was stored about it. The count of starts survives.
+fn forgotten_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, rows: &CountRows) -> Option<Statement> {
+    let previous = previous?;
+    if rows.lost_until.is_none() || !has_run_since(cx, previous) {
+        return None;
+    }
+
+    let starts = cx.membership.me().record.incarnation.starts - 1;
+    let run = uncounted(cx.node, previous.zone, Incarnation { starts, refutations: u32::MAX }, Seal::Open);
+    Some(Statement { numbering: Numbering::Forgotten, counts: [Count::default(); 2], ..run })
+}
+
+/// Whether this node has had another run between that one and the present one.
+fn has_run_since(cx: &Context<'_, impl Document>, run: &Statement) -> bool {
+    run.incarnation.starts.saturating_add(1) < cx.membership.me().record.incarnation.starts
+}

@@ -1,0 +1,189 @@
+//! The table of runs: usually one for each member that has written or has restarted.
+//!
+//! A run goes on from the counts of the previous run on its disk, and so replaces that entry. A member keeps a second
+//! entry only if it has changed its zone, or has started from an older or damaged copy of its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::run::{News, Run, reuses_numbers, supersedes};
+use crate::engine::context::ZONE_SCOPE;
+use crate::identity::NodeId;
+use crate::membership::MEMBERS_MAX;
+use crate::time::Instant;
+use crate::wire::counts::{Numbering, RunTag, Statement, ZoneHash};
+
+/// The table keeps no more runs of retired members.
+const RETIRED_MAX: usize = 256;
+/// The table ignores further runs.
+pub(super) const RUNS_MAX: usize = 2 * MEMBERS_MAX;
+
+#[derive(Debug)]
+pub(super) struct Table {
+    runs: BTreeMap<RunTag, Run>,
+    by_member: BTreeSet<(NodeId, RunTag)>,
+    /// This node's present run. It is always in the table.
+    own: RunTag,
+    own_zone: ZoneHash,
+}
+
+impl Table {
+    pub(super) fn new(own: Run) -> Self {
+        let Statement { node, run, zone, .. } = own.statement;
+        Self { runs: [(run, own)].into(), by_member: [(node, run)].into(), own: run, own_zone: zone }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.runs.len()
+    }
+
+    pub(super) const fn own_tag(&self) -> RunTag {
+        self.own
+    }
+
+    pub(super) fn own(&self) -> &Run {
+        &self.runs[&self.own]
+    }
+
+    pub(super) fn own_mut(&mut self) -> &mut Run {
+        self.runs.get_mut(&self.own).expect("the table keeps this node's run")
+    }
+
+    pub(super) fn get(&self, tag: RunTag) -> Option<&Run> {
+        self.runs.get(&tag)
+    }
+
+    pub(super) fn get_mut(&mut self, tag: RunTag) -> Option<&mut Run> {
+        self.runs.get_mut(&tag)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Run> {
+        self.runs.values()
+    }
+
+    /// All runs but this node's present one.
+    pub(super) fn others(&self) -> impl Iterator<Item = &Run> {
+        self.iter().filter(|run| run.statement.run != self.own)
+    }
+
+    pub(super) fn of_member(&self, node: NodeId) -> impl Iterator<Item = &Run> {
+        let tags = self.by_member.range((node, RunTag([0; 8]))..=(node, RunTag([u8::MAX; 8])));
+        tags.map(|(_, tag)| &self.runs[tag])
+    }
+
+    /// Whether this node replicates the scope with that index of a run.
+    pub(super) fn replicates(&self, run: &Statement, scope: usize) -> bool {
+        scope != ZONE_SCOPE || run.zone == self.own_zone
+    }
+
+    /// The counted runs of which this node lacks writes that are due at that time.
+    pub(super) fn lacking(&self, at: Instant) -> impl Iterator<Item = &Run> {
+        let lacks = move |run: &Run, scope| self.replicates(&run.statement, scope) && run.lacks_due(scope, at);
+        self.others().filter(move |run| !run.is_uncounted() && (lacks(run, 0) || lacks(run, ZONE_SCOPE)))
+    }
+
+    /// Raises the counts that were given up to what this node holds. Returns the runs in which one was lower.
+    pub(super) fn reclaim(&mut self) -> Vec<RunTag> {
+        let mut raised = Vec::new();
+        for (tag, run) in &mut self.runs {
+            let is_zone_raised = run.statement.zone == self.own_zone && run.reclaim(ZONE_SCOPE);
+            if run.reclaim(0) || is_zone_raised {
+                raised.push(*tag);
+            }
+        }
+        raised
+    }
+
+    /// Takes a statement about another run than this node's present one.
+    pub(super) fn merge(&mut self, statement: &Statement, due: [u64; 2], now: Instant) -> News {
+        if statement.run == self.own {
+            return News::Nothing;
+        }
+
+        let news = match self.runs.get_mut(&statement.run) {
+            Some(run) => run.merge(statement, due, now),
+            None => self.insert(statement, due, now),
+        };
+        if news != News::Nothing {
+            self.drop_superseded(statement.node);
+        }
+        news
+    }
+
+    /// Drops the member's runs that a later one continues, which inherits what this node holds of them.
+    pub(super) fn drop_superseded(&mut self, node: NodeId) {
+        let own = self.own;
+        let statements: Vec<Statement> = self.of_member(node).map(|run| run.statement.clone()).collect();
+        for earlier in statements.iter().filter(|earlier| earlier.run != own) {
+            if statements.iter().any(|later| reuses_numbers(later, earlier)) {
+                // The mark lasts, because the counts of still later runs may pass those of this one.
+                self.runs.entry(earlier.run).and_modify(|run| run.statement.is_rolled_back = true);
+                self.hold_copied_writes(earlier);
+            } else if let Some(later) = statements.iter().find(|later| supersedes(later, earlier)) {
+                self.pass_on(earlier, later.run);
+            }
+        }
+    }
+
+    /// Drops the retired runs beyond the limit, those with the fewest writes first. Returns for each scope whether this
+    /// node holds writes that no run counts any more.
+    pub(super) fn drop_retired(&mut self) -> [bool; 2] {
+        let retired = self.others().filter(|run| run.is_given_up());
+        let mut retired: Vec<_> = retired.map(|run| (run.count(0) + run.count(1), run.statement.run)).collect();
+        retired.sort_unstable();
+
+        let mut holds_uncounted = [false; 2];
+        for (_, tag) in retired.into_iter().rev().skip(RETIRED_MAX) {
+            let Some(run) = self.remove(tag) else { continue };
+            for (scope, holds) in holds_uncounted.iter_mut().enumerate() {
+                *holds |= self.replicates(&run.statement, scope) && run.writes[scope].held.prefix() > 0;
+            }
+        }
+        holds_uncounted
+    }
+
+    fn insert(&mut self, statement: &Statement, due: [u64; 2], now: Instant) -> News {
+        let is_superseded = self.of_member(statement.node).any(|later| supersedes(&later.statement, statement));
+        if is_superseded || self.runs.len() >= RUNS_MAX {
+            return News::Nothing;
+        }
+
+        let run = Run::new(statement.clone(), due, now);
+        let news = if run.is_open_first_run() { News::Writes } else { News::State };
+        self.runs.insert(statement.run, run);
+        self.by_member.insert((statement.node, statement.run));
+        news
+    }
+
+    /// If this node's present run has started from an older copy, it holds the writes of the lost run up to that copy.
+    /// An earlier run of this node has noted that already for a run that it has stored.
+    fn hold_copied_writes(&mut self, lost: &Statement) {
+        let own = self.own().statement.clone();
+        if let Numbering::Counted { from, .. } = own.numbering
+            && reuses_numbers(&own, lost)
+            && let Some(run) = self.runs.get_mut(&lost.run).filter(|run| !run.was_stored)
+        {
+            for ((writes, copied), count) in run.writes.iter_mut().zip(from).zip(lost.counts) {
+                writes.held.insert(1, copied.min(count.writes));
+            }
+        }
+    }
+
+    fn pass_on(&mut self, earlier: &Statement, later: RunTag) {
+        let Some(earlier) = self.remove(earlier.run) else { return };
+        // The one write of an uncounted run is not the first write of any other.
+        if earlier.is_uncounted() {
+            return;
+        }
+        let Some(later) = self.runs.get_mut(&later) else { return };
+        for (heir, writes) in later.writes.iter_mut().zip(earlier.writes) {
+            heir.held.extend(&writes.held);
+            heir.first_lacked = writes.first_lacked.or(heir.first_lacked);
+        }
+    }
+
+    fn remove(&mut self, tag: RunTag) -> Option<Run> {
+        let run = self.runs.remove(&tag)?;
+        self.by_member.remove(&(run.statement.node, tag));
+        Some(run)
+    }
+}

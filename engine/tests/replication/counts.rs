@@ -1,0 +1,229 @@
+//! How many writes a server says that it lacks, under stalled streams, restarts and lost data.
+
+use bytes::Bytes;
+use knot_engine::documents::Scope;
+use knot_engine::storage::LOST_COMMITS_KEY;
+use knot_engine::{ReadError, Table};
+use knot_testkit::cluster::Cluster;
+use knot_testkit::{Disk, id};
+use serde_json::json;
+
+use super::completeness::{DETECTION_MS, answers, cluster, zone};
+
+fn write(cluster: &mut Cluster, node: usize, scope: &Scope, keys: std::ops::Range<usize>) {
+    for key in keys {
+        cluster.patch(node, &id(scope.clone(), &key.to_string()), json!({"n": key}));
+    }
+}
+
+/// The writes that a server lacks of each other server, by its index.
+fn missing(cluster: &Cluster, node: usize, scope: &Scope) -> Vec<(usize, u64)> {
+    let index_of = |member| cluster.nodes.iter().position(|node| node.engine.me().record.node == member).unwrap();
+    let missing = cluster.nodes[node].engine.completeness(scope, cluster.now).missing();
+    missing.iter().map(|missing| (index_of(missing.member), missing.writes)).collect()
+}
+
+/// Stops a server in good order, while the servers `down` stay partitioned.
+fn stop(cluster: &mut Cluster, node: usize, down: &[usize]) {
+    cluster.nodes[node].engine.leave(false, cluster.now);
+    cluster.run(1_000);
+    let down: Vec<usize> = down.iter().copied().chain([node]).collect();
+    cluster.split(&down.chunks(1).collect::<Vec<_>>());
+}
+
+/// Returns how many writes the server has given up.
+fn give_up(cluster: &mut Cluster, node: usize) -> u64 {
+    let scopes = cluster.nodes[node].engine.give_up_missing_writes(cluster.now).unwrap();
+    scopes.iter().flat_map(|(_, members)| members).map(|missing| missing.writes).sum()
+}
+
+fn runs(cluster: &Cluster, node: usize) -> usize {
+    cluster.nodes[node].engine.queues().iter().find(|queue| queue.name == "runs").unwrap().depth
+}
+
+#[test]
+fn a_server_counts_the_writes_that_a_stalled_stream_holds_back() {
+    let mut cluster = cluster(2);
+    cluster.held = Some(Vec::new());
+    write(&mut cluster, 1, &Scope::Global, 0..50);
+    cluster.run(8_000);
+    assert_eq!(answers(&cluster, 0), ["behind", "complete"]);
+    assert_eq!(missing(&cluster, 0, &Scope::Global), [(1, 50)]);
+
+    cluster.deliver_held();
+    cluster.held = None;
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn a_goodbye_passes_a_backlog() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..10);
+    cluster.held = Some(Vec::new());
+    write(&mut cluster, 1, &zone(), 10..40);
+    cluster.nodes[1].engine.leave(false, cluster.now);
+    cluster.run(0);
+    cluster.held.as_mut().unwrap().retain(|(receiver, ..)| *receiver != 0);
+    cluster.deliver_held();
+    cluster.held = None;
+    cluster.partition(&[1]);
+
+    // A force-leave warns even of the writes that a complete server may still lack.
+    let stopped = cluster.nodes[1].engine.me().record.clone();
+    assert_eq!(cluster.nodes[0].engine.missing_writes_of(&stopped.node, cluster.now).unwrap().writes, 30);
+
+    cluster.run(5_000);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 30)]);
+    assert_eq!([0, 2].map(|node| cluster.nodes[node].engine.is_last_of_zone(&stopped)), [true; 2]);
+}
+
+#[test]
+fn a_server_stays_complete_through_the_stops_and_restarts_of_its_peers() {
+    for nodes in [2, 3] {
+        let mut cluster = cluster(nodes);
+        for round in 0..10 {
+            write(&mut cluster, 1, &zone(), round..round + 1);
+            stop(&mut cluster, 1, &[]);
+            cluster.run_watching(20_000, &mut |cluster| assert_eq!(answers(cluster, 0), ["complete"; 2], "{nodes}"));
+
+            cluster.heal();
+            cluster.restart(1);
+            cluster.run_watching(5_000, &mut |cluster| assert!(!answers(cluster, 0).contains(&"behind"), "{nodes}"));
+            assert_eq!([0, 1].map(|node| answers(&cluster, node)), [["complete"; 2]; 2], "{nodes}");
+        }
+        assert!(runs(&cluster, 0) <= nodes, "each run replaces the one before");
+    }
+}
+
+#[test]
+fn a_partition_after_a_goodbye_leaves_no_gap() {
+    for seconds in [3, 10, 120] {
+        let mut cluster = cluster(3);
+        write(&mut cluster, 1, &zone(), 0..1);
+        stop(&mut cluster, 1, &[]);
+        cluster.split(&[&[0], &[1]]);
+        cluster.run(seconds * 1_000);
+        cluster.partition(&[1]);
+        cluster.run(20_000);
+        assert_eq!(answers(&cluster, 0), ["complete"; 2], "{seconds} s");
+    }
+}
+
+#[test]
+fn steady_writes_on_all_servers_leave_them_complete_without_a_comparison() {
+    let mut cluster = cluster(4);
+    let repairs = |cluster: &Cluster| cluster.nodes.iter().map(|node| node.engine.stats().repairs).sum::<u64>();
+    let before = repairs(&cluster);
+    for key in 0..200 {
+        write(&mut cluster, key % 4, &Scope::Global, key..key + 1);
+        cluster.run_watching(50, &mut |cluster| assert!((0..4).all(|node| answers(cluster, node) == ["complete"; 2])));
+    }
+    assert_eq!(repairs(&cluster), before);
+}
+
+#[test]
+fn an_older_copy_of_a_disk_is_behind_until_an_operator_gives_the_later_writes_up() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..3);
+    cluster.run(5_000);
+    let older = cluster.nodes[1].disk.clone();
+    stop(&mut cluster, 0, &[]);
+    write(&mut cluster, 1, &zone(), 3..8);
+    stop(&mut cluster, 1, &[0]);
+
+    // The new writes use the numbers of the lost ones again.
+    cluster.heal();
+    cluster.start(1, older);
+    cluster.restart(0);
+    write(&mut cluster, 1, &zone(), 10..20);
+    cluster.run(10_000);
+    cluster.restart(1);
+    cluster.run(DETECTION_MS);
+    assert_eq!([0, 1].map(|node| missing(&cluster, node, &zone())), [[(1, 5)]; 2]);
+
+    assert_eq!(give_up(&mut cluster, 0), 5);
+    cluster.run(5_000);
+    assert_eq!([0, 1].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+    assert_eq!(give_up(&mut cluster, 1), 0);
+}
+
+#[test]
+fn writes_that_were_given_up_count_again_when_a_server_returns_with_them() {
+    let mut cluster = cluster(3);
+    stop(&mut cluster, 0, &[]);
+    write(&mut cluster, 1, &zone(), 0..5);
+    stop(&mut cluster, 1, &[0]);
+    cluster.partition(&[1]);
+    cluster.restart(0);
+    cluster.run(10_000);
+    assert_eq!(give_up(&mut cluster, 0), 5);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+
+    cluster.full.insert(0);
+    cluster.heal();
+    cluster.restart(1);
+    cluster.run(10_000);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 5)]);
+}
+
+#[test]
+fn a_new_server_lacks_the_writes_of_a_retired_member_that_only_a_stopped_one_holds() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..5);
+    stop(&mut cluster, 1, &[]);
+    cluster.force_leave(2, 1);
+    cluster.run(5_000);
+    stop(&mut cluster, 0, &[1]);
+
+    cluster.start(3, Disk::new());
+    cluster.run(DETECTION_MS);
+    assert_eq!(missing(&cluster, 3, &zone()), [(1, 5)]);
+}
+
+#[test]
+fn a_peer_that_was_away_confirms_no_lost_commits() {
+    for loses_whole_run in [false, true] {
+        let mut cluster = cluster(2);
+        write(&mut cluster, 0, &zone(), 0..1);
+        cluster.run(5_000);
+        if loses_whole_run {
+            // The peer hears this goodbye, and nothing of the next run.
+            stop(&mut cluster, 0, &[]);
+        }
+        let mut damaged = cluster.nodes[0].disk.clone();
+        stop(&mut cluster, 1, &[0]);
+        if loses_whole_run {
+            cluster.restart(0);
+        }
+        write(&mut cluster, 0, &zone(), 1..5);
+
+        // The store keeps a copy of the node's record, with its count of starts.
+        let node_row = (Table::Meta, Bytes::from_static(b"node"));
+        damaged.insert(node_row.clone(), cluster.nodes[0].disk[&node_row].clone());
+        damaged.insert((Table::Meta, Bytes::from_static(LOST_COMMITS_KEY)), u64::MAX.to_be_bytes().to_vec().into());
+        cluster.start(0, damaged);
+        cluster.restart(1);
+        cluster.heal();
+        cluster.run(2 * DETECTION_MS);
+        assert_eq!(cluster.read(0, &id(zone(), "0")), Err(ReadError::Unreadable), "whole run: {loses_whole_run}");
+        assert_ne!(answers(&cluster, 1)[1], "complete", "whole run: {loses_whole_run}");
+    }
+}
+
+#[test]
+fn a_base_can_be_gone_while_a_member_is_stopped_but_not_while_it_has_failed() {
+    for is_graceful in [true, false] {
+        let mut cluster = cluster(3);
+        if is_graceful {
+            stop(&mut cluster, 2, &[]);
+        }
+        cluster.partition(&[2]);
+        cluster.run(DETECTION_MS);
+
+        let asked_at = cluster.now;
+        cluster.nodes[0].engine.confirm_roots(asked_at);
+        cluster.run(100);
+        assert_eq!(cluster.nodes[0].engine.is_current_as_of(&Scope::Global, asked_at, cluster.now), is_graceful);
+    }
+}

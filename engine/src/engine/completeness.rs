@@ -242,8 +242,8 @@ impl<D: Document> Engine<D> {
         }
 
         let mut given_up = Vec::new();
-        for scope in &self.scopes {
-            let missing = sum_by_member(&self.counting.give_up(peers, scope), self.membership.wall(now));
+        for (scope, gaps) in self.scopes.iter().zip(self.counting.give_up(peers)) {
+            let missing = sum_by_member(&gaps, self.membership.wall(now));
             if !missing.is_empty() {
                 given_up.push((scope.clone(), missing));
             }

@@ -41,7 +41,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::contact::Contact;
-use self::exchange::AwaitedRoot;
+use self::exchange::{AwaitedRoot, UnconfirmedWrites};
 use self::gaps::Survey;
 use self::proofs::Proofs;
 use self::run::{FIRST_INCARNATION, LAG_MAX, News, Run, first_run};
@@ -178,6 +178,7 @@ pub(super) struct Counting {
     told_zone_writes: u64,
     /// The members have changed since this node last flooded that count.
     have_members_changed: bool,
+    unconfirmed: Option<UnconfirmedWrites>,
 
     needs_review: bool,
     needs_save: bool,
@@ -197,6 +198,8 @@ struct Reviewed {
     /// A fingerprint of the members.
     members: (u64, u64, usize),
     was_mixed: bool,
+    /// When the last member that told no counts was upgraded or retired.
+    upgraded_at: Option<Instant>,
     had_lost_commits: [bool; 2],
     /// The runs of which this node lacked writes that were due.
     lacked: BTreeSet<RunTag>,
@@ -226,6 +229,7 @@ impl Counting {
             untold: BTreeSet::new(),
             told_zone_writes: 0,
             have_members_changed: false,
+            unconfirmed: None,
             needs_review: false,
             needs_save: false,
             alerted_at: now,
@@ -424,18 +428,25 @@ impl Counting {
         Queue { name: "runs", depth: self.table.len(), limit: RUNS_MAX }
     }
 
-    /// Gives up the writes to a scope that this node lacks, and that no running member has taken. Returns those gaps.
-    pub(super) fn give_up(&mut self, peers: Peers<'_>, scope: &Scope) -> Vec<Gap> {
-        let index = scope_index(scope);
-        let (tags, gaps): (Vec<RunTag>, _) = self.survey(peers).ended_runs_with_gaps(index).into_iter().unzip();
-        for tag in tags {
-            self.give_up_run(tag, index);
+    /// Gives up the writes that this node lacks, and that no running member has taken. Returns those gaps by scope.
+    pub(super) fn give_up(&mut self, peers: Peers<'_>) -> [Vec<Gap>; 2] {
+        let lost = [0, ZONE_SCOPE].map(|scope| self.survey(peers).ended_runs_with_gaps(scope));
+        for (scope, runs) in lost.iter().enumerate() {
+            for (tag, _) in runs {
+                self.give_up_run(*tag, scope);
+            }
         }
-        gaps
+        lost.map(|runs| runs.into_iter().map(|(_, gap)| gap).collect())
     }
 
     fn survey<'a>(&'a self, peers: Peers<'a>) -> Survey<'a> {
-        Survey { peers, table: &self.table, contact: &self.contact, is_counting: self.is_counting }
+        Survey {
+            peers,
+            table: &self.table,
+            contact: &self.contact,
+            is_counting: self.is_counting,
+            upgraded_at: self.seen.upgraded_at,
+        }
     }
 
     fn enable(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
@@ -478,6 +489,8 @@ impl Counting {
         if own.is_sealed() && counts != [0; 2] {
             self.untold.insert(self.table.own_tag());
         } else if counts[ZONE_SCOPE] > 0 && self.is_counting {
+            let first_at = self.unconfirmed.map_or(now, |earlier| earlier.first_at);
+            self.unconfirmed = Some(UnconfirmedWrites { first_at, last_at: now });
             schedule_by(&mut self.review_at, now + ZONE_WRITES_DELAY);
         }
     }
@@ -603,6 +616,7 @@ impl Counting {
         self.review_own_data(cx, repair, now);
         if self.is_counting {
             self.tell_zone_writes(cx, repair, now);
+            self.check_zone_writes(cx, repair, now);
         }
 
         self.proofs.sync(cx, repair, &self.table, now);
@@ -645,6 +659,9 @@ impl Counting {
         // The writes of the members that have told no counts stay after the last of those is upgraded or retired.
         let is_mixed = self.survey(cx.peers(repair)).is_mixed();
         let was_mixed = std::mem::replace(&mut self.seen.was_mixed, is_mixed);
+        if was_mixed && !is_mixed {
+            self.seen.upgraded_at = Some(now);
+        }
         let dropped = self.table.drop_retired();
         self.count_uncounted_data(cx, dropped.map(|is_dropped| is_dropped || (was_mixed && !is_mixed)), now);
     }

@@ -110,8 +110,27 @@ pub(crate) enum Question {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TableEnd {
     pub(crate) number: u64,
-    /// The sender has itself heard from its cluster since it was last away.
-    pub(crate) is_informed: bool,
+    pub(crate) source: TableSource,
+}
+
+/// What a table is worth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TableSource {
+    /// The sender was restored from a backup, and has not met its cluster. It does not even know the members.
+    Restored,
+    /// The sender has not heard from its cluster since it was last away.
+    Uninformed,
+    Informed,
+}
+
+/// Where the receiver passes on an entry in which only a count is new.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Spread {
+    #[default]
+    Nowhere,
+    Everywhere,
+    /// To its peers in the zone of the run.
+    ToZone,
 }
 
 /// A later version may append fields.
@@ -120,8 +139,7 @@ pub(crate) struct Counts {
     pub(crate) entries: Vec<Entry>,
     /// The sender's roots. A receiver that holds the data of such a root holds the entries' `held` too.
     pub(crate) roots: Vec<Root>,
-    /// The receiver passes on even those entries in which only a count is new.
-    pub(crate) spreads: bool,
+    pub(crate) spread: Spread,
     pub(crate) question: Option<Question>,
     pub(crate) table_end: Option<TableEnd>,
 }

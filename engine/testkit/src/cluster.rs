@@ -54,6 +54,8 @@ pub struct Cluster {
     pub full: BTreeSet<usize>,
     /// Delays and counts the frames between the two zones.
     pub link: Option<Link>,
+    /// Nothing passes between these pairs of nodes, although their streams stay open.
+    pub failed_links: BTreeSet<(usize, usize)>,
     /// The group of each partitioned node. It reaches only that group.
     partitioned: BTreeMap<usize, usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
@@ -84,6 +86,7 @@ impl Cluster {
             suspended: None,
             full: BTreeSet::new(),
             link: None,
+            failed_links: BTreeSet::new(),
             partitioned,
             streams,
             numbers: 0,
@@ -302,7 +305,9 @@ impl Cluster {
 
     fn perform(&mut self, from: usize, output: Output<AutomergeDocument>) {
         let (now, nodes) = (self.now, self.nodes.len());
-        let is_reached = |to: &usize| self.partitioned.get(&from) == self.partitioned.get(to);
+        let has_failed =
+            |to: &usize| self.failed_links.contains(&(from, *to)) || self.failed_links.contains(&(*to, from));
+        let is_reached = |to: &usize| self.partitioned.get(&from) == self.partitioned.get(to) && !has_failed(to);
         let reached = |to: &Address| (0..nodes).find(|node| address(*node) == *to).filter(is_reached);
         let Node { engine, disk, events, load_bytes_max } = &mut self.nodes[from];
         match output {
@@ -344,7 +349,7 @@ impl Cluster {
                 if let Some((link, to)) = self.link.as_mut().zip(far) {
                     return link.send((from, is_abroad), *to, frame, now);
                 }
-                match (self.streams.get(&(from, session)), &mut self.held) {
+                match (self.streams.get(&(from, session)).filter(|(to, _)| !has_failed(to)), &mut self.held) {
                     (Some((to, session)), Some(held)) => held.push((*to, *session, frame)),
                     (Some((to, session)), None) => {
                         self.nodes[*to].engine.handle_session(*session, SessionEvent::Frame(frame), now);

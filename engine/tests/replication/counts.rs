@@ -9,6 +9,7 @@ use knot_testkit::{Disk, id};
 use serde_json::json;
 
 use super::completeness::{DETECTION_MS, answers, cluster, zone};
+use super::returning::replacement_from;
 
 fn write(cluster: &mut Cluster, node: usize, scope: &Scope, keys: std::ops::Range<usize>) {
     for key in keys {
@@ -54,6 +55,51 @@ fn a_server_counts_the_writes_that_a_stalled_stream_holds_back() {
     cluster.held = None;
     cluster.run(5_000);
     assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
+#[test]
+fn a_count_passes_a_failed_link_through_another_zone() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..5);
+    cluster.run(5_000);
+
+    cluster.failed_links.insert((0, 1));
+    write(&mut cluster, 1, &zone(), 5..25);
+    cluster.run(4_500);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
+
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
+}
+
+#[test]
+fn a_server_that_returns_just_after_a_goodbye_has_no_grace() {
+    let mut cluster = cluster(3);
+    stop(&mut cluster, 0, &[]);
+    write(&mut cluster, 1, &zone(), 0..5);
+    stop(&mut cluster, 1, &[0]);
+    cluster.partition(&[1]);
+    cluster.restart(0);
+    cluster.run_watching(5_000, &mut |cluster| assert_ne!(answers(cluster, 0)[1], "complete"));
+}
+
+#[test]
+fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
+    let mut cluster = cluster(1);
+    write(&mut cluster, 0, &zone(), 0..5);
+    let backup = replacement_from(&cluster.nodes[0].disk);
+    write(&mut cluster, 0, &zone(), 5..10);
+
+    cluster.partition(&[0]);
+    cluster.start(1, backup);
+    cluster.start(2, Disk::new());
+    cluster.run(DETECTION_MS);
+    assert!(!answers(&cluster, 2).contains(&"complete"));
+
+    cluster.heal();
+    cluster.run(DETECTION_MS);
+    assert_eq!([1, 2].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
 }
 
 #[test]

@@ -101,6 +101,12 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<Row> {
         rows.push(row(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted)));
     }
     for scope in &status.completeness {
+        if !scope.unconfirmed.is_empty() {
+            rows.push(row(
+                &format!("unknown in {}", scope.scope),
+                &format!("writes of {}", scope.unconfirmed.join(", ")),
+            ));
+        }
         rows.extend(
             scope.missing.iter().map(|missing| row(&format!("missing in {}", scope.scope), &missing.to_string())),
         );

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::membership::Config;
 use crate::time::Instant;
+use crate::wire::counts::TableSource;
 
 /// A shorter silence is only a few lost probes.
 const SILENCE_MIN: Duration = Duration::from_secs(4);
@@ -72,10 +73,10 @@ impl Contact {
     }
 
     /// Notes that a peer has sent its table, for which this node asked at that time.
-    pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, is_peer_informed: bool) {
-        if self.covers(asked_at) && !self.is_informed {
+    pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, source: TableSource) {
+        if self.covers(asked_at) && !self.is_informed && source != TableSource::Restored {
             self.answered.insert(peer);
-            self.is_informed = is_peer_informed;
+            self.is_informed = source == TableSource::Informed;
         }
     }
 

@@ -5,6 +5,7 @@
 //! | Change | Reaches it by |
 //! |---|---|
 //! | a write | the number on its push; if that is lost, a later push or a [root that differs](Counting::check_root) |
+//! | a write whose author it does not reach | a peer's root; or a server of another zone, which the author tells |
 //! | a write to another zone | the author's next report, or at once if a server of that zone is absent |
 //! | a start, a seal or a refutation | a flood: each node passes an entry with such news on to its peers |
 //!
@@ -13,21 +14,32 @@
 use std::time::Duration;
 
 use super::run::{News, Run};
-use super::{Counting, OutEvent};
+use super::{Counting, OutEvent, ZONE_WRITES_DELAY};
 use crate::documents::Document;
 use crate::engine::context::{Context, ZONE_SCOPE};
 use crate::engine::repair::Repair;
 use crate::engine::retention::has_losses;
 use crate::identity::{NodeId, SessionId};
 use crate::membership::Via;
-use crate::time::Instant;
+use crate::replication::Newcomer;
+use crate::time::{Instant, schedule_by};
 use crate::wire::Root;
-use crate::wire::counts::{Counts, ENTRIES_MAX, Entry, Question, RunTag, TableEnd, ZoneHash};
+use crate::wire::counts::{Counts, ENTRIES_MAX, Entry, Question, RunTag, Spread, TableEnd, TableSource, ZoneHash};
 
 /// A peer's root that this node has not reached after this time makes it ask for counts.
 const ROOT_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// So many entries fit into a datagram, if they hold no ranges.
 const DATAGRAM_ENTRIES_MAX: usize = 8;
+
+/// A count reaches a zone through so many servers of other zones.
+const MESSENGERS: usize = 2;
+
+/// This node's writes to its zone that some neighbour there has not yet shown to hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UnconfirmedWrites {
+    pub(super) first_at: Instant,
+    pub(super) last_at: Instant,
+}
 
 /// A root that a peer has reported, and that this node had not reached then.
 #[derive(Debug)]
@@ -48,7 +60,10 @@ impl Counting {
     ) {
         for Entry { statement, due, .. } in &message.entries {
             let news = self.table.merge(statement, *due, now);
-            let must_spread = message.spreads && news == News::Writes;
+            let must_spread = message.spread == Spread::Everywhere && news == News::Writes;
+            if message.spread == Spread::ToZone {
+                self.pass_to_zone(cx, statement.run, now);
+            }
             self.note_change(statement.run, if must_spread { News::State } else { news });
         }
         // Until this node objects, the others take themselves for complete without those writes.
@@ -62,8 +77,8 @@ impl Counting {
         }
         self.needs_review |= !was_fetching && self.proofs.is_fetching(cx.sessions);
 
-        if let Some(TableEnd { number, is_informed }) = message.table_end {
-            self.contact.note_table(peer, Instant::from_micros(number), is_informed);
+        if let Some(TableEnd { number, source }) = message.table_end {
+            self.contact.note_table(peer, Instant::from_micros(number), source);
             self.settle_contact(cx, repair);
             self.needs_review = true;
         }
@@ -130,7 +145,7 @@ impl Counting {
         let untold = std::mem::take(&mut self.untold);
         let has_own = untold.contains(&self.table.own_tag());
         if has_own {
-            self.tell_own(cx, repair, true, now);
+            self.tell_own(cx, repair, Spread::Everywhere, now);
         }
 
         let others = untold.iter().filter(|tag| **tag != self.table.own_tag()).filter_map(|tag| self.table.get(*tag));
@@ -142,7 +157,12 @@ impl Counting {
         for (peer, via) in self.audience(cx, repair) {
             let per_message = if via == Via::Stream { ENTRIES_MAX } else { DATAGRAM_ENTRIES_MAX };
             for entries in entries.chunks(per_message) {
-                self.send_via(cx, peer, via, &Counts { entries: entries.to_vec(), spreads: true, ..Counts::default() });
+                self.send_via(
+                    cx,
+                    peer,
+                    via,
+                    &Counts { entries: entries.to_vec(), spread: Spread::Everywhere, ..Counts::default() },
+                );
             }
         }
     }
@@ -168,17 +188,69 @@ impl Counting {
             // In a large cluster, some server is nearly always absent. One flood after each change of members shows
             // that it has missed something.
             let spreads = is_first || std::mem::take(&mut self.have_members_changed);
-            self.tell_own(cx, repair, spreads, now);
+            self.tell_own(cx, repair, if spreads { Spread::Everywhere } else { Spread::Nowhere }, now);
+        }
+    }
+
+    /// Sends this node's count through other zones to a live neighbour in its zone that has not confirmed its writes.
+    /// Only their direct link may have failed, and no server of another zone has a root that would show the writes.
+    pub(super) fn check_zone_writes(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, now: Instant) {
+        let Some(UnconfirmedWrites { first_at, last_at }) = self.unconfirmed else { return };
+        if now < first_at + ZONE_WRITES_DELAY {
+            return schedule_by(&mut self.review_at, first_at + ZONE_WRITES_DELAY);
+        }
+        self.unconfirmed = None;
+
+        let zone = &cx.scopes[ZONE_SCOPE];
+        let root = cx.replica.index().root(zone);
+        let peers = cx.membership.expected_peers().filter(|record| record.zone == cx.config.zone);
+        let neighbours = peers.map(|record| record.node).filter(|node| cx.membership.is_neighbour(node));
+        let live = neighbours.filter(|node| cx.membership.is_alive(node));
+        let Some(held_until) = live.map(|node| repair.agreed_at(node, zone, root, now)).min() else { return };
+
+        if held_until <= Some(first_at) {
+            let entries = vec![without_held(self.table.own(), now)];
+            let message = Counts { entries, spread: Spread::ToZone, ..Counts::default() };
+            let is_messenger = |peer: &NodeId| cx.membership.is_alive(peer) && !cx.shares(*peer, zone);
+            let mut messengers = counting_sessions(cx);
+            messengers.retain(|(peer, _)| is_messenger(peer));
+            for (_, session) in messengers.into_iter().take(MESSENGERS) {
+                send(cx, session, &message);
+            }
+        } else if held_until <= Some(last_at) {
+            self.unconfirmed = Some(UnconfirmedWrites { first_at: last_at, last_at });
+            schedule_by(&mut self.review_at, last_at + ZONE_WRITES_DELAY);
+        }
+    }
+
+    fn pass_to_zone(&self, cx: &mut Context<'_, impl Document>, tag: RunTag, now: Instant) {
+        let Some(run) = self.table.get(tag) else { return };
+        let message = Counts { entries: vec![without_held(run, now)], ..Counts::default() };
+        for (peer, session) in counting_sessions(cx) {
+            let zone = cx.membership.record(&peer).map(|record| ZoneHash::new(&record.zone));
+            if zone == Some(run.statement.zone) && peer != run.statement.node {
+                send(cx, session, &message);
+            }
+        }
+    }
+
+    fn table_source(&self, cx: &Context<'_, impl Document>) -> TableSource {
+        if cx.replica.newcomer() == Some(Newcomer::Replacement) {
+            TableSource::Restored
+        } else if self.contact.is_informed() {
+            TableSource::Informed
+        } else {
+            TableSource::Uninformed
         }
     }
 
     /// Sends this node's own entry, with roots that prove it. A goodbye also takes datagrams, which pass a backlog.
-    fn tell_own(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, spreads: bool, now: Instant) {
+    fn tell_own(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, spread: Spread, now: Instant) {
         self.told_zone_writes = self.table.own().count(ZONE_SCOPE);
         let entry = self.table.own().to_entry(now);
         for (peer, via) in self.audience(cx, repair) {
             let roots = provable_roots(cx, peer);
-            let message = Counts { entries: vec![entry.clone()], roots, spreads, ..Counts::default() };
+            let message = Counts { entries: vec![entry.clone()], roots, spread, ..Counts::default() };
             self.send_via(cx, peer, via, &message);
             if cx.has_left && via == Via::Stream {
                 self.send_via(cx, peer, Via::Datagram, &message);
@@ -202,8 +274,8 @@ impl Counting {
             }
             Question::Members(members) => (members.iter().flat_map(|node| self.table.of_member(*node)).collect(), None),
             Question::All { number } => {
-                let is_informed = self.contact.is_informed();
-                (self.table.iter().filter(|run| !run.is_assumed()).collect(), Some(TableEnd { number, is_informed }))
+                let source = self.table_source(cx);
+                (self.table.iter().filter(|run| !run.is_assumed()).collect(), Some(TableEnd { number, source }))
             }
         };
         let Some(session) = cx.sessions.of(peer).filter(|session| !cx.is_congested(*session)) else { return };

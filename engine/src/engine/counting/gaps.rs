@@ -21,6 +21,9 @@ use crate::wire::counts::{RunTag, Seal, Statement, ZoneHash};
 /// Without counts, a peer's root that this node has not reached after this time may stand for missing writes.
 const ROOT_LAG_MAX: Duration = Duration::from_secs(5);
 
+/// This long after an upgrade, the members have proved the data that they have brought along.
+const PROVED_AFTER_UPGRADE: Duration = Duration::from_secs(15);
+
 /// A member whose writes this node may lack.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) struct Gap {
@@ -49,13 +52,15 @@ pub(super) struct Survey<'a> {
     pub(super) contact: &'a Contact,
     /// Whether this node exchanges counts at all.
     pub(super) is_counting: bool,
+    /// When the last member that told no counts was upgraded or retired.
+    pub(super) upgraded_at: Option<Instant>,
 }
 
 impl Gap {
     /// What this node lacks of a run. An uncounted run has no figures.
     pub(super) fn of_run(run: &Run, scope: usize) -> Self {
         let missing = if run.is_uncounted() { 0 } else { run.count_missing(scope) };
-        let oldest = run.writes[scope].first_lacked.map(|(_, at)| at);
+        let oldest = run.writes[scope].first_lacked().map(|(_, at)| at);
         Self { member: run.statement.node, is_certain: missing > 0, missing, oldest }
     }
 
@@ -81,8 +86,10 @@ impl Survey<'_> {
         // An earlier release passes changes on without their numbers, so this node may hold more than it can prove.
         let holders = || membership.expected_peers().filter(|record| scope.is_held_in(&record.zone));
         let has_relayed = |record: &Record| !self.counts(record) && self.has_caught_up(record.node, scope);
-        if is_mixed && holders().any(|record| has_relayed(record)) {
-            for gap in gaps.iter_mut().filter(|gap| gap.missing > 0 && !self.is_live(gap.member)) {
+        let may_hold_more = is_mixed && holders().any(|record| has_relayed(record));
+        let is_just_upgraded = self.upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
+        for gap in gaps.iter_mut().filter(|gap| gap.missing > 0) {
+            if may_hold_more || (is_just_upgraded && self.is_live(gap.member)) {
                 gap.is_certain = false;
             }
         }

@@ -9,6 +9,11 @@ use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Stateme
 
 /// A complete node may lack a write for this long after some node has first heard of it.
 pub(super) const LAG_MAX: Duration = Duration::from_secs(3);
+/// The same once the write's run has ended.
+const SEALED_LAG_MAX: Duration = Duration::from_millis(500);
+/// A node notes the time of a missing write this often, and drops every other note beyond this many.
+const LACKED_STEP_MS: i64 = 1_000;
+const LACKED_MAX: usize = 32;
 /// The writes of this interval become due together.
 const DUE_STEP: Duration = Duration::from_millis(250);
 /// The incarnation with which a new member starts.
@@ -33,8 +38,8 @@ pub(super) struct Writes {
     due: u64,
     /// Higher counts, each with the time at which it becomes due.
     recent: Vec<(u64, Instant)>,
-    /// A count that `held` had not reached when this node heard of it, and the time of that write.
-    pub(super) first_lacked: Option<(u64, Wall)>,
+    /// Some counts that `held` had not reached when this node heard of them, each with the time of that write.
+    pub(super) lacked: Vec<(u64, Wall)>,
 }
 
 /// How much a merge has added.
@@ -70,6 +75,27 @@ pub(super) fn first_run(record: &Record) -> Statement {
         counts: [Count::default(); 2],
         is_rolled_back: false,
         written_at: None,
+    }
+}
+
+impl Writes {
+    /// A count that this node has not reached, and the time of that write. The first missing write is no younger.
+    pub(super) fn first_lacked(&self) -> Option<(u64, Wall)> {
+        self.lacked.iter().copied().find(|(count, _)| *count > self.held.prefix())
+    }
+
+    fn note_lacked(&mut self, count: u64, at: Wall) {
+        let held = self.held.prefix();
+        self.lacked.retain(|(lacked, _)| *lacked > held);
+
+        let is_later =
+            |(last, Wall(last_ms)): (u64, Wall)| count > last && at.0.saturating_sub(last_ms) >= LACKED_STEP_MS;
+        if count > held && self.lacked.last().copied().is_none_or(is_later) {
+            self.lacked.push((count, at));
+        }
+        if self.lacked.len() > LACKED_MAX {
+            self.lacked = self.lacked.iter().copied().step_by(2).collect();
+        }
     }
 }
 
@@ -213,8 +239,14 @@ impl Run {
                 Some(_) | None => {}
             }
 
-            if writes.first_lacked.is_none_or(|(lacked, _)| lacked <= writes.held.prefix()) {
-                writes.first_lacked = self.statement.written_at.map(|at| (count, at));
+            // No write of an ended run is still on its way for long.
+            if self.statement.seal != Seal::Open {
+                for (_, at) in &mut writes.recent {
+                    *at = (now + SEALED_LAG_MAX).min(*at);
+                }
+            }
+            if let Some(at) = self.statement.written_at {
+                writes.note_lacked(count, at);
             }
         }
     }

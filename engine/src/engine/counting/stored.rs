@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::run::{Run, first_run, uncounted};
+use super::run::{Run, Writes, first_run, uncounted};
 use super::table::Table;
 use crate::documents::Document;
 use crate::engine::context::Context;
@@ -31,7 +31,7 @@ struct StoredRun {
 pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, now: Instant) {
     let store = |run: &Run| StoredRun {
         entry: run.to_entry(now),
-        first_lacked: run.writes.each_ref().map(|writes| writes.first_lacked),
+        first_lacked: run.writes.each_ref().map(Writes::first_lacked),
     };
     let sequence = cx.replica.index().sequence();
     cx.replica.count_writes([0; 2]);
@@ -125,7 +125,7 @@ fn restore(table: &mut Table, StoredRun { entry, first_lacked }: StoredRun, hold
     run.was_stored = true;
     for ((writes, held), first_lacked) in run.writes.iter_mut().zip(held).zip(first_lacked) {
         writes.held = if holds { held } else { Ranges::default() };
-        writes.first_lacked = first_lacked;
+        writes.lacked = first_lacked.into_iter().collect();
     }
 }
 

@@ -177,7 +177,7 @@ impl Table {
         let Some(later) = self.runs.get_mut(&later) else { return };
         for (heir, writes) in later.writes.iter_mut().zip(earlier.writes) {
             heir.held.extend(&writes.held);
-            heir.first_lacked = writes.first_lacked.or(heir.first_lacked);
+            heir.lacked.splice(..0, writes.first_lacked());
         }
     }
 

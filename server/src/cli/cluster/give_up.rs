@@ -1,5 +1,6 @@
 //! `knot cluster give-up`: stops waiting for writes that no server can supply any more.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, stdin};
 
 use hyper::Method;
@@ -33,7 +34,23 @@ pub(super) async fn run(args: GiveUpArgs) -> Result<(), CliError> {
     }
 
     let answer = send::<GivenUp>(&client, Method::POST, "/api/cluster/give-up", &json!({})).await?;
-    answer.print_or(&args.client, format_args!("{}", describe(&answer)))
+    answer.print_or(&args.client, format_args!("{}", describe(&answer)))?;
+    warn_of_remaining_gaps(&client).await
+}
+
+/// The command covers neither a member that still counts as running, nor a server that reaches no other.
+async fn warn_of_remaining_gaps(client: &Client) -> Result<(), CliError> {
+    let status = get::<SyncStatus>(client, "/api/cluster/sync").await?;
+    let gaps = status.completeness.iter().flat_map(|scope| scope.behind.iter().chain(&scope.unconfirmed));
+    let names: Vec<&str> = gaps.map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
+    if !names.is_empty() {
+        eprintln!(
+            "warning: this server still waits for {}, because they may be running or it reaches no other server; \
+             retry once `knot cluster members` shows them as failed, or remove them with `knot cluster force-leave`",
+            printable(&names.join(", "))
+        );
+    }
+    Ok(())
 }
 
 async fn ask(client: &Client) -> Result<(), CliError> {
@@ -62,5 +79,5 @@ fn describe(answer: &GivenUp) -> String {
         let uncounted = scope.unconfirmed.iter().map(|name| format!("an unknown number of writes of {name}"));
         lines.extend(counted.chain(uncounted).map(|what| printable(&format!("{}: gave up {what}", scope.scope))));
     }
-    if lines.is_empty() { "no writes to give up".to_owned() } else { lines.join("\n") }
+    if lines.is_empty() { "no writes to give up in the scopes of this server".to_owned() } else { lines.join("\n") }
 }

@@ -393,7 +393,7 @@ pub struct ScopeCompleteness {
     /// The names of the other members of which it may lack some.
     pub unconfirmed: Vec<String>,
     /// How many writes it lacks of each member, as far as they are counted. Omitted if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<MissingWrites>,
 }
 

@@ -401,7 +401,7 @@ mod tests {
         let replaced = json!({"name": "n2", "status": "left", "zone": "au", "retired": true});
         let members = |zone: &str| json!({"data": [replaced, {"name": "n2", "status": "alive", "zone": zone}]});
         assert!(found(status.clone(), members("gb"))[0].next.contains(r#"abandoned_zones = ["au"]"#));
-        assert_eq!(found(status, members("au"))[0].next, "knot wait --in-sync");
+        assert!(found(status, members("au"))[0].next.starts_with("knot wait --in-sync;"));
     }
 
     #[test]

@@ -42,12 +42,14 @@ pub(super) async fn run(args: GiveUpArgs) -> Result<(), CliError> {
 async fn warn_of_remaining_gaps(client: &Client) -> Result<(), CliError> {
     let status = get::<SyncStatus>(client, "/api/cluster/sync").await?;
     let gaps = status.completeness.iter().flat_map(|scope| scope.behind.iter().chain(&scope.unconfirmed));
-    let names: Vec<&str> = gaps.map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
-    if !names.is_empty() {
+    // A connected peer supplies its writes itself, and must not be removed.
+    let is_connected = |name: &str| status.peers.iter().filter(|peer| peer.name == name).all(|peer| peer.connected);
+    let absent: BTreeSet<&str> = gaps.map(String::as_str).filter(|name| !is_connected(name)).collect();
+    if !absent.is_empty() {
         eprintln!(
-            "warning: this server still waits for {}, because they may be running or it reaches no other server; \
-             retry once `knot cluster members` shows them as failed, or remove them with `knot cluster force-leave`",
-            printable(&names.join(", "))
+            "warning: this server still waits for {}, which it cannot reach; while such a member is suspect, retry in a \
+             minute; if it is lost for good, remove it with `knot cluster force-leave`",
+            printable(&Vec::from_iter(absent).join(", "))
         );
     }
     Ok(())

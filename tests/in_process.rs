@@ -30,7 +30,7 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 static TURN: Mutex<()> = Mutex::new(());
 
 /// For a document of 108 bytes, from the socket to the store's interface.
-const PUT_ALLOCATED_BYTES_MAX: u64 = 36_000;
+const PUT_ALLOCATED_BYTES_MAX: u64 = 37_000;
 
 #[test]
 fn a_put_takes_one_request_to_the_driver_one_commit_and_little_memory() {

@@ -18,9 +18,9 @@ use crate::swarm::scenario::{LEDGERS, Swarm};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for session in &history.windows {
-        // Without the right to read, a leaf can drop its documents and fetch them again between two equal lists.
+        // Between two equal lists, a leaf can drop its documents and fetch them again, or take a refused edit back.
         let owner = swarm.owner(session.step.node);
-        if owner.is_some_and(|user| history.has_hidden_documents_between(user, session.at, session.ended)) {
+        if owner.is_some_and(|user| history.has_restricted_between(user, session.at, session.ended)) {
             verdicts.excuse(Promise::Feeds, LOST_RIGHT);
             continue;
         }

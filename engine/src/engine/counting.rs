@@ -130,7 +130,7 @@ pub(super) enum OutEvent {
 }
 
 /// What this node's reports and its healing need to know.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Outlook {
     /// For each scope: this node is known to hold all writes that no other member answers for. Those are its own, and
     /// those of retired members.
@@ -139,6 +139,13 @@ pub(super) struct Outlook {
     pub(super) lacks_zone: bool,
     /// Empty unless some member tells no counts.
     pub(super) absent: Vec<AbsentMember>,
+}
+
+/// Before its first review, a node vouches for nothing.
+impl Default for Outlook {
+    fn default() -> Self {
+        Self { holds_own: [false; 2], lacks_zone: true, absent: Vec::new() }
+    }
 }
 
 /// A member that is down, or has left a zone.

@@ -185,6 +185,7 @@ fn a_server_counts_the_writes_that_an_older_copy_of_its_disk_lacks_until_they_ar
 
     let lacked = || cluster::status(&servers[0])["completeness"][1]["missing"][0]["writes"].clone();
     wait_until("it has heard of the lost writes", || lacked() == 12);
+    wait_until("it has the global ones", || cluster::status(&servers[0])["completeness"][0]["state"] == "complete");
     assert_eq!(metric(&servers[0].client(), r#"knot_completeness{scope="zone:au",state="behind"}"#), Some(1));
     let shell = Shell::on(&servers[0]);
     shell.expect("knot status", 1, "in zone:au, this server lacks 12 writes of n0, the oldest from");

@@ -89,7 +89,11 @@ impl Survey<'_> {
         let may_hold_more = is_mixed && holders().any(|record| has_relayed(record));
         let is_just_upgraded = self.upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
         for gap in gaps.iter_mut().filter(|gap| gap.missing > 0) {
-            if may_hold_more || (is_just_upgraded && self.is_live(gap.member)) {
+            // The first repair of a session brings the writes before their proof. Lists and backups of all zones
+            // depend on the global documents, and would fail after each short partition.
+            let is_new = |session| self.peers.sessions.age(session, now) < LAG_MAX;
+            let awaits_proof = *scope == Scope::Global && self.peers.sessions.of(gap.member).is_some_and(is_new);
+            if may_hold_more || awaits_proof || (is_just_upgraded && self.is_live(gap.member)) {
                 gap.is_certain = false;
             }
         }

@@ -6,7 +6,7 @@
 //! | says `complete` | have the writes of [`NOTICED_WITHIN`] ago, while its own full disk is their only obstacle |
 //! | says `complete` | have the writes that it could have heard of [`LAG_MAX`] ago, even if no stream carries them |
 //! | is new, and says `complete`, or is ready although it has begun to fetch | have the documents of the setup |
-//! | says `complete` of the global documents | have reached another server within [`NOTICED_WITHIN`], unless all have said goodbye |
+//! | says `complete` of `global` | have reached another server within [`NOTICED_WITHIN`], unless all have stopped |
 //! | is healthy, and every server that is down has said goodbye to it | say `complete`, also after a partition |
 //!
 //! The cluster could know of a write if its author was undisturbed around that time, and the other servers have been

@@ -103,6 +103,7 @@ use self::counting::Counting;
 use self::expiry::Expirer;
 use self::joining::Joining;
 use self::push::Push;
+use self::releases::ClusterAbilities;
 use self::repair::Repair;
 use self::retention::Retainer;
 use self::returning::Returning;
@@ -173,6 +174,7 @@ pub struct Engine<D> {
     repair: Repair,
     retainer: Retainer,
     counting: Counting,
+    abilities: ClusterAbilities,
     expirer: Expirer,
     joining: Joining,
     returning: Returning,
@@ -266,6 +268,7 @@ impl<D: Document> Engine<D> {
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
             counting,
+            abilities: ClusterAbilities::default(),
             expirer: Expirer::default(),
             joining: Joining::new(has_lost_members),
             returning: Returning::new(now),
@@ -571,9 +574,8 @@ impl<D: Document> Engine<D> {
 
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
         if keeps_deadline || options.key.is_some() {
-            // Expiry checks whether all members can read a change which says that it keeps the deadline, as the record of
-            // a key does too.
-            self.run_expiry(expiry::InEvent::DeadlineKept, now);
+            // Not every release reads a change which says that it keeps the deadline, as the record of a key does too.
+            self.abilities.handle_edit(&mut context!(self), now);
         }
 
         let edit = QueuedEdit { id, request: Arc::new(request), options, wall, clock: agreed_wall };
@@ -734,6 +736,7 @@ impl<D: Document> Engine<D> {
     /// deadlines go by.
     #[inline(never)]
     pub fn expire_documents(&mut self, now: Instant) {
+        self.abilities.refresh(&mut context!(self), now);
         self.run_expiry(expiry::InEvent::Enable, now);
     }
 

@@ -1,4 +1,4 @@
-//! A store whose disk a test can fill.
+//! A store on a disk that a test can fill.
 
 use std::path::Path;
 use std::sync::Mutex;

@@ -281,7 +281,9 @@ impl<D: Document> Engine<D> {
     /// [seeds](Engine::join) name. A [replacement](crate::archive::ArchiveEntry::replacement) must meet them all.
     #[must_use]
     pub fn is_joining(&self) -> bool {
-        self.joining.is_joining(&self.membership, &self.replica)
+        // A restored server that has not met its cluster cannot introduce another to it.
+        let lacks_cluster = !self.replica.is_established() && self.counting.has_met_only_restored();
+        lacks_cluster || self.joining.is_joining(&self.membership, &self.replica)
     }
 
     /// The sequence number at which this run's first sync ended, or 0 if it needed none.

@@ -1,5 +1,7 @@
 //! The parts of a node that a protocol borrows while it handles an event.
 
+pub(super) use crate::replication::scope_index;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -128,11 +130,6 @@ impl<D: Document> Context<'_, D> {
 
 /// The position of the zone's scope in [`Context::scopes`].
 pub(super) const ZONE_SCOPE: usize = 1;
-
-/// The position of a local scope in [`Context::scopes`], and in the arrays that have an item for each scope.
-pub(super) fn scope_index(scope: &Scope) -> usize {
-    usize::from(*scope != Scope::Global)
-}
 
 /// Selects the scopes that `peer` replicates. A peer whose zone is not known yet shares only the global scope.
 pub(super) fn shared_scopes<'a>(

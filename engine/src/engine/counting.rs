@@ -9,7 +9,8 @@
 //! A run that has ended is *sealed*, by its goodbye, its next run, or a node that [has watched](seals) it fall silent.
 //!
 //! A node is complete if it holds every counted write that is older than a few seconds, and if each run either is
-//! sealed or would [still be heard](contact). If it lacks such a write, it is behind. Otherwise it cannot tell.
+//! sealed or would [still be heard](contact). If it lacks more such writes than it has fetched without their
+//! numbers, it is behind. Otherwise it cannot tell.
 //!
 //! # Example
 //!
@@ -21,7 +22,7 @@
 //!
 //! If B never returns, an operator retires it. That *gives up* the writes that no node holds.
 //!
-//! [`exchange`] has the messages, [`gaps`] the comparison, and [`stored`] the beginning of a run.
+//! [`exchange`] and [`zone_writes`] have the messages, [`gaps`] the comparison, and [`stored`] the beginning of a run.
 
 mod contact;
 mod exchange;
@@ -31,49 +32,42 @@ mod run;
 mod seals;
 mod stored;
 mod table;
+mod zone_writes;
 
 pub(super) use self::gaps::{Gap, Peers};
 pub(super) use self::run::uncounted;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use self::contact::Contact;
-use self::exchange::{AwaitedRoot, UnconfirmedWrites};
+use self::exchange::{Exchange, Sender};
 use self::gaps::Survey;
 use self::proofs::Proofs;
-use self::run::{FIRST_INCARNATION, LAG_MAX, News, Run, first_run};
+use self::run::{LAG_MAX, News, Run, first_run};
+use self::seals::Sealer;
 use self::table::{RUNS_MAX, Table};
+use self::zone_writes::{ZoneWrites, pass_to_zone};
 use super::context::{Context, ZONE_SCOPE, scope_index};
 use super::releases::Abilities;
 use super::repair::{FullSync, Repair};
 use crate::api::MemberChange;
 use crate::documents::{Document, Scope};
-use crate::drain;
 use crate::identity::{Incarnation, NodeId};
 use crate::membership::{EndedRun, Membership, Record, Status, Via};
 use crate::replication::{CountRows, Ticket};
 use crate::stats::Queue;
 use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::Root;
-use crate::wire::counts::{Counts, RunTag, Seal, Statement, WriteNumber, ZoneHash};
+use crate::wire::counts::{Counts, RunTag, Seal, Spread, Statement, WriteNumber, ZoneHash};
 
 /// One review of the table covers the changes of this interval.
 const REVIEW_DELAY: Duration = Duration::from_millis(250);
-/// The first pause between two questions about a gap. It doubles while no news arrives.
-const ASK_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const ASK_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Other zones hear of this node's writes to its zone no more often.
-const ZONE_WRITES_DELAY: Duration = Duration::from_secs(1);
-/// Beyond a full mesh, one message passes on the news of this interval.
-const FLOOD_DELAY: Duration = Duration::from_millis(50);
 /// The table is stored this long after a change, for each [`RUNS_SAVED_AT_ONCE`] of its runs.
 const SAVE_DELAY: Duration = Duration::from_secs(2);
 const RUNS_SAVED_AT_ONCE: usize = 64;
-/// A member that was heard this recently has sent its goodbye itself.
-const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) enum InEvent<'a> {
     /// Begins this node's run.
@@ -98,6 +92,8 @@ pub(super) enum InEvent<'a> {
     ZoneWrite(WriteNumber),
     /// So many of this node's changes have become durable in each scope.
     Written([u64; 2]),
+    /// So many changes of other nodes have become durable in each scope.
+    Received([u64; 2]),
     /// The replica stores a push with these writes under `ticket`.
     Pushed {
         ticket: Ticket,
@@ -163,40 +159,18 @@ pub(super) struct AbsentMember {
 pub(super) struct Counting {
     /// The stored rows, until [`InEvent::Enable`].
     rows: Option<CountRows>,
-    /// Counting is enabled, and this node speaks a wire version that has it.
-    is_counting: bool,
     table: Table,
-    contact: Contact,
+    exchange: Exchange,
+    zone_writes: ZoneWrites,
     proofs: Proofs,
     /// The writes of the pushes that the replica is storing: their scope, the first of them and the last number.
     deliveries: BTreeMap<Ticket, (usize, WriteNumber, u64)>,
     abandoned: BTreeSet<ZoneHash>,
-    /// What the last review has found.
     seen: Reviewed,
-
-    /// The peers to ask for their tables.
-    unasked: Vec<NodeId>,
-    awaited_root: Option<AwaitedRoot>,
-    /// The other runs whose counts have risen last.
-    latest: [RunTag; 2],
-    /// The runs with news for all nodes.
-    untold: BTreeSet<RunTag>,
-    /// The count of this node's writes to its zone that it has last told its peers.
-    told_zone_writes: u64,
-    /// The members have changed since this node last flooded that count.
-    have_members_changed: bool,
-    unconfirmed: Option<UnconfirmedWrites>,
-
-    needs_review: bool,
-    needs_save: bool,
     /// When something last called for a review. Writes of which this node has heard since may still be on their way.
     alerted_at: Instant,
-    asked_at: Option<Instant>,
-    ask_interval: Duration,
     review_at: Option<Instant>,
-    flood_at: Option<Instant>,
     save_at: Option<Instant>,
-    events: VecDeque<OutEvent>,
 }
 
 /// The state at the last review, to tell what has changed since.
@@ -205,12 +179,12 @@ struct Reviewed {
     /// A fingerprint of the members.
     members: (u64, u64, usize),
     was_mixed: bool,
-    /// When the last member that told no counts was upgraded or retired.
-    upgraded_at: Option<Instant>,
     had_lost_commits: [bool; 2],
     /// The runs of which this node lacked writes that were due.
     lacked: BTreeSet<RunTag>,
     outlook: Outlook,
+    /// The engine has yet to hear of that outlook.
+    is_outlook_new: bool,
 }
 
 impl Counting {
@@ -220,32 +194,18 @@ impl Counting {
         rows: CountRows,
         now: Instant,
     ) -> Self {
-        let table = Table::new(Run::new(first_run(&membership.me().record), [0; 2], now));
         Self {
             rows: Some(rows),
-            is_counting: false,
-            latest: [table.own_tag(); 2],
-            table,
-            contact: Contact::new(config),
+            table: Table::new(Run::new(first_run(&membership.me().record), [0; 2], now)),
+            exchange: Exchange::new(Contact::new(config)),
+            zone_writes: ZoneWrites::default(),
             proofs: Proofs::default(),
             deliveries: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             seen: Reviewed::default(),
-            unasked: Vec::new(),
-            awaited_root: None,
-            untold: BTreeSet::new(),
-            told_zone_writes: 0,
-            have_members_changed: false,
-            unconfirmed: None,
-            needs_review: false,
-            needs_save: false,
             alerted_at: now,
-            asked_at: None,
-            ask_interval: ASK_INTERVAL_MIN,
             review_at: None,
-            flood_at: None,
             save_at: None,
-            events: VecDeque::new(),
         }
     }
 
@@ -267,59 +227,68 @@ impl Counting {
             InEvent::Enable => {}
             InEvent::SessionOpened(peer) => {
                 self.proofs.handle_session_opened(peer);
-                self.unasked.push(peer);
+                self.exchange.handle_session_opened(cx, &self.table, peer, now);
             }
-            InEvent::MemberChanged(change) => self.on_member_changed(cx, repair, change, now),
-            InEvent::RunEnded(ended) => self.on_run_ended(cx, repair, ended, now),
+            InEvent::MemberChanged(change) => {
+                self.table.pending.review = true;
+                if change.to == Status::Left {
+                    schedule_by(&mut self.review_at, now);
+                }
+                self.zone_writes.handle_member_change();
+                self.sealer(cx, repair, now).handle_member_change(change);
+            }
+            InEvent::RunEnded(ended) => self.sealer(cx, repair, now).handle_ended_run(ended),
             InEvent::Roots { peer, via, roots } => {
                 if via == Via::Stream {
                     self.proofs.handle_stream_roots(cx, peer, roots);
                 }
-                self.await_root(cx, repair, peer, roots, now);
+                self.exchange.handle_roots(cx, repair, peer, roots, now);
             }
-            InEvent::Message { peer, via, message } => self.on_message(cx, repair, (peer, via), message, now),
+            InEvent::Message { peer, via, message } => self.on_message(cx, repair, Sender { peer, via }, message, now),
             InEvent::Mentioned(runs) => {
                 for run in runs {
-                    self.learn(run, now);
+                    self.table.learn(run, now);
                 }
             }
 
-            InEvent::ZoneWrite(write) => self.needs_review |= self.hear(cx, ZONE_SCOPE, write, now),
+            InEvent::ZoneWrite(write) => {
+                let is_lacked = self.table.hear(cx.membership, ZONE_SCOPE, write, now);
+                self.table.pending.review |= is_lacked;
+            }
             InEvent::Written(counts) => {
                 // The first write may be the only sign that the zone has data, so it does not wait for a review.
                 let is_first = self.table.own().count(ZONE_SCOPE) == 0;
                 self.on_written(cx, counts, now);
-                if is_first && self.is_counting {
+                if is_first {
                     self.tell_zone_writes(cx, repair, now);
                 }
             }
+            InEvent::Received(counts) => self.table.note_received(counts),
             InEvent::Pushed { ticket, scope, first, count } => {
                 let last = first.plus(count - 1);
-                self.hear(cx, scope_index(scope), last, now);
+                self.table.hear(cx.membership, scope_index(scope), last, now);
                 self.deliveries.insert(ticket, (scope_index(scope), first, last.number));
             }
-            InEvent::Delivered { ticket, complete } => self.on_delivered(ticket, complete),
+            InEvent::Delivered { ticket, complete } => match self.deliveries.remove(&ticket) {
+                Some((scope, first, last)) if complete => self.table.hold_pushed(scope, first, last),
+                Some(_) | None => self.table.pending.review = true,
+            },
             InEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
-                if self.proofs.handle_full_sync(&mut self.table, (peer, scope), sync, is_complete) {
-                    self.note_proof();
-                }
+                self.proofs.handle_full_sync(&mut self.table, peer, scope, sync, is_complete);
             }
 
             InEvent::AbandonZone(zone) => {
                 self.abandoned.insert(ZoneHash::new(zone));
-                self.needs_review = true;
+                self.table.pending.review = true;
             }
-            InEvent::Unsaved => self.needs_save = true,
+            InEvent::Unsaved => self.table.pending.save = true,
             InEvent::Timeout => self.on_timeout(cx, repair, now),
         }
     }
 
     /// Notes that a member has sent something. Call it before the message is handled.
     pub(super) fn handle_contact(&mut self, cx: &Context<'_, impl Document>, now: Instant) {
-        if self.contact.hear(now) && self.is_counting {
-            self.unasked.extend(cx.sessions.peers().map(|(peer, _)| peer));
-            self.needs_review = true;
-        }
+        self.exchange.handle_contact(cx, &mut self.table, now);
     }
 
     /// Sends what the last events call for, and sets the timers. Call it after every event once the node has started.
@@ -329,43 +298,38 @@ impl Counting {
         }
 
         self.restate_own_run(cx, now);
-        if self.proofs.accept_reached(cx.scopes, repair, &mut self.table, now) {
-            self.note_proof();
-        }
-        if !self.unasked.is_empty() {
-            let peers = std::mem::take(&mut self.unasked);
-            self.ask_for_tables(cx, &peers, now);
-        }
+        self.proofs.accept_reached(cx.scopes, repair, &mut self.table, now);
+        self.exchange.settle(cx, repair, &mut self.table, now);
 
         let membership = cx.membership;
         let members = (membership.view_hash(), membership.departures().changes(), membership.evicted().len());
         let has_lost_commits = cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope));
         let has_changed = std::mem::replace(&mut self.seen.members, members) != members;
-        if std::mem::take(&mut self.needs_review) || has_changed || has_lost_commits != self.seen.had_lost_commits {
+        let needs_review = std::mem::take(&mut self.table.pending.review);
+        if needs_review || has_changed || has_lost_commits != self.seen.had_lost_commits {
             self.alerted_at = now;
-            self.ask_interval = ASK_INTERVAL_MIN;
+            self.exchange.ask_soon();
             schedule_by(&mut self.review_at, now + REVIEW_DELAY);
         }
 
-        if !self.untold.is_empty() && (membership.is_full_mesh() || cx.has_left) {
-            self.flood(cx, repair, now);
-        } else if !self.untold.is_empty() {
-            schedule_by(&mut self.flood_at, now + FLOOD_DELAY);
-        }
-
-        if std::mem::take(&mut self.needs_save) {
+        if std::mem::take(&mut self.table.pending.save) {
             let delays = u32::try_from(1 + self.table.len() / RUNS_SAVED_AT_ONCE).unwrap_or(u32::MAX);
             schedule_by(&mut self.save_at, now + SAVE_DELAY * delays);
         }
     }
 
     pub(super) fn poll_event(&mut self) -> Option<OutEvent> {
-        drain::next(&mut self.events)
+        if let Some((to, body)) = self.exchange.poll_datagram() {
+            return Some(OutEvent::Datagram { to, body });
+        }
+        if std::mem::take(&mut self.seen.is_outlook_new) {
+            return Some(OutEvent::OutlookChanged(self.seen.outlook.clone()));
+        }
+        None
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let root_at = self.awaited_root.as_ref().map(|awaited| awaited.until);
-        [self.review_at, self.flood_at, self.save_at, root_at].into_iter().flatten().min()
+        [self.review_at, self.save_at, self.exchange.poll_timeout()].into_iter().flatten().min()
     }
 
     /// The gaps in a scope that this node replicates.
@@ -375,11 +339,7 @@ impl Counting {
 
     /// What this node lacks of the runs that no longer supply the scope, however recent those writes are.
     pub(super) fn gaps_to_ended_runs(&self, peers: Peers<'_>, scope: &Scope) -> Vec<Gap> {
-        let index = scope_index(scope);
-        // Nothing tells whether an uncounted run has written, unless it has ended in good order.
-        let is_lacked = |run: &Run| run.lacks_any(index) && (run.is_sealed() || !run.is_uncounted());
-        let ended = self.survey(peers).ended_runs_with_gaps(index).into_iter();
-        ended.filter(|(tag, _)| self.table.get(*tag).is_some_and(is_lacked)).map(|(_, gap)| gap).collect()
+        self.survey(peers).lacked_of_ended_runs(scope_index(scope))
     }
 
     /// Whether the run that a member's record describes has ended.
@@ -419,7 +379,7 @@ impl Counting {
     /// The numbers of this node's next writes, unless it tells no counts.
     pub(super) fn next_writes(&self) -> [Option<WriteNumber>; 2] {
         let next = |scope| WriteNumber { run: self.table.own_tag(), number: self.table.own().count(scope) + 1 };
-        [0, 1].map(|scope| self.is_counting.then(|| next(scope)))
+        [0, 1].map(|scope| self.is_counting().then(|| next(scope)))
     }
 
     pub(super) fn last_zone_write(&self) -> Option<WriteNumber> {
@@ -437,31 +397,51 @@ impl Counting {
 
     /// Gives up the writes that this node lacks, and that no running member has taken. Returns those gaps by scope.
     pub(super) fn give_up(&mut self, peers: Peers<'_>) -> [Vec<Gap>; 2] {
-        let lost = [0, ZONE_SCOPE].map(|scope| self.survey(peers).ended_runs_with_gaps(scope));
-        for (scope, runs) in lost.iter().enumerate() {
-            for (tag, _) in runs {
-                self.give_up_run(*tag, scope);
-            }
-        }
-        lost.map(|runs| runs.into_iter().map(|(_, gap)| gap).collect())
+        [0, ZONE_SCOPE].map(|scope| self.give_up_runs(peers, scope, |_| true))
     }
 
-    fn survey<'a>(&'a self, peers: Peers<'a>) -> Survey<'a> {
-        Survey {
-            peers,
-            table: &self.table,
-            contact: &self.contact,
-            is_counting: self.is_counting,
-            upgraded_at: self.seen.upgraded_at,
+    /// Whether this node has met only restored servers, which have not met their cluster either.
+    pub(super) fn has_met_only_restored(&self) -> bool {
+        self.exchange.contact().has_met_only_restored()
+    }
+
+    const fn is_counting(&self) -> bool {
+        self.exchange.contact().is_counting()
+    }
+
+    const fn survey<'a>(&'a self, peers: Peers<'a>) -> Survey<'a> {
+        Survey::new(peers, &self.table, self.exchange.contact())
+    }
+
+    const fn sealer<'a, 'c, D>(
+        &'a mut self,
+        cx: &'a Context<'c, D>,
+        repair: &'a Repair,
+        now: Instant,
+    ) -> Sealer<'a, 'c, D> {
+        Sealer { cx, repair, table: &mut self.table, contact: self.exchange.contact(), now }
+    }
+
+    /// Gives up what this node lacks of the ended runs of some members, and returns those gaps.
+    fn give_up_runs(&mut self, peers: Peers<'_>, scope: usize, is_chosen: impl Fn(&NodeId) -> bool) -> Vec<Gap> {
+        let survey = self.survey(peers);
+        let runs = || survey.unsettled_runs(scope).filter(|run| is_chosen(&run.statement.node));
+        let gaps = survey.gaps_to(runs(), scope);
+        let tags: Vec<RunTag> = runs().map(|run| run.statement.run).collect();
+        for tag in tags {
+            self.table.give_up(tag, scope);
         }
+        gaps
     }
 
     fn enable(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let Some(rows) = self.rows.take() else { return };
         self.table = stored::begin_run(cx, &rows, now);
-        self.is_counting = Abilities::of_session(cx.faults.wire_version(cx.node)).counts_writes;
+        if Abilities::of_session(cx.faults.wire_version(cx.node)).counts_writes {
+            self.exchange.begin_counting();
+        }
         self.seen.had_lost_commits = cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope));
-        self.needs_review = true;
+        self.table.pending.review = true;
     }
 
     /// States this node's counts again after a refutation, which voids any seal, and for the last time at its goodbye.
@@ -475,11 +455,11 @@ impl Counting {
 
         (own.incarnation, own.seal) = (me.record.incarnation, seal);
         self.table.drop_superseded(cx.node);
-        self.note_change(self.table.own_tag(), News::State);
+        self.table.note(self.table.own_tag(), News::State);
         if seal == Seal::Final {
             stored::save(cx, &self.table, now);
             self.save_at = None;
-            self.needs_save = false;
+            self.table.pending.save = false;
         }
     }
 
@@ -494,11 +474,11 @@ impl Counting {
 
         // A write can become durable during the goodbye.
         if own.is_sealed() && counts != [0; 2] {
-            self.untold.insert(self.table.own_tag());
-        } else if counts[ZONE_SCOPE] > 0 && self.is_counting {
-            let first_at = self.unconfirmed.map_or(now, |earlier| earlier.first_at);
-            self.unconfirmed = Some(UnconfirmedWrites { first_at, last_at: now });
-            schedule_by(&mut self.review_at, now + ZONE_WRITES_DELAY);
+            let own = self.table.own_tag();
+            self.table.pending.untold.insert(own);
+        } else if counts[ZONE_SCOPE] > 0 && self.is_counting() {
+            self.zone_writes.handle_written(now);
+            self.schedule_zone_check();
         }
     }
 
@@ -509,97 +489,54 @@ impl Counting {
         if added != [0; 2] {
             cx.replica.count_writes(added);
             self.on_written(cx, added, now);
-            self.note_change(self.table.own_tag(), News::State);
+            self.table.note(self.table.own_tag(), News::State);
         }
     }
 
-    /// Raises the count of a run to one of its writes. Returns whether this node lacks that write, or knows no such
-    /// run.
-    fn hear(&mut self, cx: &Context<'_, impl Document>, scope: usize, write: WriteNumber, now: Instant) -> bool {
-        if self.table.get(write.run).is_none() {
-            let mut first_runs =
-                cx.membership.expected_peers().filter(|it| it.incarnation.starts == FIRST_INCARNATION.starts);
-            if let Some(record) = first_runs.find(|record| RunTag::of_boot(record.boot) == write.run) {
-                self.table.merge(&first_run(record), [0; 2], now);
-            }
-        }
-
-        let own = self.table.own_tag();
-        let Some(run) = self.table.get_mut(write.run).filter(|_| write.run != own) else { return true };
-        if run.count(scope) >= write.number {
-            return false;
-        }
-        run.hear(scope, write.number, cx.membership.wall(now), now);
-        let statement = &self.table.get(write.run).expect("the run was just there").statement;
-        let is_lacked = self.table.replicates(statement, scope);
-
-        self.note_latest(write.run);
-        self.needs_save = true;
-        is_lacked
-    }
-
-    fn on_delivered(&mut self, ticket: Ticket, complete: bool) {
-        let Some((scope, first, last)) = self.deliveries.remove(&ticket) else { return };
-        let is_own = first.run == self.table.own_tag();
-        let is_replicated = self.table.get(first.run).is_some_and(|run| self.table.replicates(&run.statement, scope));
-        let Some(run) = self.table.get_mut(first.run).filter(|_| complete && is_replicated && !is_own) else {
-            self.needs_review = true;
-            return;
-        };
-
-        run.writes[scope].held.insert(first.number, last);
-        self.needs_review |= run.writes[scope].held.prefix() < last || run.statement.counts[scope].given_up > 0;
-        self.needs_save = true;
-    }
-
-    fn on_member_changed(
+    fn on_message(
         &mut self,
-        cx: &Context<'_, impl Document>,
+        cx: &mut Context<'_, impl Document>,
         repair: &Repair,
-        change: &MemberChange,
+        sender: Sender,
+        message: Counts,
         now: Instant,
     ) {
-        self.needs_review = true;
-        self.have_members_changed = true;
-        if change.to == Status::Left {
-            schedule_by(&mut self.review_at, now);
+        for entry in &message.entries {
+            let tag = entry.statement.run;
+            let news = self.table.merge(&entry.statement, entry.due, now);
+            let must_spread = message.spread == Spread::Everywhere && news == News::Writes;
+            self.table.note(tag, if must_spread { News::State } else { news });
+            if message.spread == Spread::ToZone {
+                pass_to_zone(cx, &self.table, tag, now);
+            }
         }
-
-        let was_live = change.from.is_some_and(|status| status <= Status::Suspect);
-        let member = cx.membership.member(&change.node).filter(|member| member.status > Status::Suspect);
-        let Some(member) = member.filter(|member| was_live && member.is_expected()) else { return };
-
-        let tag = self.enter_run(cx, repair, &member.record, now);
-        if let Some(run) = self.table.get_mut(tag) {
-            run.last_seen = member.last_seen;
+        // Until this node objects, the others take themselves for complete without those writes.
+        if message.entries.iter().flat_map(|entry| entry.statement.counts).any(|count| count.given_up > 0) {
+            self.table.reclaim();
         }
-        if member.status == Status::Left && member.last_seen.is_some_and(|at| now.since(at) <= GOODBYE_WITHIN) {
-            self.take_uncounted_goodbye(cx, repair, tag);
+        self.proofs.handle_message(cx, repair, &mut self.table, sender, &message, now);
+
+        if let Some(table_end) = message.table_end {
+            self.exchange.handle_table_end(sender.peer, table_end);
+            self.exchange.settle_contact(cx, repair, &self.table);
+            self.table.pending.review = true;
+        }
+        if let Some(question) = message.question {
+            self.exchange.answer(cx, &self.table, sender, question, now);
         }
     }
 
-    fn on_run_ended(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, ended: &EndedRun, now: Instant) {
-        let previous = &ended.record;
-        let has_moved = cx.membership.record(&previous.node).is_some_and(|record| record.zone != previous.zone);
-        let is_counted = self.is_counting && Abilities::of_member(previous, cx.faults).counts_writes;
-        if !is_counted && has_moved {
-            // Only its peers know that the member has been in another zone.
-            self.learn(
-                &uncounted(previous.node, ZoneHash::new(&previous.zone), previous.incarnation, Seal::Final),
-                now,
-            );
+    fn tell_zone_writes(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, now: Instant) {
+        if self.is_counting()
+            && let Some(spread) = self.zone_writes.take_spread(cx, &self.table, self.exchange.told_zone_writes())
+        {
+            self.exchange.tell_own(cx, repair, &self.table, spread, now);
         }
+    }
 
-        // The next run usually replaces this one. After lost commits, it needs a peer to seal it.
-        let is_replaced = self.table.of_member(previous.node).any(|run| run.continues_after(previous.incarnation));
-        let is_known = self.table.get(RunTag::of_boot(previous.boot)).is_some();
-        let is_first = previous.incarnation.starts == FIRST_INCARNATION.starts && !is_replaced;
-        if is_counted && ended.was_heard && (is_known || is_first) {
-            let tag = self.enter_run(cx, repair, previous, now);
-            if let Some(run) = self.table.get_mut(tag) {
-                // The last contact with the member may already be with its new run.
-                run.last_seen = Some(now.minus(LAG_MAX));
-            }
+    fn schedule_zone_check(&mut self) {
+        if let Some(at) = self.zone_writes.due_at() {
+            schedule_by(&mut self.review_at, at);
         }
     }
 
@@ -607,10 +544,7 @@ impl Counting {
         if take_due(&mut self.review_at, now) && !cx.has_left {
             self.review(cx, repair, now);
         }
-        self.check_root(cx, repair, now);
-        if take_due(&mut self.flood_at, now) {
-            self.flood(cx, repair, now);
-        }
+        self.exchange.handle_timeout(cx, repair, &mut self.table, now);
         if take_due(&mut self.save_at, now) {
             stored::save(cx, &self.table, now);
         }
@@ -618,13 +552,15 @@ impl Counting {
 
     /// Visits every run and member. It brings the table up to date, and works on the gaps.
     fn review(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
-        self.settle_contact(cx, repair);
-        self.review_runs(cx, repair, now);
+        self.exchange.settle_contact(cx, repair, &self.table);
+        let contact = self.exchange.contact();
+        Sealer { cx, repair, table: &mut self.table, contact, now }.review(&self.abandoned);
         self.review_own_data(cx, repair, now);
-        if self.is_counting {
-            self.tell_zone_writes(cx, repair, now);
-            self.check_zone_writes(cx, repair, now);
-        }
+        self.table.correct_unnumbered();
+
+        self.tell_zone_writes(cx, repair, now);
+        self.zone_writes.check(cx, repair, &self.table, now);
+        self.schedule_zone_check();
 
         self.proofs.sync(cx, repair, &self.table, now);
         let gaps = cx.scopes.each_ref().map(|scope| self.gaps(cx.peers(repair), scope, now));
@@ -635,14 +571,12 @@ impl Counting {
         let outlook = Outlook {
             holds_own: gaps.each_ref().map(|gaps| is_informed && gaps.iter().all(is_of_peer)),
             lacks_zone: (!is_informed && !gaps[0].is_empty())
-                || gaps[ZONE_SCOPE].iter().any(|gap| gap.is_certain)
+                || gaps[ZONE_SCOPE].iter().any(|gap| gap.is_certain || (gap.missing > 0 && !self.seen.was_mixed))
                 || !self.gaps_to_ended_runs(cx.peers(repair), &cx.scopes[ZONE_SCOPE]).is_empty(),
             absent: if self.seen.was_mixed { self.survey(cx.peers(repair)).absent_members() } else { Vec::new() },
         };
-        if self.seen.outlook != outlook {
-            self.seen.outlook = outlook.clone();
-            self.events.push_back(OutEvent::OutlookChanged(outlook));
-        }
+        self.seen.is_outlook_new |= self.seen.outlook != outlook;
+        self.seen.outlook = outlook;
     }
 
     /// Keeps all data on this node counted, and ends the wait for what its lost commits have held.
@@ -652,22 +586,17 @@ impl Counting {
             // Either a peer has confirmed the scope, so that nothing is missing, or an operator has accepted the loss.
             if std::mem::replace(&mut self.seen.had_lost_commits[index], has_lost_commits) && !has_lost_commits {
                 // A member that is down may still return with its writes.
-                let is_down = |node: &NodeId| cx.membership.departures().get(node).is_some();
-                let mut lost = self.survey(cx.peers(repair)).ended_runs_with_gaps(index);
-                lost.retain(|(_, gap)| !is_down(&gap.member));
-                for (tag, _) in lost {
-                    self.give_up_run(tag, index);
-                }
+                self.give_up_runs(cx.peers(repair), index, |node| cx.membership.departures().get(node).is_none());
             }
         }
 
-        self.reclaim();
+        self.table.reclaim();
 
         // The writes of the members that have told no counts stay after the last of those is upgraded or retired.
         let is_mixed = self.survey(cx.peers(repair)).is_mixed();
         let was_mixed = std::mem::replace(&mut self.seen.was_mixed, is_mixed);
         if was_mixed && !is_mixed {
-            self.seen.upgraded_at = Some(now);
+            self.table.upgraded_at = Some(now);
         }
         let dropped = self.table.drop_retired();
         self.count_uncounted_data(cx, dropped.map(|is_dropped| is_dropped || (was_mixed && !is_mixed)), now);
@@ -677,7 +606,7 @@ impl Counting {
     fn pursue_gaps(&mut self, cx: &mut Context<'_, impl Document>, gaps: &[Vec<Gap>; 2], now: Instant) {
         // Other nodes may lack these writes too, without having heard of them.
         let lacked: BTreeSet<RunTag> = self.table.lacking(now).map(|run| run.statement.run).collect();
-        self.untold.extend(lacked.difference(&self.seen.lacked));
+        self.table.pending.untold.extend(lacked.difference(&self.seen.lacked));
         self.seen.lacked = lacked;
 
         let mut wanted: BTreeSet<NodeId> = gaps.iter().flatten().map(|gap| gap.member).collect();
@@ -685,56 +614,9 @@ impl Counting {
         if self.proofs.is_fetching(cx.sessions) {
             schedule_by(&mut self.review_at, now + REVIEW_DELAY);
         }
-        if wanted.is_empty() {
-            return;
+        if !wanted.is_empty() {
+            let again_at = self.exchange.ask_about(cx, wanted, now);
+            schedule_by(&mut self.review_at, again_at);
         }
-
-        if self.asked_at.is_none_or(|at| at + self.ask_interval <= now) {
-            self.asked_at = Some(now);
-            self.ask_interval = (self.ask_interval * 2).min(ASK_INTERVAL_MAX);
-            if self.contact.is_informed() {
-                Self::ask_about(cx, wanted.into_iter());
-            } else {
-                self.unasked.extend(cx.sessions.peers().map(|(peer, _)| peer));
-            }
-        }
-        schedule_by(&mut self.review_at, self.asked_at.unwrap_or(now) + self.ask_interval);
-    }
-
-    /// Tells all nodes of the writes that were given up, although this node holds them.
-    fn reclaim(&mut self) {
-        for tag in self.table.reclaim() {
-            self.note_change(tag, News::State);
-        }
-    }
-
-    fn settle_contact(&mut self, cx: &Context<'_, impl Document>, repair: &Repair) {
-        if !self.contact.is_informed() {
-            let neighbours: Vec<NodeId> = self.survey(cx.peers(repair)).counting_neighbours().collect();
-            self.contact.settle(neighbours.into_iter());
-        }
-    }
-
-    /// Takes a statement that no peer has sent as an entry. All of its writes are due.
-    fn learn(&mut self, statement: &Statement, now: Instant) {
-        let news = self.table.merge(statement, statement.counts.map(|count| count.writes), now);
-        self.note_change(statement.run, news);
-    }
-
-    fn note_change(&mut self, tag: RunTag, news: News) {
-        if news == News::Nothing {
-            return;
-        }
-        if news == News::State {
-            self.untold.insert(tag);
-        }
-        self.note_latest(tag);
-        self.needs_review = true;
-        self.needs_save = true;
-    }
-
-    const fn note_proof(&mut self) {
-        self.needs_review = true;
-        self.needs_save = true;
     }
 }

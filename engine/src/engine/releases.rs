@@ -6,8 +6,17 @@
 pub(super) mod reports;
 pub(super) mod rows;
 
+use std::time::Duration;
+
+use super::context::Context;
+use crate::documents::Document;
 use crate::faults::Faults;
+use crate::identity::NodeId;
 use crate::membership::{Membership, Record};
+use crate::time::Instant;
+
+/// Edits cause a new look at the members' releases at most this often, because it visits each member.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a peer can do, or all members of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +36,13 @@ pub(super) struct Abilities {
     pub(super) replays_by_key: bool,
     /// It numbers its writes, and takes typed reports.
     pub(super) counts_writes: bool,
+}
+
+/// Tells the replica which kinds of change all members understand.
+#[derive(Debug, Default)]
+pub(super) struct ClusterAbilities {
+    /// `None` until [`ClusterAbilities::refresh`] has begun the work.
+    looked_at: Option<Instant>,
 }
 
 /// The releases that differ in their abilities, in their order.
@@ -88,6 +104,31 @@ impl Abilities {
             reads_kept_deadlines: self.reads_kept_deadlines && other.reads_kept_deadlines,
             replays_by_key: self.replays_by_key && other.replays_by_key,
             counts_writes: self.counts_writes && other.counts_writes,
+        }
+    }
+}
+
+impl ClusterAbilities {
+    pub(super) fn refresh(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        let cluster = Abilities::of_cluster(cx.membership, cx.faults);
+        cx.replica.record_kept_deadlines(cluster.reads_kept_deadlines);
+        cx.replica.set_replays_by_key(cluster.replays_by_key);
+        self.looked_at = Some(now);
+    }
+
+    /// Call before an edit whose change depends on what the members understand.
+    pub(super) fn handle_edit(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        if self.looked_at.is_some_and(|at| now.since(at) >= LOOK_INTERVAL) {
+            self.refresh(cx, now);
+        }
+    }
+
+    /// A peer of an earlier release must not wait for the next look.
+    pub(super) fn handle_session_opened(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, now: Instant) {
+        let Some(record) = cx.membership.record(&peer) else { return };
+        let abilities = Abilities::of_member(record, cx.faults);
+        if self.looked_at.is_some() && !(abilities.reads_kept_deadlines && abilities.replays_by_key) {
+            self.refresh(cx, now);
         }
     }
 }

@@ -356,6 +356,7 @@ impl<D: Document> Engine<D> {
             Effect::NodeRefused if !self.started => self.emit(Event::StorageFailed),
             Effect::NodeRefused => self.is_record_unsaved = true,
 
+            Effect::Received(counts) => self.run_counting(counting::InEvent::Received(counts), now),
             Effect::Durable { authored, mut edits } => {
                 for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
                     self.run_expiry(expiry::InEvent::Deleted(own.id, Ok(own.edited)), now);

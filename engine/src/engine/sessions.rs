@@ -361,6 +361,7 @@ impl<D: Document> Engine<D> {
         self.run_retention(retention::InEvent::SessionOpened { peer, session: id }, now);
         self.counting.handle_contact(&context!(self), now);
         self.run_counting(counting::InEvent::SessionOpened(peer), now);
+        self.abilities.handle_session_opened(&mut context!(self), peer, now);
         self.run_expiry(super::expiry::InEvent::SessionOpened(peer), now);
         self.run_broadcast(broadcast::InEvent::SessionOpened { peer, session: id }, now);
     }

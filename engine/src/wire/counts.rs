@@ -113,8 +113,8 @@ pub(crate) struct TableEnd {
     pub(crate) source: TableSource,
 }
 
-/// What a table is worth.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What a table is worth, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum TableSource {
     /// The sender was restored from a backup, and has not met its cluster. It does not even know the members.
     Restored,
@@ -171,7 +171,7 @@ impl WriteNumber {
 impl Entry {
     pub(crate) fn is_valid(&self) -> bool {
         self.statement.counts.iter().all(|count| count.writes <= WRITES_MAX)
-            && self.held.iter().all(|held| held.is_valid() && held.prefix() <= WRITES_MAX)
+            && self.held.iter().all(|held| held.is_valid() && held.count() <= WRITES_MAX)
     }
 }
 

@@ -1,10 +1,13 @@
 //! How many writes a server says that it lacks, under stalled streams, restarts and lost data.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use bytes::Bytes;
 use knot_engine::documents::Scope;
 use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{ReadError, Table};
-use knot_testkit::cluster::Cluster;
+use knot_testkit::cluster::{Cluster, Link};
 use knot_testkit::{Disk, id};
 use serde_json::json;
 
@@ -96,6 +99,7 @@ fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
     cluster.start(2, Disk::new());
     cluster.run(DETECTION_MS);
     assert!(!answers(&cluster, 2).contains(&"complete"));
+    assert!(cluster.nodes[2].engine.is_joining());
 
     cluster.heal();
     cluster.run(DETECTION_MS);
@@ -166,6 +170,49 @@ fn steady_writes_on_all_servers_leave_them_complete_without_a_comparison() {
         cluster.run_watching(50, &mut |cluster| assert!((0..4).all(|node| answers(cluster, node) == ["complete"; 2])));
     }
     assert_eq!(repairs(&cluster), before);
+}
+
+/// The first writes after the restart precede its streams. A repair fetches them seconds before their proof.
+#[test]
+fn a_restart_under_writes_on_a_slow_link_leaves_no_server_behind() {
+    let mut cluster = cluster(4);
+    cluster.link.insert(Link::default()).delay = Duration::from_millis(250);
+    stop(&mut cluster, 0, &[]);
+    cluster.heal();
+    cluster.restart(0);
+
+    for step in 0..200 {
+        write(&mut cluster, step % 4, &Scope::Global, step..step + 1);
+        cluster.patch(step % 4, &id(Scope::Global, &format!("busy{}", step % 5)), json!({"step": step}));
+        cluster.run(50);
+        assert!((0..4).all(|node| answers(&cluster, node)[0] != "behind"), "step {step}");
+    }
+    assert_eq!([0, 1, 2, 3].map(|node| answers(&cluster, node)[0]), ["complete"; 4]);
+}
+
+#[test]
+fn the_count_of_missing_writes_falls_during_a_repair() {
+    const WRITES: usize = 1_500;
+    let mut cluster = cluster(3);
+    cluster.partition(&[2]);
+    write(&mut cluster, 1, &Scope::Global, 0..WRITES);
+    cluster.run(5_000);
+    cluster.link.insert(Link::default()).bytes_per_second = Some(20_000);
+    cluster.heal();
+
+    let mut figures = BTreeSet::new();
+    for _ in 0..300 {
+        cluster.run(100);
+        if answers(&cluster, 2)[0] == "behind" {
+            let is_lacked =
+                |key: &usize| cluster.nodes[2].engine.summary(&id(Scope::Global, &key.to_string())).is_none();
+            let lacked = (0..WRITES).filter(is_lacked).count() as u64;
+            assert_eq!(missing(&cluster, 2, &Scope::Global), [(1, lacked)]);
+            figures.insert(lacked);
+        }
+    }
+    assert!(figures.len() > 2, "{figures:?}");
+    assert_eq!(answers(&cluster, 2)[0], "complete");
 }
 
 #[test]

@@ -24,7 +24,7 @@ const STARTS_MAX: usize = 8;
 /// With this much free space, no commit of a run may be refused.
 const AMPLE_BYTES: usize = 1 << 30;
 
-/// What has become of a call.
+/// The outcome of a call.
 #[derive(Debug)]
 pub(super) enum Answer<T> {
     Done(T),

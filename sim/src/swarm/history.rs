@@ -452,17 +452,12 @@ impl History {
 
     /// Whether a leaf of the user may have lost the right to read by `until`.
     pub(crate) fn has_hidden_documents(&self, user: usize, until: Instant) -> bool {
-        self.has_hidden_documents_between(user, Instant::ZERO, until)
+        self.may_lack_right(user, Instant::ZERO, until, Setting::forbids_reads)
     }
 
     /// Like [`History::has_restricted`], but without the rights that all servers had returned by `from`.
     pub(crate) fn has_restricted_between(&self, user: usize, from: Instant, until: Instant) -> bool {
         self.may_lack_right(user, from, until, Setting::forbids_edits)
-    }
-
-    /// Like [`History::has_hidden_documents`], but without the rights that all servers had returned by `from`.
-    pub(crate) fn has_hidden_documents_between(&self, user: usize, from: Instant, until: Instant) -> bool {
-        self.may_lack_right(user, from, until, Setting::forbids_reads)
     }
 
     /// Whether a leaf's token can expire, or a setting that `forbids` accepts can be in force within the interval.

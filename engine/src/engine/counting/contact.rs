@@ -19,6 +19,8 @@ const SILENT_PROBES: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct Contact {
+    /// Whether this node exchanges counts at all. That needs a retention, and a wire version that has them.
+    is_counting: bool,
     silence_max: Duration,
     last_heard: Option<Instant>,
     /// When the present contact began.
@@ -26,17 +28,34 @@ pub(super) struct Contact {
     is_informed: bool,
     /// While this node is not informed: the peers that have sent their tables in the present contact.
     answered: BTreeSet<NodeId>,
+    /// The best source of a table in this run.
+    best_source: Option<TableSource>,
 }
 
 impl Contact {
     pub(super) fn new(config: &Config) -> Self {
         Self {
+            is_counting: false,
             silence_max: SILENCE_MIN.max(config.probe_interval * SILENT_PROBES),
             last_heard: None,
             since: Instant::ZERO,
             is_informed: false,
             answered: BTreeSet::new(),
+            best_source: None,
         }
+    }
+
+    pub(super) const fn begin_counting(&mut self) {
+        self.is_counting = true;
+    }
+
+    pub(super) const fn is_counting(&self) -> bool {
+        self.is_counting
+    }
+
+    /// Whether all peers that have sent their tables are restored servers which have not met their cluster.
+    pub(super) fn has_met_only_restored(&self) -> bool {
+        self.best_source == Some(TableSource::Restored)
     }
 
     /// Notes a message of any member. Returns whether it ends a silence.
@@ -74,6 +93,7 @@ impl Contact {
 
     /// Notes that a peer has sent its table, for which this node asked at that time.
     pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, source: TableSource) {
+        self.best_source = self.best_source.max(Some(source));
         if self.covers(asked_at) && !self.is_informed && source != TableSource::Restored {
             self.answered.insert(peer);
             self.is_informed = source == TableSource::Informed;

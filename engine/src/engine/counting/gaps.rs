@@ -20,7 +20,6 @@ use crate::wire::counts::{RunTag, Seal, Statement, ZoneHash};
 
 /// Without counts, a peer's root that this node has not reached after this time may stand for missing writes.
 const ROOT_LAG_MAX: Duration = Duration::from_secs(5);
-
 /// This long after an upgrade, the members have proved the data that they have brought along.
 const PROVED_AFTER_UPGRADE: Duration = Duration::from_secs(15);
 
@@ -47,18 +46,14 @@ pub(in crate::engine) struct Peers<'a> {
 
 /// Answers questions about the table of runs.
 pub(super) struct Survey<'a> {
-    pub(super) peers: Peers<'a>,
-    pub(super) table: &'a Table,
-    pub(super) contact: &'a Contact,
-    /// Whether this node exchanges counts at all.
-    pub(super) is_counting: bool,
-    /// When the last member that told no counts was upgraded or retired.
-    pub(super) upgraded_at: Option<Instant>,
+    peers: Peers<'a>,
+    table: &'a Table,
+    contact: &'a Contact,
 }
 
 impl Gap {
     /// What this node lacks of a run. An uncounted run has no figures.
-    pub(super) fn of_run(run: &Run, scope: usize) -> Self {
+    fn of_run(run: &Run, scope: usize) -> Self {
         let missing = if run.is_uncounted() { 0 } else { run.count_missing(scope) };
         let oldest = run.writes[scope].first_lacked().map(|(_, at)| at);
         Self { member: run.statement.node, is_certain: missing > 0, missing, oldest }
@@ -69,7 +64,11 @@ impl Gap {
     }
 }
 
-impl Survey<'_> {
+impl<'a> Survey<'a> {
+    pub(super) const fn new(peers: Peers<'a>, table: &'a Table, contact: &'a Contact) -> Self {
+        Self { peers, table, contact }
+    }
+
     /// The gaps in a scope that this node replicates. A member can have several.
     pub(super) fn gaps(&self, scope: &Scope, now: Instant) -> Vec<Gap> {
         let membership = self.peers.membership;
@@ -78,33 +77,40 @@ impl Survey<'_> {
             return Vec::new();
         }
 
-        let is_mixed = self.is_mixed();
         let index = scope_index(scope);
         let runs = self.table.others().filter(|run| self.table.replicates(&run.statement, index));
         let mut gaps: Vec<Gap> = runs.filter_map(|run| self.gap_to_run(run, index, now)).collect();
 
-        // An earlier release passes changes on without their numbers, so this node may hold more than it can prove.
-        let holders = || membership.expected_peers().filter(|record| scope.is_held_in(&record.zone));
-        let has_relayed = |record: &Record| !self.counts(record) && self.has_caught_up(record.node, scope);
-        let may_hold_more = is_mixed && holders().any(|record| has_relayed(record));
-        let is_just_upgraded = self.upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
+        // At the upgrade of the last earlier release, each member counts the data that it has as one write.
+        let is_just_upgraded = self.table.upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
+        let may_lack_only_proof = !gaps.is_empty() && self.may_lack_only_proof(scope, now);
         for gap in gaps.iter_mut().filter(|gap| gap.missing > 0) {
-            // The first repair of a session brings the writes before their proof. Lists and backups of all zones
-            // depend on the global documents, and would fail after each short partition.
-            let is_new = |session| self.peers.sessions.age(session, now) < LAG_MAX;
-            let awaits_proof = *scope == Scope::Global && self.peers.sessions.of(gap.member).is_some_and(is_new);
-            if may_hold_more || awaits_proof || (is_just_upgraded && self.is_live(gap.member)) {
-                gap.is_certain = false;
-            }
+            gap.is_certain = !(may_lack_only_proof || (is_just_upgraded && self.is_live(gap.member)));
         }
+        self.discount_unnumbered(&mut gaps, index);
 
+        let is_mixed = self.is_mixed();
         let would_hear_news = self.would_hear_news(now);
-        for record in holders() {
+        for record in membership.expected_peers().filter(|record| scope.is_held_in(&record.zone)) {
             let lags = is_mixed && !self.has_ended(record) && self.lags_behind_neighbour(record.node, scope, now);
             if !would_hear_news || lags || !self.has_current_counts(record, now) {
                 gaps.push(Gap::unconfirmed(record.node));
             }
         }
+        gaps
+    }
+
+    /// What this node lacks of the runs that no longer supply a scope, however recent those writes are.
+    pub(super) fn lacked_of_ended_runs(&self, scope: usize) -> Vec<Gap> {
+        // Nothing tells whether an uncounted run has written, unless it has ended in good order.
+        let is_lacked = |run: &&Run| run.lacks_any(scope) && (run.is_sealed() || !run.is_uncounted());
+        self.gaps_to(self.unsettled_runs(scope).filter(is_lacked), scope)
+    }
+
+    /// What this node lacks of these runs, however recent those writes are.
+    pub(super) fn gaps_to<'r>(&self, runs: impl Iterator<Item = &'r Run>, scope: usize) -> Vec<Gap> {
+        let mut gaps: Vec<Gap> = runs.map(|run| Gap::of_run(run, scope)).collect();
+        self.discount_unnumbered(&mut gaps, scope);
         gaps
     }
 
@@ -115,7 +121,7 @@ impl Survey<'_> {
             Some(session) => sessions.abilities(session).counts_writes,
             None => Abilities::of_member(record, faults).counts_writes || self.counted_run(record).is_some(),
         };
-        self.is_counting && is_able
+        self.contact.is_counting() && is_able
     }
 
     /// Whether some expected member tells no counts.
@@ -157,10 +163,9 @@ impl Survey<'_> {
     }
 
     /// The runs that no longer supply a scope, unless they are sealed and this node holds all their writes to it.
-    pub(super) fn ended_runs_with_gaps(&self, scope: usize) -> Vec<(RunTag, Gap)> {
-        let runs = self.table.others().filter(|run| self.table.replicates(&run.statement, scope));
-        let open = runs.filter(|run| !self.is_running(run, scope) && (run.lacks_any(scope) || !run.is_sealed()));
-        open.map(|run| (run.statement.run, Gap::of_run(run, scope))).collect()
+    pub(super) fn unsettled_runs(&self, scope: usize) -> impl Iterator<Item = &Run> {
+        let runs = self.table.others().filter(move |run| self.table.replicates(&run.statement, scope));
+        runs.filter(move |run| !self.is_running(run, scope) && (run.lacks_any(scope) || !run.is_sealed()))
     }
 
     /// The members that are down, and the zones that members have left.
@@ -200,6 +205,30 @@ impl Survey<'_> {
             return None;
         }
         Some(Gap::unconfirmed(member))
+    }
+
+    /// Takes into account the changes that have arrived without their numbers. They are among the missing writes, but
+    /// nothing tells whose they are.
+    fn discount_unnumbered(&self, gaps: &mut [Gap], scope: usize) {
+        let unnumbered = self.table.unnumbered(scope);
+        let mut lacked = self.table.lacking_any(scope);
+        let (Some(only), None) = (lacked.next(), lacked.next()) else { return };
+        for gap in gaps.iter_mut().filter(|gap| gap.member == only.statement.node && gap.missing > unnumbered) {
+            gap.missing -= unnumbered;
+        }
+    }
+
+    /// Whether this node may hold all the writes to a scope that are due, and lack only their proof.
+    fn may_lack_only_proof(&self, scope: &Scope, now: Instant) -> bool {
+        let index = scope_index(scope);
+        let missing: u64 = self.table.lacking_any(index).map(|run| run.count_missing_due(index, now)).sum();
+        if missing <= self.table.unnumbered(index) {
+            return true;
+        }
+
+        // An earlier release passes changes on without their numbers, and may have done so before this node's start.
+        let mut holders = self.peers.membership.expected_peers().filter(|record| scope.is_held_in(&record.zone));
+        holders.any(|record| !self.counts(record) && self.has_caught_up(record.node, scope))
     }
 
     fn gap_to_uncounted_run(&self, run: &Run, scope: usize) -> Option<Gap> {

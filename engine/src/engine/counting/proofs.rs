@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::exchange::Sender;
 use super::table::Table;
 use crate::documents::{Document, Scope};
 use crate::engine::context::{Context, scope_index};
@@ -44,16 +45,17 @@ impl Proofs {
         self.0.iter().flatten().any(|offer| offer.can_be_fetched(sessions))
     }
 
-    /// Takes the offer in a peer's message, whose entries are merged already. Returns whether it is proved at once.
+    /// Takes the offer in a peer's message, whose entries are merged already.
     pub(super) fn handle_message(
         &mut self,
         cx: &Context<'_, impl Document>,
-        (repair, table): (&Repair, &mut Table),
-        (peer, via): (NodeId, Via),
+        repair: &Repair,
+        table: &mut Table,
+        Sender { peer, via }: Sender,
         message: &Counts,
         now: Instant,
-    ) -> bool {
-        let mut has_proved = false;
+    ) {
+        let was_fetching = self.is_fetching(cx.sessions);
         for (index, scope) in cx.scopes.iter().enumerate() {
             let Some(root) = message.root_of(scope) else { continue };
             let entries = message.entries.iter().filter(|entry| table.replicates(&entry.statement, index));
@@ -65,12 +67,11 @@ impl Proofs {
 
             if offer.is_reached(repair, scope, now) {
                 offer.accept(table, index);
-                has_proved = true;
             } else if self.0[index].as_ref().is_none_or(|kept| !kept.can_be_fetched(cx.sessions)) {
                 self.0[index] = Some(offer);
             }
         }
-        has_proved
+        table.pending.review |= !was_fetching && self.is_fetching(cx.sessions);
     }
 
     pub(super) fn handle_stream_roots(&mut self, cx: &Context<'_, impl Document>, peer: NodeId, roots: &[Root]) {
@@ -90,40 +91,31 @@ impl Proofs {
         }
     }
 
-    /// Returns whether the sync has proved an offer. One that has failed makes room for another peer's.
+    /// A complete sync proves an earlier offer. One that has failed makes room for another peer's.
     pub(super) fn handle_full_sync(
         &mut self,
         table: &mut Table,
-        (peer, scope): (NodeId, &Scope),
+        peer: NodeId,
+        scope: &Scope,
         sync: &FullSync,
         is_complete: bool,
-    ) -> bool {
+    ) {
         let index = scope_index(scope);
         let Some(offer) = self.0[index].take_if(|offer| offer.peer == peer && offer.arrived_at <= sync.began) else {
-            return false;
+            return;
         };
         if is_complete {
             offer.accept(table, index);
         }
-        is_complete
     }
 
-    /// Accepts the offers whose roots this node has reached, and returns whether there was any.
-    pub(super) fn accept_reached(
-        &mut self,
-        scopes: &[Scope; 2],
-        repair: &Repair,
-        table: &mut Table,
-        now: Instant,
-    ) -> bool {
-        let mut has_proved = false;
+    /// Accepts the offers whose roots this node has reached.
+    pub(super) fn accept_reached(&mut self, scopes: &[Scope; 2], repair: &Repair, table: &mut Table, now: Instant) {
         for (index, scope) in scopes.iter().enumerate() {
             if let Some(offer) = self.0[index].take_if(|offer| offer.is_reached(repair, scope, now)) {
                 offer.accept(table, index);
-                has_proved = true;
             }
         }
-        has_proved
     }
 
     /// Asks for the full syncs that the offers need. Repair ignores that while it is busy, so call it repeatedly.
@@ -164,11 +156,8 @@ impl Offer {
     }
 
     fn accept(&self, table: &mut Table, scope: usize) {
-        let own = table.own_tag();
-        for (tag, held) in self.held.iter().filter(|(tag, _)| *tag != own) {
-            if let Some(run) = table.get_mut(*tag) {
-                run.writes[scope].held.extend(held);
-            }
+        for (tag, held) in &self.held {
+            table.hold_proved(*tag, scope, held);
         }
     }
 }

@@ -154,6 +154,10 @@ impl Run {
         self.writes[scope].held.prefix() < self.due(scope, now)
     }
 
+    pub(super) fn count_missing_due(&self, scope: usize, now: Instant) -> u64 {
+        self.writes[scope].held.count_missing(self.due(scope, now))
+    }
+
     pub(super) fn to_entry(&self, now: Instant) -> Entry {
         let held = self.writes.each_ref().map(|writes| writes.held.clone());
         Entry { statement: self.statement.clone(), due: [0, 1].map(|scope| self.due(scope, now)), held }

@@ -10,29 +10,107 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Counting;
-use super::run::{FIRST_INCARNATION, News, Run, first_run, uncounted};
+use super::contact::Contact;
+use super::gaps::Survey;
+use super::run::{FIRST_INCARNATION, LAG_MAX, News, Run, first_run, uncounted};
+use super::table::Table;
+use crate::api::MemberChange;
 use crate::documents::{Document, Scope};
 use crate::engine::context::{Context, ZONE_SCOPE};
+use crate::engine::releases::Abilities;
 use crate::engine::repair::Repair;
 use crate::faults::planted;
-use crate::membership::{Membership, Record, Status};
+use crate::membership::{EndedRun, Membership, Record, Status};
 use crate::time::Instant;
 use crate::wire::counts::{Ranges, RunTag, Seal, Statement, ZoneHash};
 
 /// The first messages after an absence may have waited in a buffer for this long.
 const BUFFERED_FOR: Duration = Duration::from_secs(2);
+/// A member that was heard this recently has sent its goodbye itself.
+const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
 
-impl Counting {
+/// Enters the ends of runs into the table, for one event.
+pub(super) struct Sealer<'a, 'c, D> {
+    pub(super) cx: &'a Context<'c, D>,
+    pub(super) repair: &'a Repair,
+    pub(super) table: &'a mut Table,
+    pub(super) contact: &'a Contact,
+    pub(super) now: Instant,
+}
+
+impl<D: Document> Sealer<'_, '_, D> {
+    pub(super) fn handle_member_change(&mut self, change: &MemberChange) {
+        let was_live = change.from.is_some_and(|status| status <= Status::Suspect);
+        let member = self.cx.membership.member(&change.node).filter(|member| member.status > Status::Suspect);
+        let Some(member) = member.filter(|member| was_live && member.is_expected()) else { return };
+
+        let tag = self.enter_run(&member.record);
+        if let Some(run) = self.table.get_mut(tag) {
+            run.last_seen = member.last_seen;
+        }
+        if member.status == Status::Left && member.last_seen.is_some_and(|at| self.now.since(at) <= GOODBYE_WITHIN) {
+            self.take_uncounted_goodbye(tag);
+        }
+    }
+
+    /// Handles a member that has appeared with another run.
+    pub(super) fn handle_ended_run(&mut self, ended: &EndedRun) {
+        let previous = &ended.record;
+        let has_moved = self.cx.membership.record(&previous.node).is_some_and(|record| record.zone != previous.zone);
+        let is_counted = self.contact.is_counting() && Abilities::of_member(previous, self.cx.faults).counts_writes;
+        if !is_counted && has_moved {
+            // Only its peers know that the member has been in another zone.
+            let run = uncounted(previous.node, ZoneHash::new(&previous.zone), previous.incarnation, Seal::Final);
+            self.table.learn(&run, self.now);
+        }
+
+        // The next run usually replaces this one. After lost commits, it needs a peer to seal it.
+        let is_replaced = self.table.of_member(previous.node).any(|run| run.continues_after(previous.incarnation));
+        let is_known = self.table.get(RunTag::of_boot(previous.boot)).is_some();
+        let is_first = previous.incarnation.starts == FIRST_INCARNATION.starts && !is_replaced;
+        if is_counted && ended.was_heard && (is_known || is_first) {
+            let tag = self.enter_run(previous);
+            if let Some(run) = self.table.get_mut(tag) {
+                // The last contact with the member may already be with its new run.
+                run.last_seen = Some(self.now.minus(LAG_MAX));
+            }
+        }
+    }
+
+    /// Applies the rules of the module doc to all runs.
+    pub(super) fn review(&mut self, abandoned: &BTreeSet<ZoneHash>) {
+        let cx = self.cx;
+        for missing in cx.membership.departures().missing() {
+            if !cx.membership.evicted().contains(&missing.record.node) {
+                self.enter_run(&missing.record);
+            }
+        }
+        planted!(cx.faults, AbsentServerVouches, self.assume_all_held());
+
+        for (tag, seal) in self.due_seals() {
+            if let Some(run) = self.table.get_mut(tag) {
+                run.statement.seal = seal;
+            }
+            self.table.note(tag, News::State);
+        }
+
+        let mut unwanted = Vec::new();
+        for run in self.table.others() {
+            let is_retired = is_retired(cx.membership, &run.statement);
+            for scope in (0..2).filter(|scope| run.statement.counts[*scope].given_up == 0) {
+                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, abandoned)) {
+                    unwanted.push((run.statement.run, scope));
+                }
+            }
+        }
+        for (tag, scope) in unwanted {
+            self.table.give_up(tag, scope);
+        }
+    }
+
     /// Makes sure that the table has the run of a member's record, which is no longer live.
-    pub(super) fn enter_run(
-        &mut self,
-        cx: &Context<'_, impl Document>,
-        repair: &Repair,
-        record: &Record,
-        now: Instant,
-    ) -> RunTag {
-        let survey = self.survey(cx.peers(repair));
+    fn enter_run(&mut self, record: &Record) -> RunTag {
+        let survey = self.survey();
         let incarnation = record.incarnation;
         let statement = match survey.run_of(record) {
             Some(run) if run.statement.incarnation >= incarnation => return run.statement.run,
@@ -42,64 +120,25 @@ impl Counting {
             }
             None => uncounted(record.node, ZoneHash::new(&record.zone), incarnation, Seal::Open),
         };
-        self.learn(&statement, now);
+        self.table.learn(&statement, self.now);
         statement.run
     }
 
     /// Seals the run of a member that tells no counts, at its goodbye. An equal root proves that this node holds it.
-    pub(super) fn take_uncounted_goodbye(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, tag: RunTag) {
+    fn take_uncounted_goodbye(&mut self, tag: RunTag) {
         let Some(run) = self.table.get_mut(tag).filter(|run| run.is_uncounted()) else { return };
         run.statement.seal = Seal::Final;
-        for (writes, scope) in run.writes.iter_mut().zip(cx.scopes) {
-            if repair.has_nothing_new(run.statement.node, scope) {
+        for (writes, scope) in run.writes.iter_mut().zip(self.cx.scopes) {
+            if self.repair.has_nothing_new(run.statement.node, scope) {
                 writes.held = Ranges::up_to(1);
             }
         }
-        self.note_change(tag, News::State);
-    }
-
-    /// Applies the rules of the module doc to all runs.
-    pub(super) fn review_runs(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) {
-        for missing in cx.membership.departures().missing() {
-            if !cx.membership.evicted().contains(&missing.record.node) {
-                self.enter_run(cx, repair, &missing.record, now);
-            }
-        }
-        planted!(cx.faults, AbsentServerVouches, self.assume_all_held(cx));
-
-        let seals = self.due_seals(cx, repair, now);
-        for (tag, seal) in seals {
-            if let Some(run) = self.table.get_mut(tag) {
-                run.statement.seal = seal;
-            }
-            self.note_change(tag, News::State);
-        }
-
-        let mut unwanted = Vec::new();
-        for run in self.table.others() {
-            let is_retired = is_retired(cx.membership, &run.statement);
-            for scope in (0..2).filter(|scope| run.statement.counts[*scope].given_up == 0) {
-                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, &self.abandoned)) {
-                    unwanted.push((run.statement.run, scope));
-                }
-            }
-        }
-        for (tag, scope) in unwanted {
-            self.give_up_run(tag, scope);
-        }
-    }
-
-    pub(super) fn give_up_run(&mut self, tag: RunTag, scope: usize) {
-        let is_replicated = self.table.get(tag).is_some_and(|run| self.table.replicates(&run.statement, scope));
-        if let Some(run) = self.table.get_mut(tag) {
-            run.give_up(scope, is_replicated);
-            self.note_change(tag, News::State);
-        }
+        self.table.note(tag, News::State);
     }
 
     /// Only for the planted bug `AbsentServerVouches`.
-    fn assume_all_held(&mut self, cx: &Context<'_, impl Document>) {
-        for missing in cx.membership.departures().missing() {
+    fn assume_all_held(&mut self) {
+        for missing in self.cx.membership.departures().missing() {
             if let Some(run) = self.table.get_mut(RunTag::of_boot(missing.record.boot)) {
                 for scope in 0..2 {
                     run.writes[scope].held = Ranges::up_to(run.count(scope));
@@ -108,10 +147,10 @@ impl Counting {
         }
     }
 
-    fn due_seals(&self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) -> Vec<(RunTag, Seal)> {
-        let survey = self.survey(cx.peers(repair));
+    fn due_seals(&self) -> Vec<(RunTag, Seal)> {
+        let survey = self.survey();
         let own = &self.table.own().statement;
-        let has_lost_commits = cx.scopes.iter().any(|scope| cx.replica.has_lost_commits(scope));
+        let has_lost_commits = self.cx.scopes.iter().any(|scope| self.cx.replica.has_lost_commits(scope));
 
         let mut seals = Vec::new();
         let mut has_quorum = None;
@@ -120,8 +159,8 @@ impl Counting {
             if node == own.node && incarnation < own.incarnation && !has_lost_commits {
                 seals.push((tag, Seal::Final));
             } else if !survey.is_running(run, 0)
-                && self.has_watched(cx, run, now)
-                && *has_quorum.get_or_insert_with(|| self.has_quorum(cx, repair))
+                && self.has_watched(run)
+                && *has_quorum.get_or_insert_with(|| self.has_quorum())
             {
                 seals.push((tag, Seal::Silent));
             }
@@ -130,25 +169,30 @@ impl Counting {
     }
 
     /// Whether this node would have heard of the run's writes until that fell silent.
-    fn has_watched(&self, cx: &Context<'_, impl Document>, run: &Run, now: Instant) -> bool {
-        planted!(cx.faults, AbsentServerVouches, return true);
+    fn has_watched(&self, run: &Run) -> bool {
+        planted!(self.cx.faults, AbsentServerVouches, return true);
         let Some(last_seen) = run.last_seen.filter(|_| !run.is_uncounted()) else { return false };
-        let was_away = cx.membership.was_away_at(now).is_some_and(|returned| last_seen <= returned + BUFFERED_FOR);
+        let was_away =
+            self.cx.membership.was_away_at(self.now).is_some_and(|returned| last_seen <= returned + BUFFERED_FOR);
         if was_away || !self.contact.covers(last_seen) || !self.contact.is_informed() {
             return false;
         }
 
         // If there are other members, one of them must show that this node is not the one that has gone silent.
-        let declared_at = cx.membership.member(&run.statement.node).map_or(last_seen, |member| member.since);
-        cx.membership.zones().all(|(_, live)| live == 0) || self.contact.has_heard_after(declared_at)
+        let declared_at = self.cx.membership.member(&run.statement.node).map_or(last_seen, |member| member.since);
+        self.cx.membership.zones().all(|(_, live)| live == 0) || self.contact.has_heard_after(declared_at)
     }
 
     /// Whether at most one member is silent, or more members answer than are silent.
-    fn has_quorum(&self, cx: &Context<'_, impl Document>, repair: &Repair) -> bool {
-        let survey = self.survey(cx.peers(repair));
-        let running = cx.membership.expected_peers().filter(|record| !survey.has_ended(record));
-        let (alive, silent): (Vec<_>, Vec<_>) = running.partition(|record| cx.membership.is_alive(&record.node));
+    fn has_quorum(&self) -> bool {
+        let survey = self.survey();
+        let running = self.cx.membership.expected_peers().filter(|record| !survey.has_ended(record));
+        let (alive, silent): (Vec<_>, Vec<_>) = running.partition(|record| self.cx.membership.is_alive(&record.node));
         silent.len() <= 1 || alive.len() + 1 > silent.len()
+    }
+
+    fn survey(&self) -> Survey<'_> {
+        Survey::new(self.cx.peers(self.repair), self.table, self.contact)
     }
 }
 

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::run::{News, Run, reuses_numbers, supersedes};
+use super::run::{FIRST_INCARNATION, News, Run, first_run, reuses_numbers, supersedes};
 use crate::engine::context::ZONE_SCOPE;
 use crate::identity::NodeId;
-use crate::membership::MEMBERS_MAX;
+use crate::membership::{MEMBERS_MAX, Membership};
 use crate::time::Instant;
-use crate::wire::counts::{Numbering, RunTag, Statement, ZoneHash};
+use crate::wire::counts::{Numbering, Ranges, RunTag, Statement, WriteNumber, ZoneHash};
 
 /// The table keeps no more runs of retired members.
 const RETIRED_MAX: usize = 256;
@@ -24,12 +24,38 @@ pub(super) struct Table {
     /// This node's present run. It is always in the table.
     own: RunTag,
     own_zone: ZoneHash,
+    /// The other runs whose counts have risen last.
+    latest: [RunTag; 2],
+    /// For each scope: the changes of others that this node has stored, less the numbers that it has come to hold.
+    /// A repair brings changes before their numbers, so this many of the missing writes may be here already.
+    unnumbered: [i64; 2],
+    /// When the last member that told no counts was upgraded or retired.
+    pub(super) upgraded_at: Option<Instant>,
+    pub(super) pending: Pending,
+}
+
+/// The work that the changes to the table call for.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    pub(super) review: bool,
+    pub(super) save: bool,
+    /// The runs with news for all nodes.
+    pub(super) untold: BTreeSet<RunTag>,
 }
 
 impl Table {
     pub(super) fn new(own: Run) -> Self {
         let Statement { node, run, zone, .. } = own.statement;
-        Self { runs: [(run, own)].into(), by_member: [(node, run)].into(), own: run, own_zone: zone }
+        Self {
+            runs: [(run, own)].into(),
+            by_member: [(node, run)].into(),
+            own: run,
+            own_zone: zone,
+            latest: [run; 2],
+            unnumbered: [0; 2],
+            upgraded_at: None,
+            pending: Pending::default(),
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -65,6 +91,11 @@ impl Table {
         self.iter().filter(|run| run.statement.run != self.own)
     }
 
+    /// Up to two other runs, whose counts have risen last.
+    pub(super) fn latest(&self) -> impl Iterator<Item = &Run> {
+        self.latest.iter().filter(|tag| **tag != self.own).filter_map(|tag| self.get(*tag))
+    }
+
     pub(super) fn of_member(&self, node: NodeId) -> impl Iterator<Item = &Run> {
         let tags = self.by_member.range((node, RunTag([0; 8]))..=(node, RunTag([u8::MAX; 8])));
         tags.map(|(_, tag)| &self.runs[tag])
@@ -81,8 +112,105 @@ impl Table {
         self.others().filter(move |run| !run.is_uncounted() && (lacks(run, 0) || lacks(run, ZONE_SCOPE)))
     }
 
-    /// Raises the counts that were given up to what this node holds. Returns the runs in which one was lower.
-    pub(super) fn reclaim(&mut self) -> Vec<RunTag> {
+    /// The counted runs of which this node lacks any write to a scope that it replicates.
+    pub(super) fn lacking_any(&self, scope: usize) -> impl Iterator<Item = &Run> {
+        let replicated = self.others().filter(move |run| self.replicates(&run.statement, scope));
+        replicated.filter(move |run| !run.is_uncounted() && run.lacks_any(scope))
+    }
+
+    /// How many of the missing writes to a scope this node may hold without their numbers.
+    pub(super) fn unnumbered(&self, scope: usize) -> u64 {
+        u64::try_from(self.unnumbered[scope]).unwrap_or(0)
+    }
+
+    /// Notes that so many changes of other nodes have become durable in each scope.
+    pub(super) fn note_received(&mut self, counts: [u64; 2]) {
+        for (unnumbered, count) in self.unnumbered.iter_mut().zip(counts) {
+            *unnumbered = unnumbered.saturating_add_unsigned(count);
+        }
+    }
+
+    /// Drops the unnumbered changes that no missing write explains. Changes and writes do not always match: a base
+    /// replaces many changes, one write stands for all of a backup, and healing fetches changes again.
+    pub(super) fn correct_unnumbered(&mut self) {
+        for scope in [0, ZONE_SCOPE] {
+            let missing: u64 = self.lacking_any(scope).map(|run| run.count_missing(scope)).sum();
+            self.unnumbered[scope] = self.unnumbered(scope).min(missing).cast_signed();
+        }
+    }
+
+    /// Notes what has changed in a run.
+    pub(super) fn note(&mut self, tag: RunTag, news: News) {
+        if news == News::Nothing {
+            return;
+        }
+        if news == News::State {
+            self.pending.untold.insert(tag);
+        }
+        self.note_latest(tag);
+        self.pending.review = true;
+        self.pending.save = true;
+    }
+
+    /// Takes a statement that no peer has sent as an entry. All of its writes are due.
+    pub(super) fn learn(&mut self, statement: &Statement, now: Instant) {
+        let news = self.merge(statement, statement.counts.map(|count| count.writes), now);
+        self.note(statement.run, news);
+    }
+
+    /// Raises the count of a run to one of its writes. Returns whether this node lacks that write, or knows no such
+    /// run.
+    pub(super) fn hear(&mut self, membership: &Membership, scope: usize, write: WriteNumber, now: Instant) -> bool {
+        if self.get(write.run).is_none() {
+            let mut first_runs =
+                membership.expected_peers().filter(|it| it.incarnation.starts == FIRST_INCARNATION.starts);
+            if let Some(record) = first_runs.find(|record| RunTag::of_boot(record.boot) == write.run) {
+                self.merge(&first_run(record), [0; 2], now);
+            }
+        }
+
+        let Some(run) = self.runs.get_mut(&write.run).filter(|_| write.run != self.own) else { return true };
+        if run.count(scope) >= write.number {
+            return false;
+        }
+        run.hear(scope, write.number, membership.wall(now), now);
+
+        self.note_latest(write.run);
+        self.pending.save = true;
+        self.replicates(&self.runs[&write.run].statement, scope)
+    }
+
+    /// Notes that a push with the writes from `first` to the number `last` is durable.
+    pub(super) fn hold_pushed(&mut self, scope: usize, first: WriteNumber, last: u64) {
+        if !self.is_replicated(first.run, scope) {
+            self.pending.review = true;
+            return;
+        }
+
+        let is_in_order =
+            |run: &Run| run.writes[scope].held.prefix() >= last && run.statement.counts[scope].given_up == 0;
+        if !self.add_held(first.run, scope, |held| held.insert(first.number, last)).is_some_and(is_in_order) {
+            self.pending.review = true;
+        }
+    }
+
+    /// Notes that this node is proved to hold these writes of a run.
+    pub(super) fn hold_proved(&mut self, tag: RunTag, scope: usize, proved: &Ranges) {
+        self.add_held(tag, scope, |held| held.extend(proved));
+        self.pending.review = true;
+    }
+
+    /// Stops waiting for the writes of a run to a scope that this node lacks.
+    pub(super) fn give_up(&mut self, tag: RunTag, scope: usize) {
+        let is_replicated = self.is_replicated(tag, scope);
+        if let Some(run) = self.runs.get_mut(&tag) {
+            run.give_up(scope, is_replicated);
+            self.note(tag, News::State);
+        }
+    }
+
+    /// Raises the counts that were given up to what this node holds.
+    pub(super) fn reclaim(&mut self) {
         let mut raised = Vec::new();
         for (tag, run) in &mut self.runs {
             let is_zone_raised = run.statement.zone == self.own_zone && run.reclaim(ZONE_SCOPE);
@@ -90,7 +218,9 @@ impl Table {
                 raised.push(*tag);
             }
         }
-        raised
+        for tag in raised {
+            self.note(tag, News::State);
+        }
     }
 
     /// Takes a statement about another run than this node's present one.
@@ -139,6 +269,29 @@ impl Table {
             }
         }
         holds_uncounted
+    }
+
+    /// Returns the run, unless it is unknown or this node's present one.
+    fn add_held(&mut self, tag: RunTag, scope: usize, add: impl FnOnce(&mut Ranges)) -> Option<&Run> {
+        let run = self.runs.get_mut(&tag).filter(|_| tag != self.own)?;
+        let held = &mut run.writes[scope].held;
+        let before = held.count();
+        add(held);
+
+        let unnumbered = &mut self.unnumbered[scope];
+        *unnumbered = unnumbered.saturating_add_unsigned(before).saturating_sub_unsigned(held.count());
+        self.pending.save = true;
+        Some(run)
+    }
+
+    fn is_replicated(&self, tag: RunTag, scope: usize) -> bool {
+        self.get(tag).is_some_and(|run| self.replicates(&run.statement, scope))
+    }
+
+    fn note_latest(&mut self, tag: RunTag) {
+        if self.latest[0] != tag && tag != self.own {
+            self.latest = [tag, self.latest[0]];
+        }
     }
 
     fn insert(&mut self, statement: &Statement, due: [u64; 2], now: Instant) -> News {

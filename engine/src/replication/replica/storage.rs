@@ -27,6 +27,7 @@ use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
 use crate::replication::readers::serve::LoadedRows;
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuilt};
+use crate::replication::scope_index;
 use crate::replication::store::batch::{Completion, Flush, RecordRemoval};
 use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
 use crate::replication::store::outbox::{DurableEdit, Effect, LoadPurpose};
@@ -55,6 +56,8 @@ struct FollowUps {
     created: Vec<DocKey>,
     /// The changes to push.
     authored: Vec<(DocumentId, Bytes)>,
+    /// How many changes of other nodes each scope has got.
+    received: [u64; 2],
     /// The edits to answer.
     edits: Vec<DurableEdit>,
 }
@@ -91,7 +94,7 @@ impl<D: Document> Replica<D> {
             self.complete(done, completions.peek(), &mut follow_ups, now, stats);
         }
 
-        let FollowUps { woken, created, mut authored, mut edits } = follow_ups;
+        let FollowUps { woken, created, mut authored, received, mut edits } = follow_ups;
         for key in woken {
             self.advance(key, now, stats);
         }
@@ -99,6 +102,9 @@ impl<D: Document> Replica<D> {
 
         planted!(self.store.faults(), PushBeforePersist, authored.clear());
         planted!(self.store.faults(), AckBeforePersist, edits.clear());
+        if received != [0; 2] {
+            self.store.outbox.emit(Effect::Received(received));
+        }
         self.store.outbox.emit(Effect::Durable { authored, edits });
     }
 
@@ -120,6 +126,7 @@ impl<D: Document> Replica<D> {
                     follow_ups.authored.push((record.id.clone(), chunk));
                 } else {
                     stats.changes_received += 1;
+                    follow_ups.received[scope_index(record.id.scope())] += 1;
                 }
 
                 if record.changes == 1 {

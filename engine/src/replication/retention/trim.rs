@@ -259,7 +259,7 @@ impl<D: Document> Retained<D> {
         self.trim.as_ref().map(|trim| trim.key)
     }
 
-    /// Names the first documents whose last trim has failed. The sweep retries once more of their changes have expired.
+    /// The documents whose last trim has failed, up to a limit. The sweep retries when further changes have expired.
     ///
     /// Deleted documents are left out, because their purge drops the whole history.
     pub(super) fn trim_failures(&self, store: &Store) -> BTreeMap<DocumentId, TrimFailure> {

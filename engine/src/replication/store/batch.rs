@@ -18,6 +18,7 @@ use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
 use crate::documents::Scope;
+use crate::replication::scope_index;
 use crate::storage::Write;
 use crate::{knob, sometimes};
 
@@ -249,7 +250,7 @@ fn count_authored(completions: &[Completion]) -> [u64; 2] {
     let mut counts = [0; 2];
     for done in completions {
         if let Completion::Update { record, authored: Some(_), .. } = done {
-            counts[usize::from(*record.id.scope() != Scope::Global)] += 1;
+            counts[scope_index(record.id.scope())] += 1;
         }
     }
     counts

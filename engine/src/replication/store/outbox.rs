@@ -39,6 +39,8 @@ pub(crate) enum Effect {
     Started,
     /// The disk had no space for the node record.
     NodeRefused,
+    /// So many changes of other nodes have become durable in each scope.
+    Received([u64; 2]),
     /// Push these local changes, then answer their edits.
     Durable {
         authored: Vec<(DocumentId, Bytes)>,

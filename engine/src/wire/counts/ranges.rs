@@ -43,6 +43,11 @@ impl Ranges {
         }
     }
 
+    /// How many numbers the set has.
+    pub(crate) fn count(&self) -> u64 {
+        self.0.iter().map(|(first, last)| last - first + 1).sum()
+    }
+
     /// How many of the numbers up to `limit` the set lacks.
     pub(crate) fn count_missing(&self, limit: u64) -> u64 {
         let within = self.0.iter().filter(|(first, _)| *first <= limit);
@@ -85,6 +90,7 @@ mod tests {
                 ranges.count_missing(5),
                 (1..=5).map(|number| u64::from(!numbers.contains(&number))).sum::<u64>()
             );
+            assert_eq!(ranges.count(), numbers.len() as u64);
             assert_eq!(ranges.includes(&Ranges::up_to(3)), numbers.is_superset(&(1..=3).collect()));
         }
     }

@@ -24,7 +24,7 @@ const EXTEND_EVERY_MS: usize = 600;
 const REQUESTS_AFTER_MS: u64 = 500;
 /// The first patch of a registration follows its creation within this time.
 const FIRST_PATCH_WITHIN_MS: u64 = 20;
-/// Reads go on for this long after the latest possible deadline.
+/// Reads continue for this long after the latest possible deadline.
 const EXPIRY_MARGIN_MS: u64 = 2_000;
 /// At this rate, a leaf usually has an edit in flight when a server deletes the lease.
 const BUSY_EDIT_EVERY_MS: usize = 50;

@@ -89,7 +89,7 @@ pub(crate) enum Setting {
     Active(bool),
     /// Whether the user has the first password.
     Password(bool),
-    /// Whether the earlier sessions go on.
+    /// Whether the earlier sessions stay valid.
     Sessions(bool),
     /// Whether the tokens of the user's leaves are valid.
     LeafTokens(bool),

@@ -1,0 +1,114 @@
+//! Tells other zones of this node's writes to its zone, if a server of the zone may have missed them.
+//!
+//! No server of another zone has a root that would show those writes. But if all servers with them go down, only the
+//! other zones can tell a server that it is behind.
+
+use std::time::Duration;
+
+use super::exchange::{counting_sessions, send, without_held};
+use super::run::Run;
+use super::table::Table;
+use crate::documents::Document;
+use crate::engine::context::{Context, ZONE_SCOPE};
+use crate::engine::repair::Repair;
+use crate::identity::NodeId;
+use crate::time::Instant;
+use crate::wire::counts::{Counts, RunTag, Spread, ZoneHash};
+
+/// Other zones hear of this node's writes to its zone no more often.
+const DELAY: Duration = Duration::from_secs(1);
+/// A count reaches a zone through so many servers of other zones.
+const MESSENGERS: usize = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct ZoneWrites {
+    /// The members have changed since this node last flooded its count.
+    have_members_changed: bool,
+    unconfirmed: Option<Unconfirmed>,
+}
+
+/// This node's writes to its zone that some neighbour there has not yet shown to hold.
+#[derive(Clone, Copy, Debug)]
+struct Unconfirmed {
+    first_at: Instant,
+    last_at: Instant,
+}
+
+impl ZoneWrites {
+    pub(super) const fn handle_member_change(&mut self) {
+        self.have_members_changed = true;
+    }
+
+    pub(super) fn handle_written(&mut self, now: Instant) {
+        let first_at = self.unconfirmed.map_or(now, |earlier| earlier.first_at);
+        self.unconfirmed = Some(Unconfirmed { first_at, last_at: now });
+    }
+
+    /// When to call [`ZoneWrites::check`].
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        self.unconfirmed.map(|writes| writes.first_at + DELAY)
+    }
+
+    /// How far to send this node's count, if an absent server may lack writes after the `told` ones.
+    pub(super) fn take_spread(&mut self, cx: &Context<'_, impl Document>, table: &Table, told: u64) -> Option<Spread> {
+        if table.own().count(ZONE_SCOPE) <= told {
+            return None;
+        }
+
+        // A new server of the zone must learn that the zone has data, whichever servers are down then.
+        let zone = ZoneHash::new(&cx.config.zone);
+        let has_written = |run: &Run| run.statement.zone == zone && run.count(ZONE_SCOPE) > 0 && !run.is_uncounted();
+        if told == 0 && !table.others().any(has_written) {
+            return Some(Spread::Everywhere);
+        }
+
+        let zone_peers = || cx.membership.expected_peers().filter(|record| record.zone == cx.config.zone);
+        let is_alone = zone_peers().next().is_none();
+        if !is_alone && zone_peers().all(|record| cx.membership.is_alive(&record.node)) {
+            return None;
+        }
+
+        // In a large cluster, some server is nearly always absent. One flood after each change of members shows that it
+        // has missed something.
+        Some(if std::mem::take(&mut self.have_members_changed) { Spread::Everywhere } else { Spread::Nowhere })
+    }
+
+    /// Sends this node's count through other zones to a live neighbour in its zone that has not confirmed its writes.
+    /// Only their direct link may have failed.
+    pub(super) fn check(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, table: &Table, now: Instant) {
+        let due = self.unconfirmed.take_if(|writes| writes.first_at + DELAY <= now);
+        let Some(Unconfirmed { first_at, last_at }) = due else { return };
+
+        let zone = &cx.scopes[ZONE_SCOPE];
+        let root = cx.replica.index().root(zone);
+        let peers = cx.membership.expected_peers().filter(|record| record.zone == cx.config.zone);
+        let neighbours = peers.map(|record| record.node).filter(|node| cx.membership.is_neighbour(node));
+        let live = neighbours.filter(|node| cx.membership.is_alive(node));
+        let Some(held_until) = live.map(|node| repair.agreed_at(node, zone, root, now)).min() else { return };
+
+        if held_until <= Some(first_at) {
+            let entries = vec![without_held(table.own(), now)];
+            let message = Counts { entries, spread: Spread::ToZone, ..Counts::default() };
+            let is_messenger = |peer: &NodeId| cx.membership.is_alive(peer) && !cx.shares(*peer, zone);
+            let mut messengers = counting_sessions(cx);
+            messengers.retain(|(peer, _)| is_messenger(peer));
+            for (_, session) in messengers.into_iter().take(MESSENGERS) {
+                send(cx, session, &message);
+            }
+        } else if held_until <= Some(last_at) {
+            self.unconfirmed = Some(Unconfirmed { first_at: last_at, last_at });
+        }
+    }
+}
+
+/// Does the job of a messenger: sends the count of a run to the other servers of its zone.
+pub(super) fn pass_to_zone(cx: &mut Context<'_, impl Document>, table: &Table, tag: RunTag, now: Instant) {
+    let Some(run) = table.get(tag) else { return };
+    let message = Counts { entries: vec![without_held(run, now)], ..Counts::default() };
+    for (peer, session) in counting_sessions(cx) {
+        let zone = cx.membership.record(&peer).map(|record| ZoneHash::new(&record.zone));
+        if zone == Some(run.statement.zone) && peer != run.statement.node {
+            send(cx, session, &message);
+        }
+    }
+}

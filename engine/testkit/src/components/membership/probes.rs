@@ -167,11 +167,22 @@ impl Cluster {
                     self.server.handle_message(from, via, message, next);
                 }
             } else {
-                if matches!(timer, Some((_, TimerKind::Probe))) {
-                    self.turns.push(next);
-                }
-                self.server.handle_timeout(next);
+                self.fire(timer.map(|(_, kind)| kind));
             }
+        }
+    }
+
+    /// Fires the timers that are due, and records a turn.
+    fn fire(&mut self, first: Option<TimerKind>) {
+        let sent_before = self.outbox.len();
+        self.server.handle_timeout(self.now);
+        self.act();
+
+        // The server names only the first of several timers that are due at once. A ping on time then shows the turn.
+        let is_on_time = self.turns.last().is_some_and(|last| *last + self.config.probe_interval == self.now);
+        let has_pinged = self.outbox[sent_before..].iter().any(|(.., message)| matches!(message, Message::Ping { .. }));
+        if first == Some(TimerKind::Probe) || (is_on_time && has_pinged) {
+            self.turns.push(self.now);
         }
     }
 

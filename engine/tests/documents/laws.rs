@@ -1,8 +1,9 @@
 //! Samples of the histories that `just laws` compares with the reference model.
 
-use knot_engine::documents::{Conflict, ConflictValue, Edit};
+use knot_engine::documents::{AutomergeDocument, Conflict, ConflictValue, Document, Edit};
 use knot_measure::sampled;
 use knot_testkit::laws::{Model, Reading, Rejection, random};
+use knot_testkit::replica::Replica;
 use serde_json::{Value, json};
 
 use super::histories::assert_all_pass;
@@ -90,5 +91,64 @@ fn the_model_counts_the_equal_elements_of_a_losing_array() {
     for (new, stays) in [(json!(["tea", "milk"]), true), (json!(["milk", "tea", "milk"]), false)] {
         assert!(allows_after(&new, stays), "{new}");
         assert!(!allows_after(&new, !stays), "{new}");
+    }
+}
+
+/// A history that the engine performs and the model judges. Each write has a replica of its own.
+#[derive(Default)]
+struct History {
+    model: Model,
+    authors: Vec<Replica<AutomergeDocument>>,
+}
+
+impl History {
+    /// A new replica that holds the writes up to `heads`, and what it reads.
+    fn replica(&self, heads: &[usize]) -> (Replica<AutomergeDocument>, Reading) {
+        let mut replica = Replica::<AutomergeDocument>::new(u8::try_from(self.authors.len() + 1).unwrap());
+        for head in heads {
+            replica.pull(&self.authors[*head]);
+        }
+        if heads.is_empty() || replica.log.is_deleted() {
+            return (replica, Reading::default());
+        }
+        let reading = Reading::present(replica.doc.value(), replica.doc.conflicts());
+        (replica, reading)
+    }
+
+    fn write(&mut self, heads: &[usize], edit: &Edit) -> usize {
+        let (mut author, before) = self.replica(heads);
+        author.edit(edit).unwrap();
+        self.authors.push(author);
+        self.model.write(heads, &before, edit).unwrap()
+    }
+}
+
+#[test]
+fn a_move_supersedes_only_the_moves_of_creations_that_its_author_read() {
+    let create = Edit::Put(json!({"a": ["x", "y", "z"]}));
+    let shift = |from: &str, to: &str| Edit::JsonPatch(json!([{"op": "move", "from": from, "path": to}]));
+    let visit = Edit::Increment { pointer: "/n".to_owned(), by: 1 };
+    let reading = |letters: &str| {
+        Reading::present(json!({"a": letters.chars().map(String::from).collect::<Vec<_>>(), "n": 2}), Vec::new())
+    };
+
+    for is_early_move_shown in [false, true] {
+        let mut history = History::default();
+        let first = history.write(&[], &create);
+        let second = history.write(&[], &create);
+        let early_move = history.write(&[second], &shift("/a/0", "/a/1"));
+        let delete = history.write(&[first, early_move], &Edit::Delete);
+
+        // The author of the late move holds the early one, but reads it only if the second creation is revived too.
+        let (held, from) = if is_early_move_shown { (vec![first, early_move], "/a/1") } else { (vec![first], "/a/0") };
+        let revival = history.write(&held, &visit);
+        let late_move = history.write(&[delete, revival], &shift(from, "/a/2"));
+        let heads = [late_move, history.write(&[early_move], &visit)];
+
+        let allows = |reading: &Reading| history.model.clone().read(&heads, reading).is_ok();
+        let allowed = ["yzx", "yxz", "xyz"].map(|order| allows(&reading(order)));
+        let (_, actual) = history.replica(&heads);
+        assert_eq!(actual, reading(if is_early_move_shown { "yzx" } else { "yxz" }));
+        assert_eq!(allowed, [true, !is_early_move_shown, false]);
     }
 }

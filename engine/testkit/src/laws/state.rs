@@ -286,14 +286,12 @@ impl Evaluator<'_> {
     }
 
     /// An element is at one of its latest moves, or else where it was inserted. A removal may cancel the moves it saw.
-    fn locate(&self, register: &mut Register, ids: &[Id]) {
-        // A move supersedes every insertion, and the moves that it saw.
-        let is_superseded = |id: Id| {
-            let mut moves = register.moves.iter().filter(|later| self.overwriters[**later].is_empty());
-            moves.any(|later| !register.moves.contains(&id) || self.operations.saw(*later, id))
-        };
-        let latest = ids.iter().filter(|id| !is_superseded(**id));
-        let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
+    fn locate(&mut self, register: &mut Register, ids: &[Id]) {
+        let live_moves: Vec<Id> =
+            register.moves.iter().copied().filter(|id| self.overwriters[*id].is_empty()).collect();
+        let mut latest = ids.to_vec();
+        latest.retain(|id| !live_moves.iter().any(|later| self.supersedes(*later, *id)));
+        let positions: BTreeSet<Position> = latest.iter().filter_map(|id| self.operations[*id].position).collect();
         register.positions = positions.into_iter().collect();
 
         let winner = self.unknown_position(ids);
@@ -306,6 +304,19 @@ impl Evaluator<'_> {
             [only] => only,
             _ => winner,
         };
+    }
+
+    /// Whether the move `later` ends the position that `earlier` gave to the same element.
+    ///
+    /// A move supersedes every insertion, and the moves that its author saw in the array that it read. The author may
+    /// also hold moves that belong to a deleted creation. If that creation is revived, they count as concurrent, as its
+    /// values do.
+    fn supersedes(&mut self, later: Id, earlier: Id) -> bool {
+        if self.operations[earlier].action != Action::Move {
+            return true;
+        }
+        let array = self.operations[later].within.clone();
+        self.operations.saw(later, earlier) && self.is_under(earlier, &array)
     }
 
     /// Stands for the position that the engine chooses for an element with these operations.

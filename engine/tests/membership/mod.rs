@@ -243,6 +243,26 @@ fn silent_restored_members_fail() {
 }
 
 #[test]
+fn views_agree_on_a_lost_member_whose_last_start_only_a_restarted_server_has_seen() {
+    let mut world = joined(16, 3, 1);
+    world.crash(2, true);
+    world.run(secs(60));
+
+    world.nodes[1].side = 1;
+    world.start(2, &[0]);
+    world.run(secs(3));
+    let known = world.machine(0).persistent();
+    world.crash(2, true);
+    world.crash(0, true);
+
+    world.nodes[1].side = 0;
+    world.start(0, &[]);
+    world.with(0, |machine, now| machine.restore(known, now));
+    world.run(secs(60));
+    assert_eq!(world.machine(0).view_hash(), world.machine(1).view_hash());
+}
+
+#[test]
 fn an_isolated_start_spreads_no_accusations() {
     let mut world = joined(24, 5, 1);
     let known = world.machine(2).persistent();

@@ -118,6 +118,14 @@ impl Membership {
             return;
         }
 
+        // The sender has lost the member too, and knows only an earlier version. Unless this node tells of the later one,
+        // their views differ for good.
+        if entry.restored && !entry.is_live() && state.status > Status::Suspect {
+            let own = *entry.to_update(Detail::Brief, now).standing();
+            self.install(entry.state(), own, now);
+            return;
+        }
+
         let confirms_suspicion = claimed == held && state.status == Status::Suspect && entry.status == Status::Suspect;
         if confirms_suspicion {
             self.add_accuser(node, &standing, now);

@@ -44,9 +44,15 @@ impl Writer<'_> {
     /// Records the operations that turn `old` into `new`.
     /// `patch` is the part of a merge patch that names this register.
     pub(super) fn differ(&mut self, register: &Register, old: &Value, new: &Value, patch: Option<&Value>) {
+        let is_named = old == new && patch == Some(old) && register.key != Key::Whole;
         match (old, new) {
-            _ if old == new && patch == Some(old) && register.key != Key::Whole => self.keep(register, new),
+            _ if is_named && !new.is_object() => self.keep(register, new),
             (Value::Object(old), Value::Object(new)) => {
+                // The patch names the object and its present fields, but no field that was removed.
+                if is_named {
+                    self.keep_winner(register, &Value::Object(new.clone()));
+                }
+
                 let named = patch.and_then(Value::as_object).into_iter().flat_map(|patch| patch.keys());
                 for name in old.keys().chain(new.keys()).chain(named).collect::<BTreeSet<_>>() {
                     let register = field(&register.values[0], name);

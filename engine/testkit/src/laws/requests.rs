@@ -346,6 +346,15 @@ impl Writer<'_> {
         }
     }
 
+    /// Resolves only the register's own conflict. One of equal values is not listed, so it may stay.
+    pub(super) fn keep_winner(&mut self, register: &Register, value: &Value) {
+        let mut losers = register.values.iter().skip(1).chain(&register.lost).peekable();
+        let is_unlisted = losers.peek().is_some() && losers.all(|node| fits(self.operations, node, value));
+        if !(is_unlisted && self.choices.either()) {
+            self.dismiss(register);
+        }
+    }
+
     /// Resolves the conflict of this register in favour of what it shows.
     pub(super) fn dismiss(&mut self, register: &Register) {
         if register.values.len() > 1 || !register.lost.is_empty() {

@@ -308,7 +308,9 @@ impl<'a> UplinkSession<'a> {
 
     /// Whether the backlog has every document that differs, apart from unannounced ones.
     fn knows_all_differences(&self) -> bool {
-        let is_compared = self.has_compared && self.comparison.is_none() && !self.connection.must_compare;
+        // A comparison that was running when the leaf missed announcements is followed by another.
+        let is_comparison_due = self.connection.must_compare || self.compare_at <= Instant::now();
+        let is_compared = self.has_compared && self.comparison.is_none() && !is_comparison_due;
         is_compared
             && !self.connection.is_grant_new
             && self.resend.is_done()

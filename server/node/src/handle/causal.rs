@@ -47,6 +47,8 @@ pub struct CausalContext(Arc<Mutex<ContextState>>);
 struct ContextState {
     /// The union of the client's tokens.
     received: CausalToken,
+    /// The same with the tokens that the response does not carry on.
+    awaited: CausalToken,
     /// The latest documents, oldest first.
     written: VecDeque<Written>,
     /// Counts the request's edits and groups.
@@ -198,8 +200,9 @@ impl CausalContext {
         RecordedGroup { context: Some(context), submission, edits }
     }
 
-    fn set_received(&self, received: CausalToken) {
+    fn set_tokens(&self, received: CausalToken, awaited: CausalToken) {
         let mut state = self.state();
+        state.awaited = awaited;
         state.received = received;
         state.sealed = None;
     }
@@ -290,9 +293,9 @@ impl TokenWaiters {
         tokens: Vec<String>,
     ) -> Result<(), CausalError> {
         let began = Instant::now();
-        let OpenedTokens { received, mut missing } =
+        let OpenedTokens { received, awaited, mut missing } =
             channels.look(move |engine, now| open_tokens(engine, &tokens, now)).await??;
-        context.set_received(received);
+        context.set_tokens(received, awaited);
         if missing.is_empty() {
             return Ok(());
         }
@@ -316,7 +319,9 @@ impl TokenWaiters {
 struct OpenedTokens {
     /// What the response's token carries on.
     received: CausalToken,
-    /// What the request must wait for.
+    /// What the request must see.
+    awaited: CausalToken,
+    /// The part of that which this server lacks.
     missing: CausalToken,
 }
 
@@ -335,14 +340,15 @@ fn open_tokens(
     }
 
     let received = CausalToken::union(carried);
-    let mut missing = CausalToken::union(awaited.into_iter().chain([received.clone()]));
+    let awaited = CausalToken::union(awaited.into_iter().chain([received.clone()]));
+    let mut missing = awaited.clone();
     engine.remove_held(&mut missing, now);
-    Ok(OpenedTokens { received, missing })
+    Ok(OpenedTokens { received, awaited, missing })
 }
 
 /// See [`Handle::confirm_tokens`](super::Handle::confirm_tokens).
 pub(super) async fn confirm_tokens(channels: &Channels, context: &CausalContext) -> Result<(), CausalError> {
-    let mut missing = context.state().received.clone();
+    let mut missing = context.state().awaited.clone();
     let is_held = move |engine: &mut ServerEngine, now| {
         // Only a change that awaits its replay can have left its document.
         if !engine.has_awaited_replay_since(now) {

@@ -839,7 +839,6 @@ impl Retainer {
         let common = ScopeReport {
             root: cx.replica.index().root(scope),
             purged: state.purged().digest(),
-            last_zone_write: if is_global { self.last_zone_write } else { None },
             ..ScopeReport::default()
         };
         let has_doubts = cx.replica.has_doubts(scope);
@@ -861,6 +860,10 @@ impl Retainer {
                 branch: self.trees.take_branch(cx, scope, (peer, session)),
                 ..common.clone()
             };
+            // Pushes and roots tell the peers of the same zone.
+            if is_global && !cx.shares(peer, &cx.scopes[ZONE_SCOPE]) {
+                report.last_zone_write = self.last_zone_write;
+            }
             // The peer's own report shows that it takes part in rounds.
             if !rounds.is_empty() && self.peers.contains_key(&(scope.clone(), peer)) {
                 report.rounds.clone_from(&rounds);

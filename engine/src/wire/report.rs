@@ -27,7 +27,7 @@ pub(crate) struct ScopeReport {
     pub(crate) asks_to_fetch: Option<u64>,
     /// The sender holds all that the receiver held at its request with this number.
     pub(crate) has_fetched: Option<u64>,
-    /// The sender's latest write to its zone, which is not pushed to other zones. Only a global report has it.
+    /// The sender's latest write to its zone. Only a global report to another zone has it, because no push goes there.
     pub(crate) last_zone_write: Option<WriteNumber>,
 }
 

@@ -7,8 +7,8 @@ use knot_engine::session::FRAME_BYTES_MAX;
 
 use super::{Context, Invariant};
 
-/// The last admitted item may take a queue past its limit.
-const OVERSHOOT_BYTES: usize = 64 << 10;
+/// The last admitted item may take a queue past its limit. A drawn array of long strings alone can have 84 kB.
+const OVERSHOOT_BYTES: usize = 192 << 10;
 /// Peer queues also take a push, repair answers in progress and unthrottled frames.
 const OVERSHOOT_PEER_BYTES: usize = 4 << 20;
 

@@ -104,7 +104,7 @@ impl Ledger {
     pub(crate) fn lose_disk_of(&mut self, id: u32) {
         if let Some(write) = self.writes.get_mut(&id) {
             write.only_disk_lost = true;
-            write.excused = self.loss_allowed;
+            write.excused |= self.loss_allowed;
         }
     }
 

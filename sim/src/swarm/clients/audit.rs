@@ -18,7 +18,7 @@ use crate::harness::{give_up_lost_writes, joined, rows};
 use crate::scenario::Target;
 use crate::swarm::history::secrets::Setting;
 use crate::swarm::history::{DocumentState, FinalState, Lag, Lookup, NotInSync};
-use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};
+use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Swarm, Verb, View};
 
 /// The audit gives up after this time. A checker judges whether an earlier agreement has come in time.
 const SETTLES_WITHIN: Duration = Duration::from_secs(150);
@@ -76,8 +76,7 @@ fn still_changing() -> NotInSync {
 
 /// Does what the manual leaves to the operator. If anything was needed, it updates `repaired_at` and fails.
 async fn repair(client: &Client, repaired_at: &mut Instant) -> Result<(), NotInSync> {
-    let faults = client.swarm.scenario.faults.iter();
-    for node in faults.filter_map(|fault| fault.kind.damages()).filter(|node| !client.swarm.is_leaf(*node)) {
+    for node in servers_with_losses(&client.swarm) {
         give_up_lost_writes(&client.site, node).await;
     }
 
@@ -88,6 +87,14 @@ async fn repair(client: &Client, repaired_at: &mut Instant) -> Result<(), NotInS
         return Err(NotInSync { node: 0, why: "the operator keeps repeating its work".to_owned() });
     }
     Ok(())
+}
+
+/// The servers whose disks may have lost counted writes. Until those are given up, a leaf that holds one keeps it.
+fn servers_with_losses(swarm: &Swarm) -> BTreeSet<usize> {
+    let faults = swarm.scenario.faults.iter().filter(|fault| fault.may_lose_data());
+    let restores = swarm.steps.iter().filter(|step| step.action == Verb::RestoreDisk);
+    let machines = faults.flat_map(|fault| fault.kind.nodes()).chain(restores.map(|step| step.node));
+    machines.filter(|node| !swarm.is_leaf(*node)).collect()
 }
 
 /// Returns the etags of all documents, if the machines agree on them.

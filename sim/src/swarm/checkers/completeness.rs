@@ -120,7 +120,9 @@ impl Judge<'_> {
     /// Checks that a server that started empty has a ledger of the setup, which all others have kept.
     fn check_has_set_up(&self, answer: &CompletenessAnswer, verdicts: &mut Verdicts) {
         let Self { swarm, history, .. } = self;
-        let CompletenessAnswer { step, lookup: Some(Lookup { state: Ok(state), .. }), .. } = answer else { return };
+        let CompletenessAnswer { step, lookup: Some(Lookup { state: Ok(state), answered, .. }), .. } = answer else {
+            return;
+        };
         let is_only_newcomer = swarm.servers().filter(|server| swarm.may_start_empty(*server)).eq([step.node]);
         let has_damage = self.disturbances.iter().any(|fault| fault.kind.damages().is_some());
         if !is_only_newcomer || has_damage || step.zone.is_some() || step.key.starts_with(NEW_LEDGER) {
@@ -128,7 +130,7 @@ impl Judge<'_> {
         }
 
         // The server can be replaced between the two requests.
-        let is_replaced = history.has_lost_disk(step.node, answer.at, answer.at + SPREAD);
+        let is_replaced = history.has_lost_disk(step.node, answer.at, *answered + SPREAD);
         let excuse = if is_replaced { Some(LOST_DISK) } else { self.may_have_removed_member(answer) };
         let what = format!("the new server is complete or ready, but lacks {}", step.target().id());
         verdicts.judge(Promise::Complete, state.value[LIST].is_array(), excuse, answer.at, step.node, &what);
@@ -192,7 +194,8 @@ impl Judge<'_> {
     /// Why no server may be waiting for the write any more.
     fn may_be_given_up(&self, write: &Write, answer: &CompletenessAnswer) -> Excuse {
         // An old disk vouches for writes that it has lost, and an empty one may not know their author.
-        if self.has_server_lost_disk(write.sent, answer.at) {
+        let read_at = answer.lookup.as_ref().map_or(answer.at, |lookup| lookup.answered);
+        if self.has_server_lost_disk(write.sent, read_at) {
             return Some(LOST_DISK);
         }
 

@@ -1,8 +1,8 @@
 //! Late increments count once, however many there are and whatever interrupts their replay. A replay overwrites nothing
 //! that its author had not seen, and the old log stays until each of its writes is accounted for.
 
-use knot_engine::Table;
 use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_engine::{EditOptions, EditRequest, Event, Table, Wall};
 use knot_measure::sampled;
 use knot_testkit::Disk;
 use knot_testkit::cluster::Cluster;
@@ -120,6 +120,41 @@ fn a_replay_continues_after_a_crash_and_before_any_read() {
         assert_eq!(cluster.read(LATE, &page()).unwrap()["visits"], 600);
         assert_visits(cluster, 600);
     }
+}
+
+#[test]
+fn a_replay_that_is_late_again_does_not_grow() {
+    // Each edit fills a slice. It is older than the cluster's, so a further change closes that slice.
+    let mut cluster = with_late_node();
+    let list = vec![0; 4_096];
+    for field in ["a", "b"] {
+        let request = EditRequest::new(page(), Edit::MergePatch(json!({field: list})));
+        cluster.nodes[LATE].engine.edit_with(request, EditOptions::default(), Wall(0), cluster.now);
+        cluster.answer(LATE, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None }).unwrap();
+    }
+
+    let mut written = Vec::new();
+    for _ in 0..3 {
+        written.push(replay_in_partition(&mut cluster));
+        leave_behind(&mut cluster, &[LATE], &page());
+    }
+    assert_eq!(written, [4, 4, 4]);
+
+    cluster.converge();
+    cluster.assert_all_read(&page(), &Ok(json!({"visits": 0, "count": 49, "a": list, "b": list})));
+    assert_eq!(listed(&cluster), []);
+}
+
+/// Lets [`LATE`] adopt the cluster's base, and partitions it before its replay. Returns how many changes that writes.
+fn replay_in_partition(cluster: &mut Cluster) -> usize {
+    cluster.partition(&[]);
+    cluster.restart(LATE);
+    cluster.run_until(5_000, |cluster| !cluster.nodes[LATE].engine.unplaced(0, 1).is_empty());
+    cluster.partition(&[LATE]);
+
+    let before = cluster.rows(LATE, Table::Changes);
+    cluster.read(LATE, &page()).unwrap();
+    cluster.rows(LATE, Table::Changes) - before
 }
 
 #[test]

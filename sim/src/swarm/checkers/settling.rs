@@ -31,12 +31,16 @@ const WRITE_BYTES: u64 = 300;
 const CAPPED_BYTES_PER_S: u64 = 8_000;
 /// A repair gets no slower on other links, even with small windows.
 const BYTES_PER_S: u64 = 50_000;
+/// The size of a small change once a leaf has replayed it several times.
+const REPLAYED_CHANGE_BYTES: u32 = 1_000;
+/// A leaf needs up to three round trips for each window that it pushes.
+const LEAF_WINDOW_TAKES: Duration = Duration::from_millis(300);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     if history.settled().is_none() {
         return;
     }
-    let transfer = transfer_time(swarm, history);
+    let transfer = transfer_time(swarm, history) + small_windows_time(swarm, history);
 
     let mut is_in_time = true;
     let is_same_lag =
@@ -69,6 +73,21 @@ fn transfer_time(swarm: &Swarm, history: &History) -> Duration {
     let usual = if swarm.settings.capped { CAPPED_BYTES_PER_S } else { BYTES_PER_S };
     let links = swarm.scenario.network.links.iter().filter_map(|link| link.bytes_per_s);
     Duration::from_millis(bytes * 1_000 / links.fold(usual, u64::min).max(1))
+}
+
+/// The time in which the busiest leaf pushes all its writes, if a knob has made its windows small.
+///
+/// The servers get this time too: the audit reads one after the other, so they seem to differ while changes arrive.
+fn small_windows_time(swarm: &Swarm, history: &History) -> Duration {
+    let Some(window_bytes) = swarm.tuning.knobs.get("leaf_window_bytes") else { return Duration::ZERO };
+    let writes_of = |leaf: usize| history.writes.iter().filter(|write| write.step.node == leaf).count();
+    let writes = swarm.leaves().map(writes_of).max().unwrap_or(0);
+
+    // A further change closes each slice of a replay.
+    let changes = if swarm.settings.slice_increments.is_some() { 2 * writes } else { writes };
+    // A window ends with the change that exceeds it.
+    let changes_per_window = window_bytes / REPLAYED_CHANGE_BYTES + 1;
+    LEAF_WINDOW_TAKES.saturating_mul(u32::try_from(changes).unwrap_or(u32::MAX).div_ceil(changes_per_window))
 }
 
 fn server_waits(swarm: &Swarm, history: &History, at: Instant) -> Duration {

@@ -65,9 +65,22 @@ pub(super) async fn audit(client: &Client) -> Result<FinalState, NotInSync> {
         };
 
         if client.now() >= deadline {
-            return Err(problem);
+            return Err(with_busy_leaves(client, problem, repaired_at).await);
         }
     }
+}
+
+/// Adds the leaves that still have work to a server's problem. Servers seem to differ while a leaf sends them changes.
+async fn with_busy_leaves(client: &Client, mut problem: NotInSync, repaired_at: Instant) -> NotInSync {
+    if client.swarm.is_leaf(problem.node) {
+        return problem;
+    }
+    for leaf in client.swarm.leaves() {
+        if let Err(why) = check_idle(client, leaf, repaired_at).await {
+            problem.why = format!("{}; n{leaf} is not idle: {why}", problem.why);
+        }
+    }
+    problem
 }
 
 fn still_changing() -> NotInSync {

@@ -48,6 +48,7 @@ pub use self::automerge::{AutomergeDocument, Plan};
 pub(crate) use self::automerge::{KEY_RECORD_OPS, replay};
 pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
+pub(crate) use self::id::scope_index;
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
 #[doc(hidden)]

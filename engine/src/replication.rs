@@ -74,10 +74,3 @@ pub(crate) use self::store::records::{DocKey, NodeRecord};
 pub(crate) use self::store::tree::FANOUT;
 pub use self::store::tree::Sum;
 pub use self::store::value::{StoredValue, ValueLocator};
-
-use crate::documents::Scope;
-
-/// The position of a local scope in the arrays that have an item for the global scope, and one for that of the zone.
-pub(crate) fn scope_index(scope: &Scope) -> usize {
-    usize::from(*scope != Scope::Global)
-}

@@ -32,6 +32,11 @@ impl Scope {
     }
 }
 
+/// The position of a local scope in the arrays that have an item for the global scope, and one for that of the zone.
+pub(crate) fn scope_index(scope: &Scope) -> usize {
+    usize::from(*scope != Scope::Global)
+}
+
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

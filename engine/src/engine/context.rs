@@ -1,6 +1,6 @@
 //! The parts of a node that a protocol borrows while it handles an event.
 
-pub(super) use crate::replication::scope_index;
+pub(super) use crate::documents::scope_index;
 
 use std::collections::VecDeque;
 

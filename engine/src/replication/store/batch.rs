@@ -17,8 +17,7 @@ use super::meta::{WRITTEN, meta_write};
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
-use crate::documents::Scope;
-use crate::replication::scope_index;
+use crate::documents::{Scope, scope_index};
 use crate::storage::Write;
 use crate::{knob, sometimes};
 

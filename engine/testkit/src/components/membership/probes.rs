@@ -251,10 +251,13 @@ impl Cluster {
         self.run_until(begins + self.config.probe_interval * u32::try_from(turns).unwrap_or(0));
         let pinged: Vec<NodeId> = self.pings().map(|(_, to)| to).collect();
         check!(pinged.len().abs_diff(turns) <= 1, pinged.len(), turns)?;
+
+        // Each round has another order, so a peer can also get its turn in the partial rounds at both ends.
+        let random_picks = turns / usize::try_from(RANDOM_TARGET_EVERY).unwrap_or(1);
+        let rounds_begun = (turns - random_picks).div_ceil(self.peers.len()) + 1;
+        let expected = rounds - 1..=rounds_begun + random_picks + 1;
         for peer in self.peers.keys() {
             let count = pinged.iter().filter(|to| *to == peer).count();
-            let random_picks = turns / usize::try_from(RANDOM_TARGET_EVERY).unwrap_or(1) + 1;
-            let expected = rounds - 1..=rounds + 1 + random_picks;
             check!(expected.contains(&count), peer, count, rounds)?;
             let shown = self.server.member(peer).and_then(|member| member.rtt);
             let is_expected = shown.is_some_and(|rtt| rtt.abs_diff(self.peers[peer]) <= Duration::from_micros(50));

@@ -277,7 +277,24 @@ impl Model {
         }
 
         if self.damages == 1 && report.has_lost_rows && report.doubted_until.is_none() {
-            check_last_changes(expected, found)?;
+            self.check_last_changes(expected, found)?;
+        }
+        Ok(())
+    }
+
+    /// Without its record and its last change, the rest of a document would pass for a complete, older version.
+    fn check_last_changes(&self, expected: &Rows, found: &Rows) -> Verdict {
+        for record in expected.keys().filter(|key| rows::is_record(key) && !found.contains_key(key)) {
+            let mut changes = expected.keys().filter(|key| rows::is_change(key) && rows::name(key) == record.1);
+            // The greatest numbers are no part of a document's history.
+            let last = changes.rfind(|key| !key.1[record.1.len()..].starts_with(&[u8::MAX]));
+            let Some(last) = last.filter(|last| !found.contains_key(last)) else { continue };
+
+            // The trace can be a later change, which a commit may have removed since the damage.
+            let is_later = |key: &&Key| *key > last && key.1.starts_with(&record.1) && rows::is_change(key);
+            if !self.values.keys().filter(is_later).any(|key| expected.contains_key(key) || !self.is_hit(key)) {
+                return Err(format!("after a start, {} and its record are gone without a trace", describe(last)));
+            }
         }
         Ok(())
     }
@@ -377,22 +394,6 @@ impl Difference {
             Self::Wrong => "wrong",
         }
     }
-}
-
-/// Without its record and its last change, the rest of a document would pass for a complete, older version.
-fn check_last_changes(expected: &Rows, found: &Rows) -> Verdict {
-    for record in expected.keys().filter(|key| rows::is_record(key) && !found.contains_key(key)) {
-        let mut changes = expected.keys().filter(|key| rows::is_change(key) && rows::name(key) == record.1);
-        // The greatest numbers are no part of a document's history.
-        let last = changes.rfind(|key| !key.1[record.1.len()..].starts_with(&[u8::MAX]));
-        if let Some(last) = last
-            && !found.contains_key(last)
-            && !expected.keys().any(|key| key > last && key.1.starts_with(&record.1) && rows::is_change(key))
-        {
-            return Err(format!("after a start, {} and its record are gone without a trace", describe(last)));
-        }
-    }
-    Ok(())
 }
 
 /// The keys whose rows differ, or exist on one side only.

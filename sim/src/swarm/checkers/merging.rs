@@ -130,7 +130,7 @@ fn check_removed(swarm: &Swarm, history: &History, end: &FinalState, removal: &W
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if may_be_put_back(swarm, history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");
-    } else if is_rival_of_retry(history, removal, state, mark) {
+    } else if is_rival_of_retry(history, removal, state, mark) || is_revived_retry(history, removal, state, mark) {
         verdicts.excuse(Promise::Removed, "a retry is a concurrent write");
     } else {
         verdicts.breach(Promise::Removed, end.at, step.node, &format!("{} is undone: {mark} is back", name(removal)));
@@ -164,6 +164,14 @@ fn is_rival_of_retry(history: &History, removal: &Write, state: &DocumentState, 
         history.writes_to(&removal.step).any(|write| is_rival(write) && state.in_conflicts.contains(&write.step.mark));
     state.in_conflicts.contains(&mark)
         && has_rival
+        && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
+}
+
+/// Whether the removed element was inserted by a retried append, and a concurrent write has set it. That brings the
+/// element back, and its conflict lists the attempt that neither write had seen.
+fn is_revived_retry(history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
+    let is_retry = |write: &Write| write.step.action == Verb::Append && !write.is_refused() && history.is_retry(write);
+    state.in_conflicts.contains(&mark)
         && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
 }
 

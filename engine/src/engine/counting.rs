@@ -506,8 +506,10 @@ impl Counting {
             let news = self.table.merge(&entry.statement, entry.due, now);
             let must_spread = message.spread == Spread::Everywhere && news == News::Writes;
             self.table.note(tag, if must_spread { News::State } else { news });
-            if message.spread == Spread::ToZone {
-                pass_to_zone(cx, &self.table, tag, now);
+            if message.spread == Spread::ToZone
+                && let Some(run) = self.table.get(tag)
+            {
+                pass_to_zone(cx, repair, run, &self.table, &mut self.exchange, sender.via, now);
             }
         }
         // Until this node objects, the others take themselves for complete without those writes.
@@ -556,10 +558,12 @@ impl Counting {
         let contact = self.exchange.contact();
         Sealer { cx, repair, table: &mut self.table, contact, now }.review(&self.abandoned);
         self.review_own_data(cx, repair, now);
-        self.table.correct_unnumbered();
+        if self.exchange.contact().is_informed() {
+            self.table.correct_unnumbered();
+        }
 
         self.tell_zone_writes(cx, repair, now);
-        self.zone_writes.check(cx, repair, &self.table, now);
+        self.zone_writes.check(cx, repair, &self.table, &mut self.exchange, now);
         self.schedule_zone_check();
 
         self.proofs.sync(cx, repair, &self.table, now);

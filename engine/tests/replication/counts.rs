@@ -77,6 +77,19 @@ fn a_count_passes_a_failed_link_through_another_zone() {
 }
 
 #[test]
+fn a_count_passes_a_failed_link_and_stalled_streams_by_datagram() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..5);
+    cluster.run(5_000);
+
+    cluster.failed_links.insert((0, 1));
+    cluster.held = Some(Vec::new());
+    write(&mut cluster, 1, &zone(), 5..25);
+    cluster.run(7_000);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
+}
+
+#[test]
 fn a_server_that_returns_just_after_a_goodbye_has_no_grace() {
     let mut cluster = cluster(3);
     stop(&mut cluster, 0, &[]);
@@ -100,6 +113,12 @@ fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
     cluster.run(DETECTION_MS);
     assert!(!answers(&cluster, 2).contains(&"complete"));
     assert!(cluster.nodes[2].engine.is_joining());
+
+    // Nor does the new server pass for a member of the cluster.
+    cluster.start(3, Disk::new());
+    cluster.partition(&[0]);
+    cluster.run(DETECTION_MS);
+    assert!([2, 3].iter().all(|node| !answers(&cluster, *node).contains(&"complete")));
 
     cluster.heal();
     cluster.run(DETECTION_MS);

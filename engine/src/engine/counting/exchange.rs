@@ -343,7 +343,8 @@ impl Exchange {
     }
 
     fn table_source(&self, cx: &Context<'_, impl Document>) -> TableSource {
-        if cx.replica.newcomer() == Some(Newcomer::Replacement) {
+        // A node that has met only restored servers knows no more than they do.
+        if cx.replica.newcomer() == Some(Newcomer::Replacement) || self.contact.has_met_only_restored() {
             TableSource::Restored
         } else if self.contact.is_informed() {
             TableSource::Informed
@@ -354,7 +355,12 @@ impl Exchange {
 
     /// The peers that hear this node's news, and the way to each. In a full mesh, that includes members without a
     /// stream.
-    fn audience(&self, cx: &Context<'_, impl Document>, repair: &Repair, table: &Table) -> Vec<(NodeId, Via)> {
+    pub(super) fn audience(
+        &self,
+        cx: &Context<'_, impl Document>,
+        repair: &Repair,
+        table: &Table,
+    ) -> Vec<(NodeId, Via)> {
         let way = |session| if cx.is_congested(session) { Via::Datagram } else { Via::Stream };
         let mut audience: Vec<_> =
             counting_sessions(cx).into_iter().map(|(peer, session)| (peer, way(session))).collect();
@@ -370,7 +376,7 @@ impl Exchange {
         audience
     }
 
-    fn send_via(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, via: Via, message: &Counts) {
+    pub(super) fn send_via(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, via: Via, message: &Counts) {
         match (via, cx.sessions.of(peer)) {
             (Via::Datagram, _) => self.datagrams.push_back((peer, message.encode())),
             (Via::Stream, Some(session)) => send(cx, session, message),
@@ -379,11 +385,11 @@ impl Exchange {
     }
 }
 
-pub(super) fn counting_sessions(cx: &Context<'_, impl Document>) -> Vec<(NodeId, SessionId)> {
+fn counting_sessions(cx: &Context<'_, impl Document>) -> Vec<(NodeId, SessionId)> {
     cx.sessions.peers().filter(|(_, session)| cx.sessions.abilities(*session).counts_writes).collect()
 }
 
-pub(super) fn send(cx: &mut Context<'_, impl Document>, session: SessionId, message: &Counts) {
+fn send(cx: &mut Context<'_, impl Document>, session: SessionId, message: &Counts) {
     if !cx.is_congested(session) {
         cx.send_encoded(session, Counts::NAME, message.encode());
     }

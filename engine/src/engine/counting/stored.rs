@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::run::{Run, Writes, first_run, uncounted};
+use super::run::{FIRST_INCARNATION, Run, Writes, first_run, uncounted};
 use super::table::Table;
 use crate::documents::Document;
 use crate::engine::context::Context;
@@ -12,6 +12,9 @@ use crate::replication::CountRows;
 use crate::time::{Instant, Wall};
 use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Statement};
 
+/// More than any run has written. The first tables of its peers tell a node how many can matter.
+const UNNUMBERED_AFTER_UPGRADE: u64 = 1 << 48;
+
 /// The row `runs`.
 #[derive(Serialize, Deserialize)]
 struct Row {
@@ -20,6 +23,8 @@ struct Row {
     /// The run that has written it.
     own: RunTag,
     runs: Vec<StoredRun>,
+    /// See [`Table::unnumbered`].
+    unnumbered: [u64; 2],
 }
 
 #[derive(Serialize, Deserialize)]
@@ -35,7 +40,8 @@ pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, now: Inst
     };
     let sequence = cx.replica.index().sequence();
     cx.replica.count_writes([0; 2]);
-    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs: table.iter().map(store).collect() });
+    let unnumbered = [0, 1].map(|scope| table.unnumbered(scope));
+    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs: table.iter().map(store).collect(), unnumbered });
 }
 
 /// Builds the table with which this node starts, and stores it.
@@ -44,6 +50,7 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     let has_table = row.is_some();
     let mut runs = Vec::new();
     let mut previous = None;
+    let mut unnumbered = [0; 2];
     if let Some(mut row) = row {
         // Under another id, the data is a copy of some other member's.
         let own = row.runs.iter_mut().map(|run| &mut run.entry).find(|entry| entry.statement.run == row.own);
@@ -52,6 +59,7 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
             previous = Some(entry.statement.clone());
         }
         runs = row.runs;
+        unnumbered = row.unnumbered;
     }
 
     // An earlier release may also have run since the table was stored.
@@ -68,6 +76,13 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     }
     if let Some(forgotten) = forgotten_run(cx, previous.as_ref(), rows) {
         table.merge(&forgotten, [0; 2], now);
+    }
+
+    // An earlier release has stored all changes without their numbers.
+    let has_started_before = cx.membership.me().record.incarnation.starts > FIRST_INCARNATION.starts;
+    let is_upgraded = previous.as_ref().map_or(has_started_before, |previous| has_run_since(cx, previous));
+    if rows.lost_until.is_none() && cx.replica.newcomer().is_none() {
+        table.note_received(if is_upgraded { [UNNUMBERED_AFTER_UPGRADE; 2] } else { unnumbered });
     }
 
     cx.replica.remove_replaced_rows(rows);

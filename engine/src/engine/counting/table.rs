@@ -128,6 +128,7 @@ impl Table {
         for (unnumbered, count) in self.unnumbered.iter_mut().zip(counts) {
             *unnumbered = unnumbered.saturating_add_unsigned(count);
         }
+        self.pending.save = true;
     }
 
     /// Drops the unnumbered changes that no missing write explains. Changes and writes do not always match: a base

@@ -5,18 +5,20 @@
 
 use std::time::Duration;
 
-use super::exchange::{counting_sessions, send, without_held};
+use super::exchange::{Exchange, without_held};
 use super::run::Run;
 use super::table::Table;
 use crate::documents::Document;
 use crate::engine::context::{Context, ZONE_SCOPE};
 use crate::engine::repair::Repair;
-use crate::identity::NodeId;
+use crate::membership::Via;
 use crate::time::Instant;
-use crate::wire::counts::{Counts, RunTag, Spread, ZoneHash};
+use crate::wire::counts::{Counts, Spread, ZoneHash};
 
 /// Other zones hear of this node's writes to its zone no more often.
 const DELAY: Duration = Duration::from_secs(1);
+/// The pause between two attempts doubles up to this.
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A count reaches a zone through so many servers of other zones.
 const MESSENGERS: usize = 2;
 
@@ -32,6 +34,15 @@ pub(super) struct ZoneWrites {
 struct Unconfirmed {
     first_at: Instant,
     last_at: Instant,
+    due_at: Instant,
+    /// The pause after the last attempt to send their count, if there was one.
+    pause: Option<Duration>,
+}
+
+impl Unconfirmed {
+    fn new(written_at: Instant) -> Self {
+        Self { first_at: written_at, last_at: written_at, due_at: written_at + DELAY, pause: None }
+    }
 }
 
 impl ZoneWrites {
@@ -40,13 +51,14 @@ impl ZoneWrites {
     }
 
     pub(super) fn handle_written(&mut self, now: Instant) {
-        let first_at = self.unconfirmed.map_or(now, |earlier| earlier.first_at);
-        self.unconfirmed = Some(Unconfirmed { first_at, last_at: now });
+        let writes = self.unconfirmed.get_or_insert(Unconfirmed::new(now));
+        writes.last_at = now;
+        writes.due_at = writes.due_at.min(now + DELAY);
     }
 
     /// When to call [`ZoneWrites::check`].
     pub(super) fn due_at(&self) -> Option<Instant> {
-        self.unconfirmed.map(|writes| writes.first_at + DELAY)
+        self.unconfirmed.map(|writes| writes.due_at)
     }
 
     /// How far to send this node's count, if an absent server may lack writes after the `told` ones.
@@ -74,10 +86,17 @@ impl ZoneWrites {
     }
 
     /// Sends this node's count through other zones to a live neighbour in its zone that has not confirmed its writes.
-    /// Only their direct link may have failed.
-    pub(super) fn check(&mut self, cx: &mut Context<'_, impl Document>, repair: &Repair, table: &Table, now: Instant) {
-        let due = self.unconfirmed.take_if(|writes| writes.first_at + DELAY <= now);
-        let Some(Unconfirmed { first_at, last_at }) = due else { return };
+    /// Only their direct link may have failed. Further attempts also take datagrams, because streams may be the obstacle.
+    pub(super) fn check(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &Repair,
+        table: &Table,
+        exchange: &mut Exchange,
+        now: Instant,
+    ) {
+        let due = self.unconfirmed.take_if(|writes| writes.due_at <= now);
+        let Some(Unconfirmed { first_at, last_at, pause, .. }) = due else { return };
 
         let zone = &cx.scopes[ZONE_SCOPE];
         let root = cx.replica.index().root(zone);
@@ -85,30 +104,47 @@ impl ZoneWrites {
         let neighbours = peers.map(|record| record.node).filter(|node| cx.membership.is_neighbour(node));
         let live = neighbours.filter(|node| cx.membership.is_alive(node));
         let Some(held_until) = live.map(|node| repair.agreed_at(node, zone, root, now)).min() else { return };
-
-        if held_until <= Some(first_at) {
-            let entries = vec![without_held(table.own(), now)];
-            let message = Counts { entries, spread: Spread::ToZone, ..Counts::default() };
-            let is_messenger = |peer: &NodeId| cx.membership.is_alive(peer) && !cx.shares(*peer, zone);
-            let mut messengers = counting_sessions(cx);
-            messengers.retain(|(peer, _)| is_messenger(peer));
-            for (_, session) in messengers.into_iter().take(MESSENGERS) {
-                send(cx, session, &message);
-            }
-        } else if held_until <= Some(last_at) {
-            self.unconfirmed = Some(Unconfirmed { first_at: last_at, last_at });
+        if held_until > Some(first_at) {
+            self.unconfirmed = (held_until <= Some(last_at)).then(|| Unconfirmed::new(last_at));
+            return;
         }
+
+        let message =
+            Counts { entries: vec![without_held(table.own(), now)], spread: Spread::ToZone, ..Counts::default() };
+        let mut messengers = exchange.audience(cx, repair, table);
+        messengers.retain(|(peer, _)| cx.membership.is_alive(peer) && !cx.shares(*peer, zone));
+        for (peer, via) in messengers.into_iter().take(MESSENGERS) {
+            exchange.send_via(cx, peer, via, &message);
+            if via == Via::Stream && pause.is_some() {
+                exchange.send_via(cx, peer, Via::Datagram, &message);
+            }
+        }
+
+        let pause = (pause.unwrap_or(DELAY) * 2).min(RETRY_MAX);
+        self.unconfirmed = Some(Unconfirmed { due_at: now + pause, pause: Some(pause), ..Unconfirmed::new(last_at) });
     }
 }
 
-/// Does the job of a messenger: sends the count of a run to the other servers of its zone.
-pub(super) fn pass_to_zone(cx: &mut Context<'_, impl Document>, table: &Table, tag: RunTag, now: Instant) {
-    let Some(run) = table.get(tag) else { return };
+/// Does the job of a messenger: sends the count of a run to the other servers of its zone. A count that has `arrived` in
+/// a datagram goes on in datagrams too.
+pub(super) fn pass_to_zone(
+    cx: &mut Context<'_, impl Document>,
+    repair: &Repair,
+    run: &Run,
+    table: &Table,
+    exchange: &mut Exchange,
+    arrived: Via,
+    now: Instant,
+) {
     let message = Counts { entries: vec![without_held(run, now)], ..Counts::default() };
-    for (peer, session) in counting_sessions(cx) {
+    for (peer, via) in exchange.audience(cx, repair, table) {
         let zone = cx.membership.record(&peer).map(|record| ZoneHash::new(&record.zone));
-        if zone == Some(run.statement.zone) && peer != run.statement.node {
-            send(cx, session, &message);
+        if zone != Some(run.statement.zone) || peer == run.statement.node {
+            continue;
+        }
+        exchange.send_via(cx, peer, via, &message);
+        if via == Via::Stream && arrived == Via::Datagram {
+            exchange.send_via(cx, peer, Via::Datagram, &message);
         }
     }
 }

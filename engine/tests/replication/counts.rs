@@ -35,6 +35,16 @@ fn stop(cluster: &mut Cluster, node: usize, down: &[usize]) {
     cluster.split(&down.chunks(1).collect::<Vec<_>>());
 }
 
+/// Three servers. The two of the zone hold five writes of server 1, and then lose their direct link.
+fn zone_with_failed_link() -> Cluster {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..5);
+    cluster.run(5_000);
+
+    cluster.failed_links.insert((0, 1));
+    cluster
+}
+
 /// Returns how many writes the server has given up.
 fn give_up(cluster: &mut Cluster, node: usize) -> u64 {
     let scopes = cluster.nodes[node].engine.give_up_missing_writes(cluster.now).unwrap();
@@ -62,11 +72,7 @@ fn a_server_counts_the_writes_that_a_stalled_stream_holds_back() {
 
 #[test]
 fn a_count_passes_a_failed_link_through_another_zone() {
-    let mut cluster = cluster(3);
-    write(&mut cluster, 1, &zone(), 0..5);
-    cluster.run(5_000);
-
-    cluster.failed_links.insert((0, 1));
+    let mut cluster = zone_with_failed_link();
     write(&mut cluster, 1, &zone(), 5..25);
     cluster.run(4_500);
     assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
@@ -78,11 +84,7 @@ fn a_count_passes_a_failed_link_through_another_zone() {
 
 #[test]
 fn a_count_passes_a_failed_link_and_stalled_streams_by_datagram() {
-    let mut cluster = cluster(3);
-    write(&mut cluster, 1, &zone(), 0..5);
-    cluster.run(5_000);
-
-    cluster.failed_links.insert((0, 1));
+    let mut cluster = zone_with_failed_link();
     cluster.held = Some(Vec::new());
     write(&mut cluster, 1, &zone(), 5..25);
     cluster.run(7_000);

@@ -239,6 +239,16 @@ impl Actor {
         self.node() == Some(node) || self.is_of_leaf(node, document)
     }
 
+    /// The marker with which a purge says that it has not seen this actor's change `seq`: the actor with all bits
+    /// flipped, and `seq` in its last four bytes. No change has it as its actor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unseen(&self, seq: u64) -> Self {
+        let seq = u32::try_from(seq).unwrap_or(u32::MAX).to_be_bytes();
+        let flipped = self.0.iter().take(ACTOR_BYTES - seq.len()).map(|byte| !byte);
+        Self(flipped.chain(seq).collect())
+    }
+
     /// The salt, if this is a leaf's actor; see [`Actor::of_leaf`].
     pub(crate) fn salt(&self) -> Option<u64> {
         self.node()?.0.last_chunk().copied().map(u64::from_be_bytes)

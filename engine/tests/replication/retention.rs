@@ -111,7 +111,7 @@ fn a_late_change_of_a_long_document_loads_only_the_end_of_its_log() {
 }
 
 #[test]
-fn purged_documents_leave_one_record_and_cause_no_repair() {
+fn purged_documents_leave_two_ranges_and_cause_no_repair() {
     let mut cluster = Cluster::new(3);
     let (meta, repairs) = (cluster.rows(2, Table::Meta), cluster.nodes[2].engine.stats().repairs);
     for key in 0..500 {
@@ -121,7 +121,7 @@ fn purged_documents_leave_one_record_and_cause_no_repair() {
     cluster.run(EXPIRY_MS);
     assert_eq!(cluster.nodes[2].engine.stats().repairs, repairs);
     cluster.restart(2);
-    assert_eq!(Table::ALL.map(|table| cluster.rows(2, table)), [meta + 2, 0, 0]);
+    assert_eq!(Table::ALL.map(|table| cluster.rows(2, table)), [meta + 3, 0, 0]);
     assert_eq!([cluster.nodes[2].engine.sequence(), cluster.nodes[2].engine.feed_start()], [1_000, 1_000]);
     cluster.patch(0, &named("7"), json!({"again": true}));
     cluster.converge();

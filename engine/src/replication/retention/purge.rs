@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::actors::{doubt_of, end_of, flag_of, number_of};
+use super::actors::{doubt_of, end_of, flag_of, number_of, unseen_after};
 use super::{Retained, ScopeState};
 use crate::documents::{Actor, ChangeHeader, Document, Log, Scope};
 use crate::faults::planted;
@@ -116,7 +116,14 @@ impl<D: Document> Retained<D> {
         upkeep!("tombstone purged");
         actors.extend(with_ends(&replayed.unwrap_or_default()));
         planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
-        self.purge_actors(store, id.scope(), actors, Some(key));
+
+        // A leaf takes no part in the rounds, so it may hold a change that a server has confirmed and then lost.
+        let unseen = log.actors().filter_map(|actor| unseen_after(actor, log.greatest_seq(actor)));
+        let mut ranges: Vec<ActorRange> = unseen.collect();
+        ranges.retain(|range| self.scopes.get(id.scope()).is_some_and(|state| !state.purged.covers(*range)));
+        ranges.extend(actors.into_iter().map(|number| (number, number)));
+
+        self.purge_ranges(store, id.scope(), ranges, Some(key));
         self.remove_purged(store, open, key);
     }
 
@@ -154,7 +161,10 @@ impl<D: Document> Retained<D> {
         numbers: Vec<u128>,
         document: Option<DocKey>,
     ) {
-        let ranges: Vec<ActorRange> = numbers.into_iter().map(|number| (number, number)).collect();
+        self.purge_ranges(store, scope, numbers.into_iter().map(|number| (number, number)).collect(), document);
+    }
+
+    fn purge_ranges(&mut self, store: &mut Store, scope: &Scope, ranges: Vec<ActorRange>, document: Option<DocKey>) {
         self.learn_purged(store, scope, &ranges, &[]);
         let documents = document.into_iter().collect();
         store.outbox.emit(Effect::Purged { to: None, scope: scope.clone(), ranges, documents });

@@ -52,6 +52,25 @@ impl StoredDocument {
         unsent.before.iter().map(|head| log.author_of(head).map(|(actor, _)| actor.clone())).collect()
     }
 
+    /// The actor and the sequence number of the leaf's latest change that a server has confirmed. `None` if there is no
+    /// such change, or if the history cannot be read.
+    #[doc(hidden)]
+    pub fn last_confirmed<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<(Actor, u64)> {
+        let log = self.whole_log::<D>(scan)?.log;
+        let own: Vec<&Actor> = log.actors().filter(|actor| actor.is_of_leaf(node, &self.id)).collect();
+
+        // The unsent changes are the leaf's latest ones.
+        let mut unsent = self.unsent.as_ref().map_or(0, |unsent| u64::from(unsent.changes));
+        for actor in own.into_iter().rev() {
+            let changes = log.greatest_seq(actor);
+            if changes > unsent {
+                return Some((actor.clone(), changes - unsent));
+            }
+            unsent -= changes;
+        }
+        None
+    }
+
     /// Whether none of a leaf's unsent changes says anything about the deadline.
     #[doc(hidden)]
     pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {

@@ -174,23 +174,37 @@ impl Connection {
         Ok(response)
     }
 
-    /// Asks whether the cluster has purged one of these actors, with a pull that names only them.
+    /// Asks whether the cluster has purged one of these actors.
     pub(super) async fn is_purged(
         &mut self,
         id: &DocumentId,
         actors: impl IntoIterator<Item = Actor>,
     ) -> Result<PurgeAnswer, Ended> {
-        let mut holding = Holding::default();
-        holding.actors.extend(actors.into_iter().map(|actor| actor.0));
-        let pull = Request::Pull(vec![Pull { id: id.clone(), holding, resume: None }]);
-        let Response::Pulled { documents, is_complete } = self.ask(&pull).await? else { return Err(unexpected()) };
-
-        let is_purged = match documents.first() {
-            Some(Pulled::Changes { .. }) => Some(false),
-            Some(Pulled::Purged { .. }) => Some(true),
-            Some(Pulled::Retry) | None => None,
+        let (pulled, is_complete) = self.pull_as(id, actors).await?;
+        let is_purged = match pulled {
+            Pulled::Changes { .. } => Some(false),
+            Pulled::Purged { .. } => Some(true),
+            Pulled::Retry => None,
         };
         Ok(PurgeAnswer { is_purged, is_complete })
+    }
+
+    /// Asks whether the cluster has purged a document without the change `seq` of `actor`. Returns `None` if the server
+    /// cannot tell yet.
+    pub(super) async fn has_purge_missed(
+        &mut self,
+        id: &DocumentId,
+        actor: Actor,
+        seq: u64,
+    ) -> Result<Option<bool>, Ended> {
+        let marker = actor.unseen(seq);
+        match self.pull_as(id, [actor.clone(), marker]).await?.0 {
+            Pulled::Changes { .. } => Ok(Some(true)),
+            Pulled::Purged { with_latest_actor: false } => Ok(Some(false)),
+            // A server gives the same answer for a document that it withholds, but then has not purged the actor.
+            Pulled::Purged { with_latest_actor: true } => Ok(self.is_purged(id, [actor]).await?.is_purged),
+            Pulled::Retry => Ok(None),
+        }
     }
 
     /// Asks whether the cluster has purged each of these actors. Returns `None` if the server cannot tell yet.
@@ -216,6 +230,19 @@ impl Connection {
     pub(super) async fn ping_padded(&mut self) -> Result<bool, Ended> {
         let (_, addendum) = self.exchange(&(Request::Ping, None::<DroppedCreations>, PADDING)).await?;
         Ok(matches!(addendum, Some(Addendum::Padding(_))))
+    }
+
+    /// Sends a pull that names only these actors. Also returns whether the server is complete.
+    async fn pull_as(
+        &mut self,
+        id: &DocumentId,
+        actors: impl IntoIterator<Item = Actor>,
+    ) -> Result<(Pulled, bool), Ended> {
+        let mut holding = Holding::default();
+        holding.actors.extend(actors.into_iter().map(|actor| actor.0));
+        let pull = Request::Pull(vec![Pull { id: id.clone(), holding, resume: None }]);
+        let Response::Pulled { documents, is_complete } = self.ask(&pull).await? else { return Err(unexpected()) };
+        Ok((documents.into_iter().next().unwrap_or(Pulled::Retry), is_complete))
     }
 
     /// Sends a request and waits for its response. It notes the other messages that arrive meanwhile.

@@ -32,7 +32,7 @@ use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl};
 use knot_engine::knob;
 use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
-use knot_engine::{Boot, ChangeHash, EditOptions, EditRequest, EtagMatch, NodeId, Precondition};
+use knot_engine::{ChangeHash, EditOptions, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -258,7 +258,7 @@ impl<'a> Backlog<'a> {
         for document in purged {
             match creators.remove(&document.stored.id) {
                 Some(creator) => self.on_purged_creation(connection, document.stored.id, creator).await?,
-                None => self.on_purged(connection.runs.first().copied(), document).await?,
+                None => self.on_purged(connection, document).await?,
             }
         }
         if has_creations {
@@ -337,10 +337,10 @@ impl<'a> Backlog<'a> {
     ///
     /// Usually the cluster has deleted this very document, and the unsent edits suffice. But a restore may have brought
     /// back the tombstone of an earlier document of that name. The leaf may then hold the last copy, and lists the
-    /// whole value. `run` identifies the server's current start.
+    /// whole value. It does the same if a server has confirmed its edits, and has lost them before the purge.
     async fn on_purged(
         &mut self,
-        run: Option<Boot>,
+        connection: &mut Connection,
         PurgedDocument { stored, with_latest_actor }: PurgedDocument,
     ) -> Result<(), Ended> {
         sometimes!("purge met");
@@ -350,6 +350,7 @@ impl<'a> Backlog<'a> {
         }
 
         // A restore from a copy of the data folder leaves no trace but a new run.
+        let run = connection.runs.first().copied();
         let may_be_restored = self.store.state.inspect(|saved| run.is_none_or(|run| !saved.synced_runs.contains(&run)));
         if stored.is_live() && may_be_restored {
             let document = stored.clone();
@@ -359,9 +360,20 @@ impl<'a> Backlog<'a> {
             }
         }
 
-        // If the purge lacks the leaf's latest actor, a server may have confirmed edits and then lost them.
-        let may_be_lost = !with_latest_actor && stored.unsent.is_none();
-        self.discard_and_defer(stored.id, &Reason::Deleted, Preserve::whole_if(may_be_lost)).await
+        let (node, document) = (self.node, stored.clone());
+        let last_confirmed = move |scan: Scan<'_>| document.last_confirmed::<AutomergeDocument>(scan, node);
+        let is_lost = match self.store.handle().with_scan(last_confirmed).await? {
+            None => Some(!with_latest_actor && stored.unsent.is_none()),
+            // A purge that names an actor has seen its first change.
+            Some((_, 1)) if with_latest_actor => Some(false),
+            Some((actor, seq)) => connection.has_purge_missed(&stored.id, actor, seq).await?,
+        };
+        let Some(is_lost) = is_lost else {
+            self.defer(stored.id);
+            return Ok(());
+        };
+
+        self.discard_and_defer(stored.id, &Reason::Deleted, Preserve::whole_if(is_lost)).await
     }
 
     /// Updates the refused changes of purged documents, now that a pull has shown what the cluster has under their

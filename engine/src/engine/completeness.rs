@@ -232,12 +232,12 @@ impl<D: Document> Engine<D> {
     /// is live. Returns them by scope, with a count of 0 for a member of which this node could not tell.
     ///
     /// The cluster keeps whatever some server holds, even if that server returns only later. Returns `None` and changes
-    /// nothing while a peer is supplying missing writes.
+    /// nothing while a live peer has missing writes.
     #[doc(hidden)]
     pub fn give_up_missing_writes(&mut self, now: Instant) -> Option<Vec<(Scope, Vec<MissingWrites>)>> {
         let peers =
             Peers { membership: &self.membership, sessions: &self.sessions, repair: &self.repair, faults: self.faults };
-        if self.counting.is_fetching(peers) {
+        if self.counting.is_fetching(peers) || self.counting.awaits_live_member(peers, now) {
             return None;
         }
 
@@ -282,7 +282,7 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn is_joining(&self) -> bool {
         // A restored server that has not met its cluster cannot introduce another to it.
-        let lacks_cluster = !self.replica.is_established() && self.counting.has_met_only_restored();
+        let lacks_cluster = self.counting.follows_restored(&self.membership, self.replica.is_established());
         lacks_cluster || self.joining.is_joining(&self.membership, &self.replica)
     }
 

@@ -43,7 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::contact::Contact;
-use self::exchange::{Exchange, Sender};
+use self::exchange::{Exchange, Sender, without_held};
 use self::gaps::Survey;
 use self::proofs::Proofs;
 use self::run::{LAG_MAX, News, Run, first_run};
@@ -90,9 +90,9 @@ pub(super) enum InEvent<'a> {
     Mentioned(&'a [Statement]),
     /// A peer has reported its latest write to its zone.
     ZoneWrite(WriteNumber),
-    /// So many of this node's changes have become durable in each scope.
+    /// The number of this node's changes that have become durable, for each scope.
     Written([u64; 2]),
-    /// So many changes of other nodes have become durable in each scope.
+    /// The same for the changes of other nodes.
     Received([u64; 2]),
     /// The replica stores a push with these writes under `ticket`.
     Pushed {
@@ -370,6 +370,12 @@ impl Counting {
         self.proofs.is_fetching(peers.sessions)
     }
 
+    /// Whether a live member may still deliver writes that are overdue, as it does after a backlog.
+    pub(super) fn awaits_live_member(&self, peers: Peers<'_>, now: Instant) -> bool {
+        let survey = self.survey(peers);
+        self.table.lacking(now).any(|run| survey.is_running(run, 0))
+    }
+
     /// Whether this node is fetching writes, or has yet to hear which there are.
     pub(super) fn expects_writes(&self, peers: Peers<'_>) -> bool {
         let has_peers = peers.membership.expected_peers().next().is_some();
@@ -400,9 +406,9 @@ impl Counting {
         [0, ZONE_SCOPE].map(|scope| self.give_up_runs(peers, scope, |_| true))
     }
 
-    /// Whether this node has met only restored servers, which have not met their cluster either.
-    pub(super) fn has_met_only_restored(&self) -> bool {
-        self.exchange.contact().has_met_only_restored()
+    /// Whether a new node knows its cluster only through a restored server, which has not met that cluster either.
+    pub(super) fn follows_restored(&self, membership: &Membership, is_established: bool) -> bool {
+        self.exchange.contact().follows_restored(membership, is_established)
     }
 
     const fn is_counting(&self) -> bool {
@@ -436,9 +442,10 @@ impl Counting {
 
     fn enable(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         let Some(rows) = self.rows.take() else { return };
-        self.table = stored::begin_run(cx, &rows, now);
+        let (table, origin) = stored::begin_run(cx, &rows, now);
+        self.table = table;
         if Abilities::of_session(cx.faults.wire_version(cx.node)).counts_writes {
-            self.exchange.begin_counting();
+            self.exchange.begin_counting(origin);
         }
         self.seen.had_lost_commits = cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope));
         self.table.pending.review = true;
@@ -457,7 +464,7 @@ impl Counting {
         self.table.drop_superseded(cx.node);
         self.table.note(self.table.own_tag(), News::State);
         if seal == Seal::Final {
-            stored::save(cx, &self.table, now);
+            self.save(cx, now);
             self.save_at = None;
             self.table.pending.save = false;
         }
@@ -506,12 +513,14 @@ impl Counting {
             let news = self.table.merge(&entry.statement, entry.due, now);
             let must_spread = message.spread == Spread::Everywhere && news == News::Writes;
             self.table.note(tag, if must_spread { News::State } else { news });
-            if message.spread == Spread::ToZone
-                && let Some(run) = self.table.get(tag)
-            {
-                pass_to_zone(cx, repair, run, &self.table, &mut self.exchange, sender.via, now);
+        }
+        if message.spread == Spread::ToZone {
+            let audience = self.exchange.audience(cx, repair, &self.table);
+            for run in message.entries.iter().filter_map(|entry| self.table.get(entry.statement.run)) {
+                pass_to_zone(cx, &mut self.exchange, &audience, without_held(run, now), sender.via);
             }
         }
+
         // Until this node objects, the others take themselves for complete without those writes.
         if message.entries.iter().flat_map(|entry| entry.statement.counts).any(|count| count.given_up > 0) {
             self.table.reclaim();
@@ -519,7 +528,11 @@ impl Counting {
         self.proofs.handle_message(cx, repair, &mut self.table, sender, &message, now);
 
         if let Some(table_end) = message.table_end {
+            let origin = self.exchange.contact().origin();
             self.exchange.handle_table_end(sender.peer, table_end);
+            if self.exchange.contact().origin() != origin {
+                schedule_by(&mut self.save_at, now);
+            }
             self.exchange.settle_contact(cx, repair, &self.table);
             self.table.pending.review = true;
         }
@@ -548,15 +561,19 @@ impl Counting {
         }
         self.exchange.handle_timeout(cx, repair, &mut self.table, now);
         if take_due(&mut self.save_at, now) {
-            stored::save(cx, &self.table, now);
+            self.save(cx, now);
         }
+    }
+
+    fn save(&self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        stored::save(cx, &self.table, self.exchange.contact().origin(), now);
     }
 
     /// Visits every run and member. It brings the table up to date, and works on the gaps.
     fn review(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
         self.exchange.settle_contact(cx, repair, &self.table);
-        let contact = self.exchange.contact();
-        Sealer { cx, repair, table: &mut self.table, contact, now }.review(&self.abandoned);
+        let abandoned = self.abandoned.clone();
+        self.sealer(cx, repair, now).review(&abandoned);
         self.review_own_data(cx, repair, now);
         if self.exchange.contact().is_informed() {
             self.table.correct_unnumbered();

@@ -121,10 +121,28 @@ fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
     cluster.partition(&[0]);
     cluster.run(DETECTION_MS);
     assert!([2, 3].iter().all(|node| !answers(&cluster, *node).contains(&"complete")));
+    assert!([2, 3].iter().all(|node| cluster.nodes[*node].engine.is_joining()));
+
+    // A restart does not make it forget that.
+    cluster.restart(2);
+    cluster.partition(&[0, 1, 3]);
+    cluster.run(DETECTION_MS);
+    assert!(cluster.nodes[2].engine.is_joining());
 
     cluster.heal();
     cluster.run(DETECTION_MS);
     assert_eq!([1, 2].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+}
+
+#[test]
+fn a_server_gives_nothing_up_while_a_live_member_has_a_backlog() {
+    let mut cluster = cluster(2);
+    cluster.held = Some(Vec::new());
+    write(&mut cluster, 1, &zone(), 0..30);
+    cluster.run(8_000);
+
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 30)]);
+    assert!(cluster.nodes[0].engine.give_up_missing_writes(cluster.now).is_none());
 }
 
 #[test]

@@ -7,8 +7,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::identity::NodeId;
-use crate::membership::Config;
+use crate::membership::{Config, Membership};
 use crate::time::Instant;
 use crate::wire::counts::TableSource;
 
@@ -28,8 +30,17 @@ pub(super) struct Contact {
     is_informed: bool,
     /// While this node is not informed: the peers that have sent their tables in the present contact.
     answered: BTreeSet<NodeId>,
-    /// The best source of a table in this run.
-    best_source: Option<TableSource>,
+    origin: Origin,
+}
+
+/// Through whom this node has come to know its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Origin {
+    #[default]
+    Unknown,
+    /// This peer was restored from a backup and had not met its cluster, or had joined through such a server.
+    Restored(NodeId),
+    Cluster,
 }
 
 impl Contact {
@@ -41,11 +52,13 @@ impl Contact {
             since: Instant::ZERO,
             is_informed: false,
             answered: BTreeSet::new(),
-            best_source: None,
+            origin: Origin::Unknown,
         }
     }
 
-    pub(super) const fn begin_counting(&mut self) {
+    /// `origin` is what the previous run has stored.
+    pub(super) const fn begin_counting(&mut self, origin: Origin) {
+        self.origin = origin;
         self.is_counting = true;
     }
 
@@ -53,9 +66,15 @@ impl Contact {
         self.is_counting
     }
 
-    /// Whether all peers that have sent their tables are restored servers which have not met their cluster.
-    pub(super) fn has_met_only_restored(&self) -> bool {
-        self.best_source == Some(TableSource::Restored)
+    pub(super) const fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Whether a new node knows its cluster only through a restored server, which has not met that cluster either.
+    /// Retiring that server ends the wait.
+    pub(super) fn follows_restored(&self, membership: &Membership, is_established: bool) -> bool {
+        let Origin::Restored(peer) = self.origin else { return false };
+        !is_established && membership.expected_record(&peer).is_some()
     }
 
     /// Notes a message of any member. Returns whether it ends a silence.
@@ -93,7 +112,13 @@ impl Contact {
 
     /// Notes that a peer has sent its table, for which this node asked at that time.
     pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, source: TableSource) {
-        self.best_source = self.best_source.max(Some(source));
+        match (source, self.origin) {
+            (TableSource::Informed, _) => self.origin = Origin::Cluster,
+            (TableSource::Restored, Origin::Unknown) => self.origin = Origin::Restored(peer),
+            // An uninformed peer may be new itself.
+            (TableSource::Restored | TableSource::Uninformed, _) => {}
+        }
+
         if self.covers(asked_at) && !self.is_informed && source != TableSource::Restored {
             self.answered.insert(peer);
             self.is_informed = source == TableSource::Informed;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::contact::Contact;
+use super::contact::{Contact, Origin};
 use super::gaps::Survey;
 use super::run::Run;
 use super::table::Table;
@@ -94,8 +94,8 @@ impl Exchange {
         self.told_zone_writes
     }
 
-    pub(super) const fn begin_counting(&mut self) {
-        self.contact.begin_counting();
+    pub(super) const fn begin_counting(&mut self, origin: Origin) {
+        self.contact.begin_counting(origin);
     }
 
     /// Sends this node's own entry ahead of its pushes. The peer would otherwise lack it for a round trip.
@@ -280,9 +280,10 @@ impl Exchange {
         for (peer, via) in self.audience(cx, repair, table) {
             let roots = provable_roots(cx, peer);
             let message = Counts { entries: vec![entry.clone()], roots, spread, ..Counts::default() };
-            self.send_via(cx, peer, via, &message);
-            if cx.has_left && via == Via::Stream {
-                self.send_via(cx, peer, Via::Datagram, &message);
+            if cx.has_left {
+                self.send_past_backlog(cx, peer, via, &message);
+            } else {
+                self.send_via(cx, peer, via, &message);
             }
         }
     }
@@ -344,7 +345,8 @@ impl Exchange {
 
     fn table_source(&self, cx: &Context<'_, impl Document>) -> TableSource {
         // A node that has met only restored servers knows no more than they do.
-        if cx.replica.newcomer() == Some(Newcomer::Replacement) || self.contact.has_met_only_restored() {
+        let follows_restored = self.contact.follows_restored(cx.membership, cx.replica.is_established());
+        if cx.replica.newcomer() == Some(Newcomer::Replacement) || follows_restored {
             TableSource::Restored
         } else if self.contact.is_informed() {
             TableSource::Informed
@@ -374,6 +376,20 @@ impl Exchange {
             }
         }
         audience
+    }
+
+    /// Sends a message in a datagram, and also on the stream if that is the usual way `via`.
+    pub(super) fn send_past_backlog(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        peer: NodeId,
+        via: Via,
+        message: &Counts,
+    ) {
+        if via == Via::Stream {
+            self.send_via(cx, peer, Via::Stream, message);
+        }
+        self.send_via(cx, peer, Via::Datagram, message);
     }
 
     pub(super) fn send_via(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, via: Via, message: &Counts) {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::contact::Origin;
 use super::run::{FIRST_INCARNATION, Run, Writes, first_run, uncounted};
 use super::table::Table;
 use crate::documents::Document;
@@ -25,6 +26,7 @@ struct Row {
     runs: Vec<StoredRun>,
     /// See [`Table::unnumbered`].
     unnumbered: [u64; 2],
+    origin: Origin,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -33,7 +35,7 @@ struct StoredRun {
     first_lacked: [Option<(u64, Wall)>; 2],
 }
 
-pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, now: Instant) {
+pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, origin: Origin, now: Instant) {
     let store = |run: &Run| StoredRun {
         entry: run.to_entry(now),
         first_lacked: run.writes.each_ref().map(Writes::first_lacked),
@@ -41,13 +43,15 @@ pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, now: Inst
     let sequence = cx.replica.index().sequence();
     cx.replica.count_writes([0; 2]);
     let unnumbered = [0, 1].map(|scope| table.unnumbered(scope));
-    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs: table.iter().map(store).collect(), unnumbered });
+    let runs = table.iter().map(store).collect();
+    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs, unnumbered, origin });
 }
 
 /// Builds the table with which this node starts, and stores it.
-pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, now: Instant) -> Table {
+pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, now: Instant) -> (Table, Origin) {
     let row = rows.table::<Row>().filter(|row| row.runs.iter().all(|run| run.entry.is_valid()));
     let has_table = row.is_some();
+    let origin = row.as_ref().map_or(Origin::Unknown, |row| row.origin);
     let mut runs = Vec::new();
     let mut previous = None;
     let mut unnumbered = [0; 2];
@@ -86,8 +90,8 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     }
 
     cx.replica.remove_replaced_rows(rows);
-    save(cx, &table, now);
-    table
+    save(cx, &table, origin, now);
+    (table, origin)
 }
 
 /// Gives the previous run its last counts, and seals them unless lost commits may have raised them.

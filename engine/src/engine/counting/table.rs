@@ -123,7 +123,7 @@ impl Table {
         u64::try_from(self.unnumbered[scope]).unwrap_or(0)
     }
 
-    /// Notes that so many changes of other nodes have become durable in each scope.
+    /// Notes the number of other nodes' changes that have become durable, for each scope.
     pub(super) fn note_received(&mut self, counts: [u64; 2]) {
         for (unnumbered, count) in self.unnumbered.iter_mut().zip(counts) {
             *unnumbered = unnumbered.saturating_add_unsigned(count);

@@ -11,9 +11,10 @@ use super::table::Table;
 use crate::documents::Document;
 use crate::engine::context::{Context, ZONE_SCOPE};
 use crate::engine::repair::Repair;
+use crate::identity::NodeId;
 use crate::membership::Via;
 use crate::time::Instant;
-use crate::wire::counts::{Counts, Spread, ZoneHash};
+use crate::wire::counts::{Counts, Entry, Spread, ZoneHash};
 
 /// Other zones hear of this node's writes to its zone no more often.
 const DELAY: Duration = Duration::from_secs(1);
@@ -114,9 +115,10 @@ impl ZoneWrites {
         let mut messengers = exchange.audience(cx, repair, table);
         messengers.retain(|(peer, _)| cx.membership.is_alive(peer) && !cx.shares(*peer, zone));
         for (peer, via) in messengers.into_iter().take(MESSENGERS) {
-            exchange.send_via(cx, peer, via, &message);
-            if via == Via::Stream && pause.is_some() {
-                exchange.send_via(cx, peer, Via::Datagram, &message);
+            if pause.is_some() {
+                exchange.send_past_backlog(cx, peer, via, &message);
+            } else {
+                exchange.send_via(cx, peer, via, &message);
             }
         }
 
@@ -125,26 +127,26 @@ impl ZoneWrites {
     }
 }
 
-/// Does the job of a messenger: sends the count of a run to the other servers of its zone. A count that has `arrived` in
-/// a datagram goes on in datagrams too.
+/// Does the job of a messenger: sends the count of a run to the other servers of its zone that are in the `audience`. A
+/// count that has `arrived` in a datagram goes on in datagrams too.
 pub(super) fn pass_to_zone(
     cx: &mut Context<'_, impl Document>,
-    repair: &Repair,
-    run: &Run,
-    table: &Table,
     exchange: &mut Exchange,
+    audience: &[(NodeId, Via)],
+    entry: Entry,
     arrived: Via,
-    now: Instant,
 ) {
-    let message = Counts { entries: vec![without_held(run, now)], ..Counts::default() };
-    for (peer, via) in exchange.audience(cx, repair, table) {
-        let zone = cx.membership.record(&peer).map(|record| ZoneHash::new(&record.zone));
-        if zone != Some(run.statement.zone) || peer == run.statement.node {
+    let (author, zone) = (entry.statement.node, entry.statement.zone);
+    let message = Counts { entries: vec![entry], ..Counts::default() };
+    for &(peer, via) in audience {
+        let is_in_zone = cx.membership.record(&peer).is_some_and(|record| ZoneHash::new(&record.zone) == zone);
+        if !is_in_zone || peer == author {
             continue;
         }
-        exchange.send_via(cx, peer, via, &message);
-        if via == Via::Stream && arrived == Via::Datagram {
-            exchange.send_via(cx, peer, Via::Datagram, &message);
+
+        match arrived {
+            Via::Datagram => exchange.send_past_backlog(cx, peer, via, &message),
+            Via::Stream => exchange.send_via(cx, peer, via, &message),
         }
     }
 }

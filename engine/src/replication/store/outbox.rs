@@ -39,7 +39,7 @@ pub(crate) enum Effect {
     Started,
     /// The disk had no space for the node record.
     NodeRefused,
-    /// So many changes of other nodes have become durable in each scope.
+    /// The number of other nodes' changes that have become durable, for each scope.
     Received([u64; 2]),
     /// Push these local changes, then answer their edits.
     Durable {

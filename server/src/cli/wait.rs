@@ -47,6 +47,10 @@ const ROUNDING: Duration = Duration::from_millis(1);
 const REPORT_DELAY: Duration = Duration::from_millis(2_500);
 /// A server may take this long to announce a write to its leaves.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
+/// A server that has just fetched a live member's writes usually has their proof within this time.
+const PROOF_DELAY: Duration = Duration::from_secs(3);
+/// The wait for that proof ends this long before the timeout, because the servers are in sync without it.
+const PROOF_MARGIN: Duration = Duration::from_secs(1);
 /// In larger clusters a server may be connected to its neighbours only.
 const MESH_SERVERS_MAX: usize = 23;
 /// The least time between two requests that make a server connect to members.
@@ -80,6 +84,8 @@ struct Comparison {
     wanted: Vec<String>,
     /// When the server was last asked to connect to the wanted peers.
     connected_at: Option<Instant>,
+    /// Since when the command has waited only for the server's proof that it is complete.
+    unproved_since: Option<Instant>,
 }
 
 /// One server's view of its peers, and the ids of those that have confirmed to it.
@@ -158,6 +164,10 @@ async fn pending(
 
         let view = view?;
         let confirmed = comparison.update(&view, waited).clone();
+        let may_wait = waited + PROOF_MARGIN < args.timeout;
+        if may_wait && peers_pending(args, &view, &confirmed).is_none() && comparison.awaits_proof(&view) {
+            return Ok(Some("the server is checking that it has all writes".to_owned()));
+        }
         servers.push(ServerProgress { view, confirmed });
     }
     cluster_pending(args, &servers)
@@ -268,6 +278,13 @@ async fn view(client: &Client, query: &str) -> Result<Received<SyncStatus>, CliE
 }
 
 impl Comparison {
+    /// Whether the server cannot tell yet if it has the writes of a live member, and soon may.
+    fn awaits_proof(&mut self, view: &SyncStatus) -> bool {
+        let is_live = |name: &String| view.peers.iter().any(|peer| peer.name == *name && !peer.down);
+        let mut unconfirmed = view.completeness.iter().flat_map(|scope| &scope.unconfirmed);
+        unconfirmed.any(is_live) && self.unproved_since.get_or_insert_with(Instant::now).elapsed() < PROOF_DELAY
+    }
+
     /// Returns the query that makes the server connect to the wanted peers, or an empty one if that is not due.
     fn take_query(&mut self) -> String {
         if self.wanted.is_empty() || self.connected_at.is_some_and(|at| at.elapsed() < CONNECT_INTERVAL) {

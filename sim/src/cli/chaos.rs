@@ -187,6 +187,10 @@ impl Listener for Reporter<'_> {
             Sample::Store(scenario) => self.save_store(scenario, &name(failure)),
             Sample::Reference(check) => self.save_reference(*check, &name(failure)),
         };
+        if failure.earlier > 0 && saved.is_ok() {
+            return;
+        }
+
         let saved = saved.unwrap_or_else(|error| error.to_string());
         self.progress.print_above(&format!("{}: {}\n  {saved}", failure.source.name(), failure.violation));
     }
@@ -282,11 +286,12 @@ impl Reporter<'_> {
     }
 }
 
-/// Such as `swarm kept or listed`. A campaign has only one failure of each kind.
+/// Such as `swarm kept or listed`. Further failures of that kind get the numbers from 2.
 fn name(failure: &Failure) -> String {
     let (invariant, promise) = signature(&failure.violation);
     let kind = promise.map_or_else(|| invariant.to_string(), str::to_owned);
     let kind: String = kind.chars().map(|letter| if letter.is_ascii_alphanumeric() { letter } else { ' ' }).collect();
     let source = failure.source.name();
-    if kind == source { source } else { format!("{source} {}", kind.trim()) }
+    let name = if kind == source { source } else { format!("{source} {}", kind.trim()) };
+    if failure.earlier == 0 { name } else { format!("{name} {}", failure.earlier + 1) }
 }

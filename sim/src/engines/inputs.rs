@@ -4,6 +4,7 @@
 //! record of each disk. A *wake* is the scheduled event for an engine's next timer.
 
 use knot_engine::documents::Document;
+use knot_engine::knobs;
 use knot_engine::{Engine, Instant, SessionEvent, SessionId, Step, StorageEvent, Table};
 
 use super::queue::SimEvent;
@@ -226,17 +227,24 @@ impl<D: Document> World<D> {
         self.introductions.insert((number, 1), opener_identity);
     }
 
+    /// Whether the frame is a page of a repair, and the scenario has made such pages small. A repair then needs so many
+    /// round trips that it may store nothing for long, so each page counts as progress.
+    fn is_small_step_of_repair(&self, frame: &[u8]) -> bool {
+        match wire::frame(frame) {
+            wire::WINDOW => self.cluster.scenario.bounds.has_small_windows(),
+            wire::HINT => knobs::get("hint_updates", u32::MAX) < u32::MAX,
+            _ => false,
+        }
+    }
+
     fn on_session(&mut self, to: Process, session: SessionId, event: SessionEvent) {
         if !self.cluster.runs(to) {
             return;
         }
         self.trace_session_event(to, session, &event);
 
-        // Count each piece (*window*) of a repair as progress: with small windows, its changes may already have arrived
-        // another way.
-        if self.cluster.scenario.bounds.has_small_windows()
-            && let SessionEvent::Frame(frame) = &event
-            && wire::frame(frame) == wire::WINDOW
+        if let SessionEvent::Frame(frame) = &event
+            && self.is_small_step_of_repair(frame)
         {
             self.checkers.pairs.on_progress(to.node, self.cluster.now);
         }

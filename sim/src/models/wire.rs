@@ -16,9 +16,10 @@ const FRAMES: [&str; 13] = [
     "evicted",
     "circuit",
     "history",
-    "hint",
+    HINT,
 ];
 pub(crate) const COMPARE: &str = "compare";
+pub(crate) const HINT: &str = "hint";
 pub(crate) const WINDOW: &str = "window";
 
 /// The name of a frame's type.

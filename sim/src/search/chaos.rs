@@ -68,7 +68,7 @@ pub(crate) struct Chaos {
     pub(crate) failures_max: usize,
 }
 
-/// The first run that has broken one invariant or promise.
+/// A run that has broken an invariant or promise.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) source: Source,
@@ -77,13 +77,18 @@ pub(crate) struct Failure {
     pub(crate) violation: Violation,
     /// The processor time that the campaign had used by the end of this run.
     pub(crate) after: Duration,
+    /// How many runs have failed in the same way before.
+    pub(crate) earlier: usize,
 }
 
 /// The result of a campaign, or its state so far.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) tallies: BTreeMap<Source, Tally>,
+    /// The first failure of each kind.
     pub(crate) failures: Vec<Failure>,
+    /// The others. They may have other causes.
+    repeats: Vec<Failure>,
     pub(crate) cases: BTreeMap<Promise, Cases>,
     pub(crate) marks: BTreeSet<&'static str>,
     /// Filled at the end.
@@ -105,7 +110,6 @@ pub(crate) struct Tally {
 /// Receives news, on any worker thread.
 pub(crate) trait Listener: Sync {
     fn on_progress(&self, findings: &Findings, elapsed: Duration);
-    /// Called once for each kind of failure.
     fn on_failure(&self, failure: &Failure);
     /// Called now and then during the campaign, with all that the source has kept.
     fn on_kept(&self, source: Source, inputs: &[Input]);
@@ -320,7 +324,7 @@ impl Findings {
         Promise::built_in().filter(|promise| !is_checked(promise)).collect()
     }
 
-    /// Counts a run. Returns its failure if that is the first of its kind.
+    /// Counts a run. Returns its failure.
     fn add(&mut self, source: Source, run: Run, cpu: Duration) -> Option<&Failure> {
         let Run { sample, origin, violation, cases, marks } = run;
         let tally = self.tallies.entry(source).or_default();
@@ -336,10 +340,12 @@ impl Findings {
         }
 
         let violation = violation?;
-        if self.failures.iter().any(|earlier| signature(&earlier.violation) == signature(&violation)) {
-            return None;
-        }
-        self.failures.push(Failure { source, sample, violation, after: self.cpu() });
-        self.failures.last()
+        let all = self.failures.iter().chain(&self.repeats);
+        let earlier = all.filter(|failure| signature(&failure.violation) == signature(&violation)).count();
+        let failure = Failure { source, sample, violation, after: self.cpu(), earlier };
+
+        let list = if earlier == 0 { &mut self.failures } else { &mut self.repeats };
+        list.push(failure);
+        list.last()
     }
 }

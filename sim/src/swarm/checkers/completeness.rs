@@ -141,9 +141,15 @@ impl Judge<'_> {
         let Self { swarm, history, .. } = self;
         let node = answer.step.node;
         // The only server of a zone needs no other to vouch for that zone.
-        let is_global = answer.step.zone.is_none() && !swarm.is_leaf(node);
-        let has_same_members = !swarm.has_clone() && !has_outsider(swarm, history);
-        if !is_global || !has_same_members || !swarm.scenario.hasty || swarm.has_earlier_release() {
+        if answer.step.zone.is_some() || swarm.is_leaf(node) {
+            return false;
+        }
+        // The scenario then does not tell which members the server expects.
+        if swarm.has_clone() || has_outsider(swarm, history) {
+            return false;
+        }
+        // `NOTICED_WITHIN` holds only for short timeouts, and for peers that count.
+        if !swarm.scenario.hasty || swarm.has_earlier_release() {
             return false;
         }
 

@@ -167,11 +167,13 @@ fn is_rival_of_retry(history: &History, removal: &Write, state: &DocumentState, 
         && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
 }
 
-/// Whether the removed element was inserted by a retried append, and a concurrent write has set it. That brings the
+/// Whether the removed element was inserted by a retried append, and a PUT may have set it concurrently. That brings the
 /// element back, and its conflict lists the attempt that neither write had seen.
 fn is_revived_retry(history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
     let is_retry = |write: &Write| write.step.action == Verb::Append && !write.is_refused() && history.is_retry(write);
+    let is_put = |write: &Write| write.step.action == Verb::Put && !write.is_refused();
     state.in_conflicts.contains(&mark)
+        && history.writes_to(&removal.step).any(is_put)
         && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
 }
 

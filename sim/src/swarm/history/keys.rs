@@ -85,7 +85,8 @@ impl Rotation {
             let kind = if change.restart { FaultKind::Stop { node, moves: false } } else { FaultKind::Reset { node } };
             faults.push(fault(change.began, change.ended.unwrap_or(run_ended), kind));
 
-            // The change partitions the server from those that are two stages behind, until they catch up.
+            // The change partitions the server from those that are two stages behind, until they catch up. That holds
+            // only one way, because the server may still accept their key.
             for other in swarm.servers().filter(|other| *other != node) {
                 let is_behind = |stage: KeyStage| stage < change.stage && !stage.suits(change.stage);
                 if !is_behind(*self.stages(other, change.began, change.began).start()) {
@@ -94,7 +95,7 @@ impl Rotation {
 
                 let caught_up = self.changes.iter().find(|later| later.node == other && !is_behind(later.stage));
                 let until = caught_up.and_then(|later| later.ended).unwrap_or(run_ended);
-                let partition = FaultKind::Partition { left: vec![other], right: vec![node], one_way: false };
+                let partition = FaultKind::Partition { left: vec![other], right: vec![node], one_way: true };
                 faults.push(fault(change.began, until, partition));
             }
         }

@@ -202,7 +202,7 @@ impl Recovery {
             Cause::Discard(..) => self.healing.end(cx, key),
             Cause::Purged(..) => {
                 self.healing.end(cx, key);
-                cx.retained.purge_left_out(cx.store, key, &new.excluded, &new.left_out.lost_replays);
+                cx.retained.purge_left_out(cx.store, key, &new.purgeable(), &new.left_out.lost_replays);
             }
         }
 

@@ -375,6 +375,35 @@ fn a_second_restore_does_not_repeat_a_resolved_conflict() {
 }
 
 #[test]
+fn a_delete_that_follows_a_purged_one_counts_although_another_holder_has_returned_first() {
+    let mut cluster = Cluster::new(3);
+    let id = named("job");
+    cluster.run(8_000);
+    cluster.partition(&[1]);
+    cluster.patch(0, &id, json!({"first": true}));
+    cluster.patch(1, &id, json!({"second": true}));
+    cluster.edit(0, &id, Edit::Delete).unwrap();
+    cluster.run(1_000);
+
+    // In a new run, node 1 deletes its own creation. It has seen the other delete, which node 0 purges meanwhile.
+    cluster.partition(&[0]);
+    cluster.restart(1);
+    cluster.run(60_000);
+    cluster.edit(1, &id, Edit::Delete).unwrap();
+    cluster.force_leave(0, 1);
+    cluster.force_leave(0, 2);
+    cluster.run(EXPIRY_MS);
+
+    // Node 2 brings the second creation, and is lost before it replays the delete.
+    cluster.partition(&[1]);
+    let has_creation = |cluster: &Cluster| cluster.nodes[0].engine.summary(&id).is_some_and(|it| !it.deleted);
+    cluster.run_until(60_000, has_creation);
+    cluster.partition(&[2]);
+    cluster.run(60_000);
+    assert!([0, 1].iter().all(|node| cluster.read(*node, &id).is_err()));
+}
+
+#[test]
 fn a_late_delete_that_loses_is_listed_and_spares_the_next_document() {
     let (mut cluster, lock) = (Cluster::new(2), named("lock"));
     cluster.patch(0, &lock, json!({"held": true}));

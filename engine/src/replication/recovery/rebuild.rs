@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::RecoveryContext;
 use super::left_out::{LeftOut, LogComparison};
 use crate::api::LoadId;
-use crate::documents::{Actor, ChangeHeader, Conflict, Document, DocumentId, Judgement, Log, judge};
+use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
@@ -199,6 +199,20 @@ impl Rebuild {
 }
 
 impl Rebuilt {
+    /// The excluded changes whose actors may be purged.
+    ///
+    /// If a live document remains, an excluded delete has yet to be replayed on it. Its author would take the purge of
+    /// its actor for the news that this has happened, and drop the delete.
+    pub(super) fn purgeable(&self) -> Vec<(Bytes, ChangeHeader)> {
+        let mut changes = self.excluded.clone();
+        if !self.log.is_empty() && !self.log.is_deleted() {
+            let deletes = self.excluded.iter().filter(|(_, header)| header.kind == ChangeKind::Delete);
+            let deleters: BTreeSet<&Actor> = deletes.map(|(_, header)| &header.actor).collect();
+            changes.retain(|(_, header)| !deleters.contains(&header.actor));
+        }
+        changes
+    }
+
     pub(super) fn stage(&self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, id: DocumentId) {
         let Self { log, base, modified, .. } = self;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);

@@ -84,6 +84,8 @@ pub(crate) struct Store {
     has_shortage_refused: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
+    /// The last position that was given out before the disk last refused a batch.
+    refused_until: u64,
     lost_position: LostPosition,
     /// Documents whose rows a pending batch replaces or removes.
     replacing: BTreeSet<DocKey>,
@@ -156,6 +158,7 @@ impl Store {
             is_short_of_space: false,
             has_shortage_refused: false,
             sequence,
+            refused_until: 0,
             lost_position: LostPosition { sequence: positions.removed, is_saved: true },
             replacing: BTreeSet::new(),
             recent: RecentPushes::default(),
@@ -217,7 +220,7 @@ impl Store {
 
     /// Whether the store has neither a document nor a pending write of one.
     pub(crate) fn is_empty(&self) -> bool {
-        self.index.is_empty() && self.sequence == 0
+        self.index.is_empty() && self.index.sequence() == 0 && self.sequence == self.refused_until
     }
 
     pub(crate) fn is_started(&self) -> bool {
@@ -336,6 +339,7 @@ impl Store {
     fn discard(&mut self) -> Vec<Completion> {
         self.replacing.clear();
         self.sequence = self.sequence.max(self.index.sequence());
+        self.refused_until = self.sequence;
         self.batches.refused()
     }
 

@@ -354,6 +354,7 @@ impl<D: Document> Documents<D> {
         let is_log_unchanged = open.log.as_ref().is_some_and(|log| log.len() == log_len);
         open.prepared = if is_log_unchanged { prepared } else { None };
         let may_have_image = open.record.as_ref().is_some_and(|record| record.quarantined == 0);
+        let may_await_quarantine = !may_have_image && open.pending_batch(store).is_some();
 
         // `verified` counts the leading changes that have had their trial, so that later loads can trust them.
         let verified = u32::try_from(log_len).unwrap_or(u32::MAX);
@@ -372,8 +373,8 @@ impl<D: Document> Documents<D> {
         }
 
         // The index must not call a refused change verified before its quarantine is durable. So in that case
-        // `verified` reaches the index with the record that `quarantine` writes.
-        if refused.is_empty() {
+        // `verified` reaches the index with the record that `quarantine` writes. An earlier job may have refused it.
+        if refused.is_empty() && !may_await_quarantine {
             store.set_verified(&key, verified);
         }
         for change in refused {

@@ -408,7 +408,7 @@ impl Counting {
 
     /// Whether a new node knows its cluster only through a restored server, which has not met that cluster either.
     pub(super) fn follows_restored(&self, membership: &Membership, is_established: bool) -> bool {
-        self.exchange.contact().follows_restored(membership, is_established)
+        self.exchange.contact().followed_server(membership, is_established).is_some()
     }
 
     const fn is_counting(&self) -> bool {
@@ -530,10 +530,10 @@ impl Counting {
         if let Some(table_end) = message.table_end {
             let origin = self.exchange.contact().origin();
             self.exchange.handle_table_end(sender.peer, table_end);
+            self.exchange.settle_contact(cx, repair, &self.table);
             if self.exchange.contact().origin() != origin {
                 schedule_by(&mut self.save_at, now);
             }
-            self.exchange.settle_contact(cx, repair, &self.table);
             self.table.pending.review = true;
         }
         if let Some(question) = message.question {

@@ -113,11 +113,12 @@ pub(crate) struct TableEnd {
     pub(crate) source: TableSource,
 }
 
-/// What a table is worth, from the least to the most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// What a table is worth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TableSource {
-    /// The sender was restored from a backup, and has not met its cluster. It does not even know the members.
-    Restored,
+    /// This server was restored from a backup, and has not met its cluster. It does not even know the members. It is
+    /// the sender, or the sender is new and has joined through it.
+    Restored(NodeId),
     /// The sender has not heard from its cluster since it was last away.
     Uninformed,
     Informed,

@@ -129,9 +129,11 @@ fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
     cluster.run(DETECTION_MS);
     assert!(cluster.nodes[2].engine.is_joining());
 
+    // The surviving member has restarted too, so it has no news for them but its data.
+    cluster.restart(0);
     cluster.heal();
-    cluster.run(DETECTION_MS);
-    assert_eq!([1, 2].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
+    cluster.run(3 * DETECTION_MS);
+    assert_eq!([0, 1, 2, 3].map(|node| answers(&cluster, node)), [["complete"; 2]; 4]);
 }
 
 #[test]

@@ -93,7 +93,9 @@ impl Joining {
     fn new(unmet: &[Address]) -> Self {
         let unmet_peers: Vec<String> = unmet.iter().map(Address::to_string).collect();
         let remedy = if unmet_peers.is_empty() {
-            "list a running server in `peers`; if this is the only server, list its own address".to_owned()
+            "list a running server in `peers`; if this is the only server, list its own address; if a restored member \
+             waits for its cluster, start that cluster or force-leave the member"
+                .to_owned()
         } else {
             format!("start or reconnect {}, or remove the address from `peers`", unmet_peers.join(", "))
         };

@@ -34,11 +34,11 @@ pub(super) struct Contact {
 }
 
 /// Through whom this node has come to know its cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Origin {
-    #[default]
+    /// This node is new, and no table has told it yet.
     Unknown,
-    /// This peer was restored from a backup and had not met its cluster, or had joined through such a server.
+    /// This node is new, and has joined through this restored server, which had not met its cluster.
     Restored(NodeId),
     Cluster,
 }
@@ -70,11 +70,10 @@ impl Contact {
         self.origin
     }
 
-    /// Whether a new node knows its cluster only through a restored server, which has not met that cluster either.
-    /// Retiring that server ends the wait.
-    pub(super) fn follows_restored(&self, membership: &Membership, is_established: bool) -> bool {
-        let Origin::Restored(peer) = self.origin else { return false };
-        !is_established && membership.expected_record(&peer).is_some()
+    /// The restored server through which alone a new node knows its cluster. Retiring that server ends the wait.
+    pub(super) fn followed_server(&self, membership: &Membership, is_established: bool) -> Option<NodeId> {
+        let Origin::Restored(server) = self.origin else { return None };
+        if is_established || membership.expected_record(&server).is_none() { None } else { Some(server) }
     }
 
     /// Notes a message of any member. Returns whether it ends a silence.
@@ -112,14 +111,15 @@ impl Contact {
 
     /// Notes that a peer has sent its table, for which this node asked at that time.
     pub(super) fn note_table(&mut self, peer: NodeId, asked_at: Instant, source: TableSource) {
-        match (source, self.origin) {
-            (TableSource::Informed, _) => self.origin = Origin::Cluster,
-            (TableSource::Restored, Origin::Unknown) => self.origin = Origin::Restored(peer),
-            // An uninformed peer may be new itself.
-            (TableSource::Restored | TableSource::Uninformed, _) => {}
-        }
+        self.origin = match (source, self.origin) {
+            (TableSource::Informed, _) => Origin::Cluster,
+            (TableSource::Restored(server), Origin::Unknown) => Origin::Restored(server),
+            // The restored server has met its cluster since. Any other uninformed peer may be new itself.
+            (TableSource::Uninformed, Origin::Restored(server)) if server == peer => Origin::Cluster,
+            (TableSource::Restored(_) | TableSource::Uninformed, origin) => origin,
+        };
 
-        if self.covers(asked_at) && !self.is_informed && source != TableSource::Restored {
+        if self.covers(asked_at) && !self.is_informed && !matches!(source, TableSource::Restored(_)) {
             self.answered.insert(peer);
             self.is_informed = source == TableSource::Informed;
         }
@@ -129,6 +129,11 @@ impl Contact {
     pub(super) fn settle(&mut self, mut neighbours: impl Iterator<Item = NodeId>) {
         if !self.is_informed && !self.answered.is_empty() {
             self.is_informed = neighbours.all(|peer| self.answered.contains(&peer));
+        }
+
+        // New servers have founded a cluster.
+        if self.is_informed && self.origin == Origin::Unknown {
+            self.origin = Origin::Cluster;
         }
     }
 }

@@ -344,10 +344,11 @@ impl Exchange {
     }
 
     fn table_source(&self, cx: &Context<'_, impl Document>) -> TableSource {
-        // A node that has met only restored servers knows no more than they do.
-        let follows_restored = self.contact.follows_restored(cx.membership, cx.replica.is_established());
-        if cx.replica.newcomer() == Some(Newcomer::Replacement) || follows_restored {
-            TableSource::Restored
+        if cx.replica.newcomer() == Some(Newcomer::Replacement) {
+            TableSource::Restored(cx.node)
+        } else if let Some(server) = self.contact.followed_server(cx.membership, cx.replica.is_established()) {
+            // This node knows no more than that server does.
+            TableSource::Restored(server)
         } else if self.contact.is_informed() {
             TableSource::Informed
         } else {

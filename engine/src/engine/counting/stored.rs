@@ -9,7 +9,7 @@ use crate::documents::Document;
 use crate::engine::context::Context;
 use crate::engine::releases;
 use crate::identity::Incarnation;
-use crate::replication::CountRows;
+use crate::replication::{CountRows, Newcomer};
 use crate::time::{Instant, Wall};
 use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Statement};
 
@@ -51,7 +51,9 @@ pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, origin: O
 pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, now: Instant) -> (Table, Origin) {
     let row = rows.table::<Row>().filter(|row| row.runs.iter().all(|run| run.entry.is_valid()));
     let has_table = row.is_some();
-    let origin = row.as_ref().map_or(Origin::Unknown, |row| row.origin);
+    let has_started_before = cx.membership.me().record.incarnation.starts > FIRST_INCARNATION.starts;
+    let is_new = cx.replica.newcomer().map_or(!has_started_before, |newcomer| newcomer == Newcomer::New);
+    let origin = row.as_ref().map_or(if is_new { Origin::Unknown } else { Origin::Cluster }, |row| row.origin);
     let mut runs = Vec::new();
     let mut previous = None;
     let mut unnumbered = [0; 2];
@@ -83,7 +85,6 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     }
 
     // An earlier release has stored all changes without their numbers.
-    let has_started_before = cx.membership.me().record.incarnation.starts > FIRST_INCARNATION.starts;
     let is_upgraded = previous.as_ref().map_or(has_started_before, |previous| has_run_since(cx, previous));
     if rows.lost_until.is_none() && cx.replica.newcomer().is_none() {
         table.note_received(if is_upgraded { [UNNUMBERED_AFTER_UPGRADE; 2] } else { unnumbered });

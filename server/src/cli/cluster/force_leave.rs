@@ -112,7 +112,7 @@ async fn remove_failed(client: &Client, args: &ForceLeaveArgs) -> Result<(), Cli
 async fn remove(client: &Client, request: &ForceLeaveRequest) -> Result<Received<MemberOutcome>, CliError> {
     let answer = send::<MemberOutcome>(client, Method::DELETE, "/api/cluster", request).await?;
     for missing in &answer.missing {
-        eprintln!("{}", printable(&format!("warning: this server lacks {missing}; keep that server's disk")));
+        eprintln!("{}", printable(&format!("warning: this server may lack {missing}; keep that server's disk")));
     }
     if let Some(zone) = answer.closed_zone.as_deref().map(printable) {
         eprintln!(

@@ -4,6 +4,8 @@
 //! are durable. *Forged* changes are those that the simulator injects for a hostile member, so no author has stored
 //! them.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use knot_engine::{Edited, NodeId};
 
@@ -89,7 +91,9 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
     };
 
     let here = cx.facts.machines.server_on(node);
-    let peers = cx.facts.machines.ever_had(&cx.facts.tap, number).into_iter().filter(|peer| *peer != here).count();
+    let carriers = replays_after(cx.facts, node, number).chain([number]);
+    let holders: BTreeSet<_> = carriers.flat_map(|it| cx.facts.machines.ever_had(&cx.facts.tap, it)).collect();
+    let peers = holders.iter().filter(|peer| **peer != here).count();
     let asked = cx.facts.ledger.get(id).map_or(0, |write| write.operation.replicas);
     let claimed = if edited.replicated { edited.held_by.max(asked) } else { edited.held_by };
     if peers < claimed {
@@ -98,6 +102,20 @@ pub(crate) fn check_acknowledged(cx: &mut Context<'_>, node: usize, id: u32, edi
             format!("{write} claims {claimed} replicas but has {peers}")
         });
     }
+}
+
+/// The later changes in which this server has replayed edits of the same document. If the change `number` was late, the
+/// peers get such a replay in its place.
+fn replays_after(facts: &Facts, node: usize, number: ChangeNo) -> impl Iterator<Item = ChangeNo> {
+    let write_of = |number| facts.tap.change(number).write.and_then(|id| facts.ledger.get(id));
+    let target = write_of(number).map(|write| &write.operation.target);
+    let here = facts.machines.server_on(node);
+
+    facts.tap.nodes[node].durable.range(number..).copied().filter(move |&later| {
+        let Some(write) = write_of(later) else { return false };
+        let is_replay = facts.tap.number_of_write(write.operation.id) != Some(later);
+        is_replay && facts.tap.change(later).author == Some(here) && Some(&write.operation.target) == target
+    })
 }
 
 /// The change of write `id`, if it is durable on this server.

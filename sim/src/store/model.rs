@@ -245,7 +245,10 @@ impl Model {
         if is_durable {
             self.on_closed();
             self.rollbacks.clear();
-            self.damaged_manifests.clear();
+            // Two outdated manifests pass for current ones while the newer files are empty, and so stay outdated.
+            if self.damaged_manifests.len() < 2 || !report.is_empty() {
+                self.damaged_manifests.clear();
+            }
             self.is_interrupted = false;
             self.is_report_hit = false;
             self.may_look_torn = false;

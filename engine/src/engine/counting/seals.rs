@@ -156,7 +156,8 @@ impl<D: Document> Sealer<'_, '_, D> {
         let mut has_quorum = None;
         for run in self.table.others().filter(|run| !run.is_sealed()) {
             let Statement { node, run: tag, incarnation, .. } = run.statement;
-            if node == own.node && incarnation < own.incarnation && !has_lost_commits {
+            // A start that a full disk has not recorded leaves its incarnation to the next run.
+            if node == own.node && incarnation <= own.incarnation && !has_lost_commits {
                 seals.push((tag, Seal::Final));
             } else if !survey.is_running(run, 0)
                 && self.has_watched(run)

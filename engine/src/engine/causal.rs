@@ -75,6 +75,14 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
+    /// Whether a read may lack a write that this node has acknowledged with an empty token. A leaf issues only such
+    /// tokens, and does not hold back reads while a full disk refuses a replay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_lack_uncovered_writes(&self) -> bool {
+        self.config.cluster_keys.is_none() && self.is_disk_full() && self.replica.awaiting_replay().next().is_some()
+    }
+
     /// The id and the signing secret of each cluster key, the primary key first.
     fn token_keys(&self) -> impl Iterator<Item = (IdPrefix, [u8; 32])> {
         let secrets = self.derive_secrets(&format!("causal token/{}", self.config.cluster_name));

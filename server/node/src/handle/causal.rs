@@ -355,7 +355,7 @@ pub(super) async fn confirm_tokens(channels: &Channels, context: &CausalContext)
             return true;
         }
         engine.remove_held(&mut missing, now);
-        missing.is_empty()
+        missing.is_empty() && !engine.may_lack_uncovered_writes()
     };
     if channels.look(is_held).await? { Ok(()) } else { Err(CausalError::Behind) }
 }

@@ -10,6 +10,7 @@ import type { Enrolment, FactorOffer, Login, LoginOptions, SignOn, SignUpOptions
 import { returnedCode } from "./logins.js";
 import { headerValue } from "./request.js";
 import { type Quota, readQuotas } from "./rules.js";
+import { type LoginStorage, SavedLogin } from "./saved-login.js";
 import type { Shape } from "./shape.js";
 import { type NewShare, readShares, type Shares } from "./shares.js";
 
@@ -34,6 +35,8 @@ export interface ClientOptions {
   servers: readonly string[];
   /** An API token, or the token of an earlier login. An admin token is valid only on its own server. */
   token?: string;
+  /** Where to keep the login across page loads, such as `localStorage`. The client resumes it unless `token` is set. */
+  loginStorage?: LoginStorage;
   /** The writes of another client that this one must see. */
   causalToken?: string;
   /** The time that one server has for a response, and again for its body; 30,000 by default. */
@@ -49,24 +52,33 @@ export interface ClientOptions {
 /** A client for one cluster. It fails over between the servers, and reads its own writes on any of them. */
 export class Client {
   readonly #route: Route;
+  readonly #saved: SavedLogin;
 
   /** Makes no request. */
-  constructor({ servers, token, causalToken = "", bigints = "if-needed", onFailover, ...limits }: ClientOptions) {
+  constructor({ servers, token, causalToken = "", bigints = "if-needed", onFailover, ...rest }: ClientOptions) {
     if (!["if-needed", "beyond-safe"].includes(bigints)) {
       throw new KnotError("invalid", 'bigints must be "if-needed" or "beyond-safe"');
     }
-    const timeoutMs = positive("timeoutMs", limits.timeoutMs ?? TIMEOUT_MS);
-    const readyTimeoutMs = positive("readyTimeoutMs", limits.readyTimeoutMs ?? READY_TIMEOUT_MS);
+    const timeoutMs = positive("timeoutMs", rest.timeoutMs ?? TIMEOUT_MS);
+    const readyTimeoutMs = positive("readyTimeoutMs", rest.readyTimeoutMs ?? READY_TIMEOUT_MS);
     const origins = [...new Set(servers.map(origin))];
     if (origins[0] === undefined) throw new KnotError("invalid", "a client needs at least one server");
     const cluster = new Cluster(origins, timeoutMs, readyTimeoutMs, onFailover, bigints);
-    this.#route = new Route(cluster, origins[0], token === undefined ? undefined : headerValue("the token", token));
+    this.#saved = new SavedLogin(rest.loginStorage, origins);
+    const bearer = token ?? this.#saved.login?.token;
+    this.#route = new Route(cluster, origins[0], bearer === undefined ? undefined : headerValue("the token", bearer));
     this.importCausalToken(causalToken);
   }
 
   /** The URL of the server that gets the next call. */
   get server(): string {
     return this.#route.current;
+  }
+
+  /** The login that this client has made or resumed. It may have expired. */
+  get currentLogin(): Login | undefined {
+    const { login } = this.#saved;
+    return login?.token === this.#route.token ? login : undefined;
   }
 
   collection<T extends object = Record<string, unknown>>(name: string): Collection<T> {
@@ -139,20 +151,25 @@ export class Client {
   /** Deletes this client's user, if the servers allow that. A user of single sign-on needs a fresh login instead. */
   async deleteAccount(proof: { password?: string; code?: string }, { signal }: CallOptions = {}): Promise<void> {
     await this.#route.json({ method: "POST", path: "/api/auth/delete", ...json(proof), shape: SUCCESS, signal });
-    this.#route.token = undefined;
+    this.#setLogin(undefined);
   }
 
   #adopt({ body }: Answer): Login {
     const { token, user_id } = body as { token: string; user_id: string };
-    this.#route.token = token;
+    this.#setLogin({ token, userId: user_id });
     return { token, userId: user_id };
+  }
+
+  #setLogin(login: Login | undefined): void {
+    if (login || this.currentLogin) this.#saved.set(login);
+    this.#route.token = login?.token;
   }
 
   /** Ends the session, and with it its feeds. The client forgets the token even if the call fails. */
   async logout({ signal }: CallOptions = {}): Promise<void> {
     const request = { method: "POST", path: "/api/auth/logout", shape: SUCCESS, isRepeatable: true, signal };
     const ended = this.#route.json(request);
-    this.#route.token = undefined;
+    this.#setLogin(undefined);
     await ended.catch((error: unknown) => {
       // The session has expired, or a lost attempt has ended it. A proxy or a joining server cannot know that.
       const last = error instanceof KnotError && error.kind === "outcome-unknown" ? error.cause : error;

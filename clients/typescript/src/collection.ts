@@ -363,7 +363,7 @@ function isWhole(page: Page<unknown>): boolean {
   return !page.incomplete && !page.damaged?.length;
 }
 
-function bareEtag(etag: string): string {
+export function bareEtag(etag: string): string {
   return etag.replace(/^(W\/)?"|"$/g, "");
 }
 

@@ -30,3 +30,4 @@ export type { Enrolment, FactorOffer, Login, LoginOptions, SignOn, SignUpOptions
 export type { Mirror, MirrorOptions, MirrorState } from "./mirror.js";
 export type { InvalidDocument, Quota } from "./rules.js";
 export type { NewShare, Share, ShareParty, Shares } from "./shares.js";
+export type { LoginStorage } from "./saved-login.js";

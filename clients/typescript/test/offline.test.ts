@@ -1,85 +1,21 @@
-/** The laws of docs/develop/offline.md, in Chromium. `KNOT_TEST_SEEDS=7,8` chooses the seeds of the random tests. */
+/** The laws of docs/develop/offline.md, in Chromium. `editing.test.ts` has those about what a page has shown. */
 
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { mkdtempSync, readlinkSync } from "node:fs";
-import { after, test } from "node:test";
-import { Client, type Collection, type Login } from "knot-client";
+import { Client } from "knot-client";
 import type { Edit } from "knot-client/offline";
-import type { BrowserContext, CDPSession, Page } from "playwright-core";
-import { type Doc, EVERYWHERE, type Fault, PASSWORD } from "./scenarios/rig.js";
-import { launch, launchWithProfile } from "./support/chromium.js";
-import { DEADLINE_MS, Servers } from "./support/cluster.js";
-import { Device, stored, synced, write } from "./support/device.js";
+import type { CDPSession, Page } from "playwright-core";
+import { type Doc, EVERYWHERE, type Fault } from "./scenarios/rig.js";
+import { launchWithProfile } from "./support/chromium.js";
+import { stored } from "./support/databases.js";
+import { type Device, synced, write } from "./support/device.js";
 import { snippets } from "./support/markdown.js";
-import { origin, site } from "./support/site.js";
+import { admin, ann, bob, check, clientOf, createUser, logIn, openOffline } from "./support/offline.js";
+import { picker, reaches, SEEDS, servers, shown } from "./support/offline.js";
+import { origin } from "./support/site.js";
 
 const RESERVE_BYTES = 4 * 1024 * 1024;
-const SEEDS = (process.env.KNOT_TEST_SEEDS ?? (process.env.KNOT_TEST_CASES === "all" ? "1,2,3,4,5,6" : "1")).split(",");
-
-const [browser, servers] = await Promise.all([launch(), Servers.start({ origins: [origin], withLinks: true })]);
-const admin = new Client({ servers: servers.urls, token: servers.token });
-after(async () => {
-  site.close().closeAllConnections();
-  await Promise.all([browser.close(), servers.stop()]);
-});
-
-/** Without a grant, the user has only what others share. Returns the id of the user's role. */
-async function createUser(name: string, ...collections: string[]): Promise<string> {
-  const grants = collections.map((collection) => ({ collection, access: "write", share: true }));
-  const { role_id } = await admin.call<{ role_id: string }>("POST", "/api/roles", { name, grants });
-  await admin.call("POST", "/api/users", { username: name, password: PASSWORD, roles: [role_id] });
-  return role_id;
-}
-
-/** Returns once every server knows the session. */
-async function logIn(name: string): Promise<Login> {
-  const client = new Client({ servers: servers.urls, causalToken: admin.shortCausalToken() });
-  const login = await client.login(name, PASSWORD);
-  for (const url of servers.urls) {
-    await new Client({ servers: [url], token: login.token, causalToken: client.causalToken() }).shares();
-  }
-  return login;
-}
-
-await Promise.all([createUser("ann", "c*", "todos"), createUser("bob")]);
-const [ann, bob] = await Promise.all([logIn("ann"), logIn("bob")]);
-const clientOf = ({ token }: Login) => new Client({ servers: servers.urls, token });
-
-interface Fixture {
-  /** The test's collection, for the administrator. */
-  docs: Collection<Doc>;
-  device: Device;
-  addDevice: (urls?: string[], context?: BrowserContext) => Promise<Device>;
-}
-
-let collections = 0;
-
-function check(name: string, body: (fixture: Fixture) => Promise<void>): void {
-  test(name, { timeout: DEADLINE_MS }, async (t) => {
-    const collection = `c${++collections}`;
-    const devices: Device[] = [];
-    t.after(() => Promise.all(devices.map((device) => device.close())));
-    const addDevice = async (urls = servers.urls, context?: BrowserContext) => {
-      const device = new Device(context ?? (await browser.newContext()), collection);
-      devices.push(device);
-      for (const url of urls) await device.link(url);
-      return device;
-    };
-
-    servers.links.delayMs = 0;
-    await body({ docs: admin.collection(collection), device: await addDevice(), addDevice });
-    for (const { uncaught } of devices) assert.deepEqual(uncaught, []);
-  });
-}
-
-/** Loads the mirror, and then disconnects the device. */
-async function openOffline(device: Device, login = ann): Promise<Page> {
-  const page = await device.open(login);
-  await synced(page);
-  device.disconnect();
-  return page;
-}
 
 /** The override lasts as long as the session that has set it, so each page keeps one. */
 const sessions = new WeakMap<Page, CDPSession>();
@@ -97,17 +33,6 @@ async function refuseEveryPut(page: Page): Promise<void> {
   const text = createHash("shake128", { outputLength: 600_000 }).digest("base64");
   assert.equal(await write(page, "large", { type: "put", value: { text } }), "storage");
 }
-
-const shown = (page: Page) => page.evaluate(() => Object.fromEntries(mirror));
-const reaches = (page: Page, state: string) =>
-  page.evaluate(
-    (state) =>
-      mirror
-        .until(() => mirror.state === state)
-        .catch(() => 0)
-        .then(() => mirror.error?.kind),
-    state,
-  );
 
 check("the examples of the manual print what their comments say", async ({ device }) => {
   const blocks = snippets("develop/offline.md").map(({ code }) => code);
@@ -241,7 +166,7 @@ check("a store that refuses every put still discards, and sends each write once"
     await mirror.increment("a", "/n", 1);
     await mirror.patch("a", [{ op: "add", path: "/list/-", value: "x" }]);
     await mirror.increment("a", "/n", 10);
-    await Promise.all([mirror.put("bad", { n: "one" }), mirror.merge("bad", { n: 1 }), mirror.delete("kept")]);
+    await Promise.all([mirror.put("bad", { n: "one" }), mirror.merge("bad", { n: "two" }), mirror.delete("kept")]);
     await Promise.all(Array.from({ length: 60 }, (_, n) => mirror.put(`k${n}`, { n })));
   });
 
@@ -272,7 +197,7 @@ check("a store that refuses every put still discards, and sends each write once"
   assert.deepEqual(all.a, { n: 111, list: ["x"] });
   assert.deepEqual([all.kept?.n, all.k0, Object.keys(all).length], [0, undefined, 61]);
   const refused = await page.evaluate(() => mirror.unsent().map(({ value }) => value?.n));
-  assert.deepEqual(refused, [1, "first", "third"]);
+  assert.deepEqual(refused, ["two", "first", "third"]);
 
   // Without a reload, the leader stores the outcomes as soon as they fit, and sends nothing again.
   device.disconnect();
@@ -645,13 +570,6 @@ check("law 9: the documents leave the store if the feed is forbidden", async ({ 
   assert.equal(await reaches(page, "paused"), "forbidden");
   assert.doesNotMatch(await stored(page), /secret/);
 });
-
-/** Returns a function that picks one of its arguments, as the seed determines. */
-function picker(seed: string): <T>(...choices: T[]) => T {
-  let draws = 0;
-  return <T>(...choices: T[]) =>
-    choices[createHash("sha256").update(`${seed}/${draws++}`).digest().readUInt32BE() % choices.length] as T;
-}
 
 for (const seed of SEEDS) {
   // The checker is the server, which gets each edit at once, without a base, for a second document.

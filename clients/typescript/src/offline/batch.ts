@@ -1,15 +1,17 @@
 /** One request to the batch route, which answers each of its writes separately. */
 
-import { REPLICAS_TIMEOUT_MS } from "../collection.js";
+import { bareEtag, REPLICAS_TIMEOUT_MS } from "../collection.js";
 import { KnotError, refusal } from "../error.js";
 import { REFUSED_BY_STATE, type Route } from "../failover.js";
 import { encodeJson } from "../json.js";
 import { segment } from "../request.js";
 import { optional, type Shape } from "../shape.js";
 import type { Edit } from "./edits.js";
-import type { QueuedEdit, Receipt } from "./row.js";
+import type { Latest, QueuedEdit, Receipt } from "./row.js";
 import type { Session } from "./session.js";
 
+/** The next edit of the document waits for the read, and can do without it. */
+const READ_TIMEOUT_MS = 3000;
 const ANSWER: Shape = {
   status: "number",
   result: optional({ etag: "string", base: optional("string") }),
@@ -64,6 +66,24 @@ export async function sendBatch(session: Session, route: Route, writes: BatchWri
 
   route.cluster.ledger.recordParts(headers.get("knot-causal") ?? "", tokens);
   return outcomes;
+}
+
+/** Reads a version that has all accepted writes of the document. Returns `undefined` if that fails or takes long. */
+export async function readLatest(session: Session, key: string): Promise<Latest | undefined> {
+  try {
+    const { headers, body } = await session.route.fork().json({
+      method: "GET",
+      path: `${session.store.header.subject.path}/${segment("the key", key)}`,
+      query: { conflicts: true },
+      shape: { value: {}, conflicts: [{ pointer: "string" }] },
+      signal: AbortSignal.any([session.signal, AbortSignal.timeout(READ_TIMEOUT_MS)]),
+    });
+    const etag = headers.get("etag");
+    const { value, conflicts } = body as Latest;
+    return etag === null ? undefined : { etag: bareEtag(etag), value, conflicts };
+  } catch {
+    return undefined;
+  }
 }
 
 function outcomeOf(server: string, { editId }: BatchWrite, answer: BatchAnswer): Receipt | KnotError {

@@ -3,18 +3,19 @@
  *
  * It also finds out when the server's version of a document includes the user's accepted writes. Usually, the feed
  * reports the etag of the write's response. But it skips that etag if another write follows at once, or if the document
- * is outside the query. The download then reconnects. The request carries the causal tokens of the accepted writes, so
- * its `snapshot-end` proves that the result has them.
+ * stays outside the query. The download then reconnects. The request carries the causal tokens of the accepted writes,
+ * so its `snapshot-end` proves that the result has them.
  */
 
 import { isFromKnot, type KnotError } from "../error.js";
 import { Follower } from "../feed.js";
 import { backOff, pause } from "../pacing.js";
 import { QueryResult, type Reported } from "../result.js";
+import type { FeedName, OfflineQuery } from "./database.js";
 import { isStoreFull } from "./reserve.js";
-import { awaitedReceipt, catchUp, hasQueuedEdits, type Row } from "./row.js";
+import { awaitedReceipt, catchUp, hasQueuedEdits, type Row, shownBranch } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { type Draft, DRAINING, type FeedName, isSameQuery, type OfflineQuery, type UpdateOptions } from "./store.js";
+import { DRAINING, isSameQuery, type Staged, type UpdateOptions } from "./store.js";
 
 /** How long an accepted write waits for its etag before the feed reconnects. */
 const ETAG_WAIT_MS = 250;
@@ -25,6 +26,9 @@ const GATHER_MS = 200;
 const MERGED_KEPT_MS = 10_000;
 /** How often to ask whether a user has regained access. */
 const FORBIDDEN_RETRY_MS = 30_000;
+/** The pause before a result that was too large is fetched again. It doubles, because each attempt can be large. */
+const TOO_LARGE_RETRY_MIN_MS = 10_000;
+const TOO_LARGE_RETRY_MAX_MS = 600_000;
 
 export interface FeedStatus {
   state: "live" | "stale" | "paused";
@@ -47,6 +51,10 @@ export class Download {
   #position: string | undefined;
   #isConnecting = true;
   #retries = 0;
+  /** How often in a row the result has exceeded a limit. */
+  #oversized = 0;
+  /** The etags with which edited documents have left the result. Their rows have no version that could tell. */
+  readonly #departures = new Map<string, string>();
   /** The last commit has not fit. */
   #isStoreFull = false;
 
@@ -66,6 +74,7 @@ export class Download {
       this.#isConnecting = true;
       if (this.feed === "remote") {
         this.#coveredIds = this.#awaitedIds();
+        this.#departures.clear();
         void this.#untilWriteIsOverdue(signal).then(() => connection.abort());
       }
 
@@ -96,6 +105,7 @@ export class Download {
         progress.position = step.position;
         if (step.event?.type === "reset") progress.isReset = true;
         if (step.event && "key" in step.event) progress.keys.add(step.event.key);
+        if (step.event?.type === "delete" || step.event?.type === "leave") this.#noteDeparture(step.event);
       }
 
       // Part of a snapshot is no result.
@@ -103,11 +113,14 @@ export class Download {
         if (!(await this.#save(result.documents, progress))) return;
         progress = { keys: new Set(), isReset: false };
         this.#retries = 0;
+        this.#oversized = 0;
         // The position is valid only on this server, so the next connection should go there too.
         if (this.#isConnecting && this.feed === "remote") route.current = follower.server;
       }
       this.#isConnecting = !result.isLive;
-      this.onStatus?.({ state: result.isLive ? "live" : "stale", error: result.interruption });
+      // The mirror stays paused until a result that was too large has fit.
+      const state = result.isLive ? "live" : "stale";
+      if (this.#oversized === 0) this.onStatus?.({ state, error: result.interruption });
       if (result.isLive && this.#isOutboxLong()) await pause(GATHER_MS, signal);
     }
   }
@@ -129,7 +142,28 @@ export class Download {
     }
     this.#isConnecting = false;
     this.onStatus?.({ state: "paused", error });
-    await pause(isRevoked ? FORBIDDEN_RETRY_MS : Infinity, signal);
+    if (isRevoked) return pause(FORBIDDEN_RETRY_MS, signal);
+    await pause(Math.min(TOO_LARGE_RETRY_MIN_MS * 2 ** this.#oversized++, TOO_LARGE_RETRY_MAX_MS), signal);
+  }
+
+  #noteDeparture({ key, etag }: { key: string; etag: string }): void {
+    const row = this.session.store.rows.get(key);
+    if (this.feed === "remote" && row && shownBranch(row)) this.#departures.set(key, etag);
+  }
+
+  /** Ends the branches whose last write has taken their document out of the result. */
+  async #catchUpDepartures(): Promise<void> {
+    const { store } = this.session;
+    const hasDeparted = (row: Row) =>
+      !row.remote && awaitedReceipt(row)?.etag === (this.#departures.get(row.key) ?? "");
+    const departed = store.editedRows().filter(hasDeparted);
+    if (departed.length === 0) return;
+
+    const ids = new Set(departed.flatMap((row) => awaitedReceipt(row)?.editId ?? []));
+    await store.update((staged) => {
+      for (const { key } of departed) staged.update(key, (row) => catchUp(row, ids));
+    }, DRAINING);
+    for (const { key } of departed) this.#departures.delete(key);
   }
 
   /**
@@ -141,23 +175,23 @@ export class Download {
     const { feed } = this;
     const { store, route } = this.session;
     let isCurrent = false;
-    const change = (draft: Draft) => {
-      isCurrent = isSameQuery(draft.header.query, this.#query) && draft.positions[feed] === this.#position;
+    const change = (staged: Staged) => {
+      isCurrent = isSameQuery(staged.header.query, this.#query) && staged.positions[feed] === this.#position;
       if (!isCurrent) return;
 
-      for (const key of isReset ? [...draft.committed.keys(), ...keys] : keys) {
-        draft.update(key, (row) => withDocument(row, feed, documents.get(key)));
+      for (const key of isReset ? [...staged.committed.keys(), ...keys] : keys) {
+        staged.update(key, (row) => withDocument(row, feed, documents.get(key)));
       }
       if (feed === "remote") {
         for (const { key } of store.editedRows()) {
-          draft.update(key, (row) => expireMergedBranch(catchUp(row, this.#coveredIds), isReset));
+          staged.update(key, (row) => expireMergedBranch(catchUp(row, this.#coveredIds), isReset));
         }
       }
 
-      draft.clearsLog ||= isReset;
-      if (position !== draft.positions[feed]) {
-        draft.positions = { ...draft.positions, [feed]: position };
-        draft.header = { ...draft.header, causalToken: route.cluster.ledger.exportLatest() };
+      staged.clearsLog ||= isReset;
+      if (position !== staged.positions[feed]) {
+        staged.positions = { ...staged.positions, [feed]: position };
+        staged.header = { ...staged.header, causalToken: route.cluster.ledger.exportLatest() };
       }
     };
 
@@ -196,17 +230,17 @@ export class Download {
   /** Afterwards the stored documents are the result at no position, so the feed starts over. */
   #savePart(documents: ReadonlyMap<string, Reported<object>>, keys: string[], options?: UpdateOptions): Promise<void> {
     const { feed } = this;
-    return this.session.store.update((draft) => {
-      const isSuperseded = ![this.#position, undefined].includes(draft.positions[feed]);
-      if (isSuperseded || !isSameQuery(draft.header.query, this.#query)) return;
+    return this.session.store.update((staged) => {
+      const isSuperseded = ![this.#position, undefined].includes(staged.positions[feed]);
+      if (isSuperseded || !isSameQuery(staged.header.query, this.#query)) return;
 
       for (const key of keys) {
-        draft.update(key, (row) => withDocument(row, feed, documents.get(key)));
-        if (feed === "remote") draft.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
+        staged.update(key, (row) => withDocument(row, feed, documents.get(key)));
+        if (feed === "remote") staged.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
       }
-      if (!keys.some((key) => draft.changed.has(key))) return;
-      draft.positions = { ...draft.positions, [feed]: undefined };
-      draft.clearsLog ||= keys.some((key) => !documents.has(key));
+      if (!keys.some((key) => staged.changed.has(key))) return;
+      staged.positions = { ...staged.positions, [feed]: undefined };
+      staged.clearsLog ||= keys.some((key) => !documents.has(key));
     }, options);
   }
 
@@ -229,6 +263,8 @@ export class Download {
       await this.session.store.observers.until(() => this.#awaitedIds().size > 0, signal).catch(() => undefined);
       const earlier = this.#awaitedIds();
       await pause(ETAG_WAIT_MS, signal);
+      // If the store is full, the next connection does the same.
+      await this.#catchUpDepartures().catch(() => undefined);
       if (!this.#isConnecting && [...this.#awaitedIds()].some((id) => earlier.has(id))) return;
     }
   }

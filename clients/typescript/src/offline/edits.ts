@@ -3,6 +3,7 @@
 import type { PatchOperation } from "../collection.js";
 import { KnotError } from "../error.js";
 import { encodeJson } from "../json.js";
+import { fieldOf, type Fields, isEqual, isObject } from "./values.js";
 
 /** Characters of a combined patch. It is far below the server's limits, so that combining causes no refusal. */
 const COMBINED_LENGTH_MAX = 32 * 1024;
@@ -14,8 +15,6 @@ export type Edit =
   | { type: "patch"; operations: readonly PatchOperation[] }
   | { type: "increment"; pointer: string; by: number }
   | { type: "delete" };
-
-type Fields = Record<string, unknown>;
 
 /** The document after the edit. `undefined` stands for a missing one. */
 export function applyEdit(document: object | undefined, edit: Edit): object | undefined {
@@ -164,16 +163,16 @@ function child(parent: unknown, name: string): unknown {
 
 function optionalChild(parent: unknown, name: string): unknown {
   if (Array.isArray(parent)) return parent[parseIndex(name)];
-  return isObject(parent) && Object.hasOwn(parent, name) ? parent[name] : undefined;
+  return isObject(parent) ? fieldOf(parent, name) : undefined;
 }
 
-function parsePointer(pointer: string): string[] {
+export function parsePointer(pointer: string): string[] {
   if (!/^(\/([^/~]|~[01])*)*$/.test(pointer)) throw new KnotError("invalid", `${pointer} is no JSON Pointer`);
   const [, ...names] = pointer.split("/");
   return names.map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
 }
 
-function pointerTo(name: string): string {
+export function pointerTo(name: string): string {
   return `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`;
 }
 
@@ -186,13 +185,6 @@ function missing(name: string): KnotError {
   return new KnotError("invalid", `the document has no field or element ${JSON.stringify(name)} at that path`);
 }
 
-function isEqual(one: unknown, other: unknown): boolean {
-  const areContainers = (isObject(one) && isObject(other)) || (Array.isArray(one) && Array.isArray(other));
-  if (!areContainers) return one === other;
-  const names = [...Object.keys(one), ...Object.keys(other)];
-  return [...new Set(names)].every((name) => isEqual(optionalChild(one, name), optionalChild(other, name)));
-}
-
 function isSmall(patch: object): boolean {
   return encodeJson(patch).length <= COMBINED_LENGTH_MAX;
 }
@@ -200,8 +192,4 @@ function isSmall(patch: object): boolean {
 function asDocument(value: unknown): object {
   if (!isObject(value)) throw new KnotError("invalid", "a document must be a JSON object");
   return value;
-}
-
-function isObject(value: unknown): value is Fields {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }

@@ -4,13 +4,19 @@
  *     any tab     mirror.ts --- write --->  store.ts  <--- documents --- download.ts  \  the leading tab,
  *                           <-- read -----  IndexedDB ---- outbox -----> upload.ts    /  chosen in sync.ts
  *
- * `row.ts` has the state of one document, `records.ts` its stored form, and `edits.ts` computes the effect of a write.
- * None of them does I/O.
+ * `uncommitted.ts` shows a tab's writes until they are stored. `row.ts` has the state of one document, and `records.ts`
+ * its stored form. `edits.ts` computes the effect of a write, and `rebase.ts` moves it onto a later version. Those last
+ * four do no I/O.
  *
  * @module
  */
 
+export type { OfflineQuery } from "./database.js";
+export type { Draft } from "./draft.js";
 export type { Edit } from "./edits.js";
-export { type DocumentStatus, logout, OfflineMirror, type OfflineOptions, type OfflineState } from "./mirror.js";
+export { fromLines, type Lines, toLines } from "./lines.js";
+export { logout, OfflineMirror } from "./mirror.js";
+export type { DocumentStatus, OfflineOptions, OfflineState, OfflineWriteOptions } from "./mirror.js";
 export type { Reason, Unsent } from "./row.js";
-export type { OfflineQuery, UnsentInCollection } from "./store.js";
+export type { UnsentInCollection } from "./store.js";
+export type { Version } from "./version.js";

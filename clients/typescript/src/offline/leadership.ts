@@ -3,7 +3,7 @@
  *
  * Every tab asks for one Web Lock, and its holder *leads*. The browser releases the lock when that tab closes or
  * crashes, but not while it is frozen or shows a dialog. So the other tabs ping the leader, and steal the lock if it is
- * silent. The leader answers without a timer, because the browser throttles the timers of a hidden tab.
+ * silent. The leader answers from a timer, which proves that it runs. A hidden tab delays such a timer by up to 1 s.
  *
  * A leader that wakes up can act before it learns of the theft. That is safe: its writes have idempotency keys, their
  * outcomes apply only to edits that are still queued, and a download commits only on top of its own last position.

@@ -5,18 +5,31 @@ import { Collection, type Conflict, type MergePatch, type PatchOperation, random
 import { KnotError, positive } from "../error.js";
 import type { CallOptions } from "../failover.js";
 import { decodeJson, encodeJson } from "../json.js";
+import { pause } from "../pacing.js";
 import { headerValue, segment } from "../request.js";
 import { resultLimits } from "../result.js";
+import type { OfflineQuery } from "./database.js";
+import { Draft } from "./draft.js";
 import type { Edit } from "./edits.js";
 import { isStoreFull } from "./reserve.js";
-import { discard, discardBranch, enqueue, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
+import { discard, discardBranch, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
 import type { SyncOptions } from "./session.js";
-import { type Draft, DRAINING, erase, type OfflineQuery, Store, type UnsentInCollection } from "./store.js";
+import { DRAINING, erase, Store, type UnsentInCollection } from "./store.js";
 import { Sync } from "./sync.js";
+import { Uncommitted } from "./uncommitted.js";
+import { Version } from "./version.js";
+
+/** How long a logout waits for the store before it ends the session all the same. */
+const ERASE_WAIT_MS = 5000;
 
 export interface OfflineOptions extends SyncOptions {
   /** By default, all documents that the user may read. It applies to all tabs, like {@link OfflineMirror.select}. */
   query?: OfflineQuery;
+}
+
+export interface OfflineWriteOptions<T extends object> {
+  /** The {@link OfflineMirror.version} that you have edited. By default, it is what the mirror shows at the call. */
+  base?: Version<T>;
 }
 
 export type OfflineState =
@@ -33,14 +46,21 @@ export type OfflineState =
 export type DocumentStatus = "pending" | "refused" | "conflict" | "synced";
 
 /**
- * The documents of a collection and the user's unsent writes, in IndexedDB. A write resolves once it is on the local
- * disk, and reads show it from then on. Do not modify the values that you read.
+ * The documents of a collection and the user's unsent writes, in IndexedDB. Reads show a write as soon as its call
+ * returns. Its promise resolves once it is on the local disk, or rejects after the mirror has taken it back. Do not
+ * modify the values that you read.
  */
 export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   readonly #sync: Sync;
+  readonly #uncommitted: Uncommitted;
+  readonly #closing = new AbortController();
+  /** Aborts with the reason why the mirror has ended. */
+  readonly #ended: AbortSignal;
 
   private constructor(sync: Sync) {
     this.#sync = sync;
+    this.#uncommitted = new Uncommitted(sync.store);
+    this.#ended = AbortSignal.any([this.#closing.signal, sync.store.closed]);
   }
 
   /** Resolves once the stored documents are readable, without waiting for a server. */
@@ -57,12 +77,12 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   }
 
   get state(): OfflineState {
-    return this.#sync.store.closed.aborted ? "ended" : this.#sync.status.state;
+    return this.#ended.aborted ? "ended" : this.#sync.status.state;
   }
 
   /** Why the mirror is not live, or cannot send a write. */
   get error(): KnotError | undefined {
-    return (this.#sync.store.closed.reason as KnotError | undefined) ?? this.#sync.status.error;
+    return (this.#ended.reason as KnotError | undefined) ?? this.#sync.status.error;
   }
 
   /** The URL of the server in use. */
@@ -88,11 +108,21 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     return shownValue(this.#row(key)) as T | undefined;
   }
 
+  /** The document as the mirror shows it now. Keep it while a user edits its value, and pass it as `base`. */
+  version(key: string): Version<T> {
+    return new Version(this.#row(key));
+  }
+
+  /** Holds the edits of a form until it is saved. A draft needs no closing. */
+  draft(key: string): Draft<T> {
+    return new Draft(this, key);
+  }
+
   /** Keys and values, in no particular order. */
   *[Symbol.iterator](): Generator<[string, T], void> {
-    for (const [key, row] of this.#store.rows) {
+    for (const row of this.#uncommitted.over(this.#store.rows.values())) {
       const value = shownValue(row);
-      if (value) yield [key, value as T];
+      if (value) yield [row.key, value as T];
     }
   }
 
@@ -111,32 +141,32 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
 
   /** The pending writes, and the refused ones, which have a `reason`. */
   unsent(): Unsent<T>[] {
-    return this.#store.editedRows().flatMap(unsentOf) as Unsent<T>[];
+    return [...this.#uncommitted.over(this.#store.editedRows())].flatMap(unsentOf) as Unsent<T>[];
   }
 
-  /** Creates or replaces a document. The server records only how `value` differs from what the mirror shows. */
-  put(key: string, value: T): Promise<void> {
-    return this.#write(key, { type: "put", value });
+  /** Creates or replaces a document. The server records only how `value` differs from the base. */
+  put(key: string, value: T, options?: OfflineWriteOptions<T>): Promise<void> {
+    return this.#write(key, { type: "put", value }, options);
   }
 
   /** Sets the fields of `patch`, and removes those that are null. */
-  merge(key: string, patch: MergePatch<T>): Promise<void> {
-    return this.#write(key, { type: "merge", patch });
+  merge(key: string, patch: MergePatch<T>, options?: OfflineWriteOptions<T>): Promise<void> {
+    return this.#write(key, { type: "merge", patch }, options);
   }
 
-  /** Applies a JSON Patch. Its indexes and tests refer to what the mirror shows. */
-  patch(key: string, operations: readonly PatchOperation[]): Promise<void> {
-    return this.#write(key, { type: "patch", operations });
+  /** Applies a JSON Patch. Its indexes and tests refer to the base. */
+  patch(key: string, operations: readonly PatchOperation[], options?: OfflineWriteOptions<T>): Promise<void> {
+    return this.#write(key, { type: "patch", operations }, options);
   }
 
   /** Adds `by` to the counter at `pointer`, such as `/visits`. */
-  increment(key: string, pointer: string, by: number): Promise<void> {
-    return this.#write(key, { type: "increment", pointer, by });
+  increment(key: string, pointer: string, by: number, options?: OfflineWriteOptions<T>): Promise<void> {
+    return this.#write(key, { type: "increment", pointer, by }, options);
   }
 
-  /** Deletes a document. If it has an edit that the mirror does not show, the server refuses. */
-  delete(key: string): Promise<void> {
-    return this.#write(key, { type: "delete" });
+  /** Deletes a document. If it has an edit that the base lacks, the server refuses. */
+  delete(key: string, options?: OfflineWriteOptions<T>): Promise<void> {
+    return this.#write(key, { type: "delete" }, options);
   }
 
   /** Forgets an entry of {@link unsent}. A pending write may have reached a server all the same. */
@@ -144,12 +174,13 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     const key = this.unsent().find((unsent) => unsent.id === id)?.key;
     if (key === undefined) return;
 
+    await this.#uncommitted.settled();
     try {
-      await this.#store.update((draft) => draft.update(key, (row) => discard(row, id)), DRAINING);
+      await this.#store.update((staged) => staged.update(key, (row) => discard(row, id)), DRAINING);
     } catch (error) {
       if (!isStoreFull(error)) throw error;
       // Keeping the accepted edits of a branch needs space, but deleting all of it does not.
-      await this.#store.update((draft) => draft.update(key, (row) => discardBranch(row, id)), DRAINING);
+      await this.#store.update((staged) => staged.update(key, (row) => discardBranch(row, id)), DRAINING);
     }
   }
 
@@ -165,49 +196,60 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
 
   /** Resolves once `condition` holds, and checks it after each change. Rejects if the mirror ends first. */
   async until(condition: () => boolean, { signal }: CallOptions = {}): Promise<void> {
-    const { observers, closed } = this.#store;
-    await observers.until(() => {
-      closed.throwIfAborted();
+    await this.#store.observers.until(() => {
+      this.#ended.throwIfAborted();
       return condition();
     }, signal);
   }
 
-  /** Releases the connections and the memory. The documents and the outbox stay on disk. */
+  /** Releases the connections and the memory. Earlier writes still reach the disk, where the outbox stays. */
   close(): void {
     const { store } = this.#sync;
+    const reason = new KnotError("closed", "the mirror is closed");
     store.observers.unsubscribeAll();
-    store.close(new KnotError("closed", "the mirror is closed"));
+    this.#closing.abort(reason);
+    store.observers.notify();
+    void this.#uncommitted.settled().then(() => store.close(reason));
   }
 
   get #store(): Store {
-    this.#sync.store.closed.throwIfAborted();
+    this.#ended.throwIfAborted();
     return this.#sync.store;
   }
 
   #row(key: string): Row {
-    return this.#store.rows.get(key) ?? { key };
+    this.#ended.throwIfAborted();
+    return this.#uncommitted.row(key) ?? { key };
   }
 
-  async #write(key: string, given: Edit): Promise<void> {
+  async #write(key: string, given: Edit, { base }: OfflineWriteOptions<T> = {}): Promise<void> {
     segment("the key", key);
+    if (base !== undefined && (!(base instanceof Version) || base.key !== key)) {
+      throw new KnotError("invalid", "the base must be a version of this document");
+    }
+
     // This copy holds exactly what the server will get, whatever the caller does to the original.
     const edit = decodeJson(encodeJson(given), this.#sync.route.cluster.bigints) as Edit;
-    const seen = this.#row(key);
-    const change = (draft: Draft) => draft.update(key, (row) => enqueue(row, seen, { id: randomKey(), edit }));
-    await this.#store.update(change, { mayUseReserve: edit.type === "delete" });
+    const shown = this.#row(key);
+    await this.#uncommitted.add(base ? Version.rowOf(base) : shown, { id: randomKey(), edit });
   }
 }
 
 /**
  * Erases the user's store, which ends their mirrors in all tabs, and then logs the client out. If the user has unsent
- * writes in any collection, it only returns them, unless `discardUnsent` is set.
+ * writes in any collection, it only returns them, unless `discardUnsent` is set. The session also ends if the store
+ * fails or is blocked.
  */
 export async function logout(
   client: Client,
   userId: string,
   { discardUnsent = false, signal }: CallOptions & { discardUnsent?: boolean } = {},
 ): Promise<UnsentInCollection[]> {
-  const unsent = await erase(userId, discardUnsent);
-  if (unsent.length === 0) await client.logout({ signal });
-  return unsent;
+  const answered = new AbortController();
+  const erased = erase(userId, discardUnsent);
+  const outcome = await Promise.race([erased.catch(() => undefined), pause(ERASE_WAIT_MS, answered.signal)]);
+  answered.abort();
+
+  if (!outcome?.length) await client.logout({ signal });
+  return erased;
 }

@@ -8,15 +8,17 @@
 
 import { KnotError } from "../error.js";
 import { backOff } from "../pacing.js";
-import { accept, type QueuedEdit, type Receipt, refuse, type Row, seal, toReason } from "./row.js";
+import { accept, type Latest, type QueuedEdit, type Receipt, refuse, type Row, seal, toReason } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { type Draft, DRAINING } from "./store.js";
+import { DRAINING, type Staged } from "./store.js";
 
 /** A server has accepted or refused the edit for good. */
 export interface FinalOutcome {
   readonly key: string;
   readonly editId: string;
   readonly outcome: Receipt | KnotError;
+  /** A version with the accepted edit and the changes of others. */
+  readonly latest?: Latest;
 }
 
 export interface NextEdit extends QueuedEdit {
@@ -64,7 +66,7 @@ export class Outbox {
       return;
     }
 
-    const change = (draft: Draft) => this.#apply(draft, outcomes);
+    const change = (staged: Staged) => this.#apply(staged, outcomes);
     try {
       await (mayDefer ? store.defer(change, DRAINING) : store.flush(change, DRAINING));
     } catch (error) {
@@ -73,9 +75,10 @@ export class Outbox {
   }
 
   #keep(outcomes: readonly FinalOutcome[], error: KnotError): void {
+    // The next edit now leaves with the base of the receipt, so its branch must not move.
     for (const final of outcomes) {
       const ofDocument = this.#unstored.get(final.key) ?? new Map<string, FinalOutcome>();
-      this.#unstored.set(final.key, ofDocument.set(final.editId, final));
+      this.#unstored.set(final.key, ofDocument.set(final.editId, { ...final, latest: undefined }));
     }
     if (!this.#error) void this.#retryStoring(error);
   }
@@ -88,8 +91,8 @@ export class Outbox {
     let failures = 0;
     while (this.#unstored.size > 0 && !signal.aborted) {
       try {
-        await store.update((draft) => {
-          for (const { key } of store.editedRows()) draft.update(key, seal);
+        await store.update((staged) => {
+          for (const { key } of store.editedRows()) staged.update(key, seal);
         }, DRAINING);
         await this.#storeEachDocument();
       } catch {
@@ -106,7 +109,7 @@ export class Outbox {
     for (const [key, ofDocument] of [...this.#unstored]) {
       const outcomes = [...ofDocument.values()];
       try {
-        await this.session.store.update((draft) => this.#apply(draft, outcomes), DRAINING);
+        await this.session.store.update((staged) => this.#apply(staged, outcomes), DRAINING);
         for (const { editId } of outcomes) ofDocument.delete(editId);
       } finally {
         // A document that does not fit goes last, so that it blocks no smaller one.
@@ -116,12 +119,12 @@ export class Outbox {
     }
   }
 
-  #apply(draft: Draft, outcomes: readonly FinalOutcome[]): void {
-    for (const { key, editId, outcome } of outcomes) {
+  #apply(staged: Staged, outcomes: readonly FinalOutcome[]): void {
+    for (const { key, editId, outcome, latest } of outcomes) {
       const settle = (row: Row) =>
-        outcome instanceof KnotError ? refuse(row, editId, toReason(outcome)) : accept(row, outcome);
-      draft.update(key, settle);
+        outcome instanceof KnotError ? refuse(row, editId, toReason(outcome)) : accept(row, outcome, latest);
+      staged.update(key, settle);
     }
-    draft.header = { ...draft.header, causalToken: this.session.route.cluster.ledger.exportLatest() };
+    staged.header = { ...staged.header, causalToken: this.session.route.cluster.ledger.exportLatest() };
   }
 }

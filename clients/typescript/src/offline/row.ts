@@ -2,7 +2,8 @@
  * All that the mirror knows of one document. Rows are immutable, and each function here returns the next one.
  *
  * The first write of a document starts a *branch* at the version that the tab showed. Further writes extend the branch,
- * and readers see its value instead of the server's. Each response names the base of the branch's next edit.
+ * and readers see its value instead of the server's. Each response names the base of the branch's next edit. If others
+ * have changed the document meanwhile, the branch [moves](./rebase.ts) onto their version, unless the two clash.
  *
  *               write            last response              the feed has the writes           10 s
  *     no branch -----> sending ----------------> accepted --------------------------> merged ------> no branch
@@ -10,10 +11,12 @@
  *                         ^------- write by a tab that still showed the branch ----------'
  */
 
-import type { Written } from "../collection.js";
+import type { Conflict, Versioned, Written } from "../collection.js";
 import { KnotError } from "../error.js";
 import type { Reported } from "../result.js";
-import { applyEdit, combineEdits, type Edit } from "./edits.js";
+import { applyEdit, combineEdits, type Edit, parsePointer } from "./edits.js";
+import { rebase, tryEdit } from "./rebase.js";
+import { fieldOf, type Fields, isEqual } from "./values.js";
 
 /** Each write stores its whole branch again. */
 const EDITS_MAX = 10_000;
@@ -58,6 +61,11 @@ export interface QueuedEdit {
 export interface Receipt extends Pick<Written, "etag" | "base"> {
   readonly editId: string;
   readonly causalToken: string | undefined;
+}
+
+/** A server's version of a document. */
+export interface Latest extends Versioned<object> {
+  readonly conflicts: readonly Conflict[];
 }
 
 /** The fields of a {@link KnotError} that can be stored. */
@@ -108,9 +116,15 @@ export function unsentOf(row: Row): Unsent[] {
   return [...(row.refused ?? []), ...(pending ? [pending] : [])];
 }
 
-/** Adds a write. `seen` is the row that the tab showed when the application made it, and can be older than `row`. */
-export function enqueue(row: Row, seen: Row, next: QueuedEdit): Row {
-  const branch = branchFor(row, seen, next);
+/** Whether the values of two rows of one document differ at most by writes of this user. */
+export function differsOnlyByOwnWrites(one: Row, other: Row): boolean {
+  return rootOf(one) === rootOf(other);
+}
+
+/** Adds a write. `seen` is the row that its author saw, and can be older than `row`. */
+export function enqueue(row: Row, seen: Row, given: QueuedEdit): Row {
+  const { branch, edit } = place(row, seen, given);
+  const next = { id: given.id, edit };
   const value = applyEdit(branch.value, next.edit);
 
   const last = row.isLastEditOpen ? branch.queue.at(-1) : undefined;
@@ -126,20 +140,38 @@ export function seal(row: Row): Row {
   return row.isLastEditOpen ? { ...row, isLastEditOpen: false } : row;
 }
 
-/** A server has taken the first queued edit. */
-export function accept(row: Row, receipt: Receipt): Row {
+/** Whether the branch may move onto a later version once this edit is accepted: no tab has sent what follows it. */
+export function mayMoveAfter({ branch, isLastEditOpen }: Row, editId: string): boolean {
+  return isLastEditOpen === true && branch?.queue.length === 2 && branch.queue[0]?.id === editId;
+}
+
+/** A server has taken the first queued edit. `latest` is a version that includes it. */
+export function accept(row: Row, receipt: Receipt, latest?: Latest): Row {
   const [first, ...queue] = row.branch?.queue ?? [];
   if (!row.branch || first?.id !== receipt.editId) return row;
 
   const baseValue = applyEdit(row.branch.baseValue, first.edit);
-  const accepted = { ...row, branch: { ...row.branch, base: receipt.base, baseValue, queue, receipt } };
+  const branch = { ...row.branch, base: receipt.base, baseValue, queue, receipt };
+  const accepted = { ...row, branch: latest && mayMoveAfter(row, first.id) ? moveBranch(branch, latest) : branch };
   return catchUp(queue.length > 1 ? accepted : seal(accepted));
+}
+
+/** Whether the edit's result breaks the collection's schema. A later edit may make it valid again. */
+export function isInvalidResult({ status, body }: Reason): boolean {
+  return status === 422 && body?.field !== undefined;
 }
 
 /** A server has refused the first queued edit, and so the others have no base. */
 export function refuse(row: Row, editId: string, reason: Reason): Row {
   const pending = pendingOf(row);
-  if (pending?.id !== editId) return row;
+  if (!row.branch || pending?.id !== editId) return row;
+
+  const queue = isInvalidResult(reason) ? skipFirstResult(row.branch) : undefined;
+  if (queue) {
+    const retried = { ...row, branch: { ...row.branch, queue } };
+    return queue.length > 1 && queue.at(-1) === row.branch.queue.at(-1) ? retried : seal(retried);
+  }
+
   const refusal = { ...pending, reason, refusedAtMs: Date.now() };
   return { ...discard(row, editId), refused: [...(row.refused ?? []), refusal] };
 }
@@ -167,16 +199,70 @@ export function catchUp(row: Row, coveredIds?: ReadonlySet<string>): Row {
   return { ...row, branch: { ...row.branch, mergedAtMs: Date.now() } };
 }
 
-/** Chooses a branch without any change of another user that the application has not seen. */
-function branchFor(row: Row, seen: Row, { id, edit }: QueuedEdit): Branch {
-  const seenRoot = shownBranch(seen)?.root ?? seen.remote?.etag ?? "none";
-  const hasSeenMerge = !shownBranch(seen) && seen.branch?.id === row.branch?.id;
-  if (row.branch?.root === seenRoot && !hasSeenMerge) return row.branch;
-  if (!shownBranch(row) && !shownBranch(seen)) return newBranch(seen, id);
+function rootOf(row: Row): string {
+  return shownBranch(row)?.root ?? row.remote?.etag ?? "none";
+}
 
-  // The version that the tab showed is out of reach. These edits name their fields, so they fit any version.
-  if (edit.type === "merge" || edit.type === "increment") return shownBranch(row) ?? newBranch(row, id);
-  throw new KnotError("precondition-failed", "the document has just changed; read it again");
+/** Chooses the branch for a write, and its edit there. That undoes no change which its author has not seen. */
+function place(row: Row, seen: Row, { id, edit }: QueuedEdit): { branch: Branch; edit: Edit } {
+  const shown = shownBranch(row) ?? newBranch(row, id);
+  const from = shownValue(seen);
+  const moved = rebase(edit, { from, onto: shown.value, overwrites: differsOnlyByOwnWrites(seen, row) });
+  if (moved) return { branch: shown, edit: moved };
+
+  // The server must get the edit with its own base, in order to list the clash. A row has room for only one branch.
+  const fork = shownBranch(row) ? undefined : branchAt(row, seen, id);
+  if (fork) return { branch: fork, edit };
+  throw new KnotError("precondition-failed", "another write has just changed the same value; read the document again");
+}
+
+/** A branch without queued edits at the version that `seen` shows, if a server can name that version. */
+function branchAt(row: Row, seen: Row, id: string): Branch | undefined {
+  const earlier = shownBranch(seen);
+  if (!earlier) return newBranch(seen, id);
+  if (earlier.queue.length === 0) return earlier;
+
+  // Its edits have been accepted since.
+  return row.branch?.root === earlier.root && isEqual(row.branch.value, earlier.value) ? row.branch : undefined;
+}
+
+/** Moves a branch with one queued edit onto a version that has all its accepted ones, unless the two clash. */
+function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): Branch {
+  const [queued] = branch.queue;
+  const edit = queued && rebase(queued.edit, { from: branch.baseValue, onto });
+  if (!queued || !edit) return branch;
+
+  // On the new base, the edit would resolve a conflict whose other value its author has not seen.
+  const value = applyEdit(onto, edit);
+  for (const { pointer } of conflicts) {
+    const [name = ""] = parsePointer(pointer);
+    if (!value || !isEqual(fieldOf(onto as Fields, name), fieldOf(value as Fields, name))) return branch;
+  }
+  return { ...branch, root: etag, base: etag, baseValue: onto, queue: [{ ...queued, edit }], value };
+}
+
+/**
+ * Joins the first queued edit with a later one, so that the server does not see the value in between. The result has
+ * the id of the later edit, which no tab has sent. Returns `undefined` if no edit can be joined.
+ */
+function skipFirstResult({ baseValue, queue }: Branch): QueuedEdit[] | undefined {
+  const [first, second, ...rest] = queue;
+  if (!first || !second) return undefined;
+  const combined = combineEdits(first.edit, second.edit);
+  if (combined) return [{ id: second.id, edit: combined }, ...rest];
+  if (first.edit.type === "increment") return undefined;
+
+  // A put would turn increments into plain numbers, so they follow it, provided that this gives the same value.
+  const position = queue.findIndex(({ edit }, index) => index > 0 && edit.type !== "increment");
+  const later = queue[position];
+  if (!later) return undefined;
+  const valueAfter = (edits: readonly QueuedEdit[]) => edits.map(({ edit }) => edit).reduce(tryEdit, baseValue);
+
+  const value = valueAfter([first, later]);
+  if (!value) return undefined;
+  const joined: QueuedEdit[] = [{ id: later.id, edit: { type: "put", value } }, ...queue.slice(1, position)];
+  const isSame = isEqual(valueAfter(joined), valueAfter(queue.slice(0, position + 1)));
+  return isSame ? [...joined, ...queue.slice(position + 1)] : undefined;
 }
 
 function newBranch({ remote }: Row, id: string): Branch {

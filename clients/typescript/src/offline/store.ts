@@ -9,10 +9,12 @@
  * tab that misses the entry of its own revision thus knows that records may be gone.
  */
 
+import { randomKey } from "../collection.js";
 import { KnotError } from "../error.js";
-import type { FeedQuery, Subject } from "../feed.js";
-import { type DBSchema, deleteDB, type IDBPDatabase, type IDBPTransaction, openDB } from "../idb/index.js";
+import type { Subject } from "../feed.js";
 import { Observers } from "../observers.js";
+import { Database, type FeedName, type Header, type OfflineQuery, rangeOf, storageError } from "./database.js";
+import { TABLES, type Transaction } from "./database.js";
 import { countRecords, diffRecords, joinRecords, type RecordChange } from "./records.js";
 import { isStoreFull, padding } from "./reserve.js";
 import { type Row, type Unsent, unsentOf } from "./row.js";
@@ -23,9 +25,11 @@ const LOGGED_REVISIONS = 128;
 const DEFERRAL_MAX_MS = 400;
 /** How long a transaction waits for its turn before the store reports that. */
 const BLOCKED_AFTER_MS = 3000;
-const TABLES = ["headers", "positions", "rows", "log", "reserve"] as const;
 const FEEDS = ["remote", "conflicted"] as const;
 const RESERVE_KEY = 0;
+
+/** The stores of this tab. A logout closes them before it returns. */
+const openStores = new Set<Store>();
 
 export interface UpdateOptions {
   /** The update helps to drain a full store, so it may take the space of the reserve. */
@@ -34,45 +38,19 @@ export interface UpdateOptions {
 
 export const DRAINING: UpdateOptions = { mayUseReserve: true };
 
-/** Which documents of the collection the mirror holds. */
-export type OfflineQuery = Pick<FeedQuery, "prefix" | "where">;
-
-/** A feed, named after the field of the rows that it fills. */
-export type FeedName = (typeof FEEDS)[number];
-
 /** Where each feed resumes. They are no part of the header, so that a full store can delete them. */
 export type Positions = Readonly<Partial<Record<FeedName, string>>>;
-
-/** What the store keeps of a collection besides its rows and positions. */
-export interface Header {
-  readonly subject: Subject;
-  readonly revision: number;
-  readonly query: OfflineQuery;
-  /** Of the latest accepted writes. */
-  readonly causalToken: string;
-}
-
-/** Each key, except that of the reserve, begins with the collection's path. */
-interface Schema extends DBSchema {
-  headers: { key: string; value: Header };
-  positions: { key: [string, FeedName]; value: string };
-  rows: { key: [path: string, key: string, name: string]; value: Row };
-  log: { key: [string, number]; value: string[] };
-  reserve: { key: number; value: ArrayBuffer };
-}
-
-type Transaction = IDBPTransaction<Schema, typeof TABLES, "readwrite">;
 
 interface Update extends UpdateOptions {
   /** Its caller has been told that it has no effect, so it must not run again. */
   hasThrown?: boolean;
-  change: (draft: Draft) => void;
+  change: (staged: Staged) => void;
   resolve: () => void;
   reject: (error: unknown) => void;
 }
 
 /** The changes of one transaction. */
-export class Draft {
+export class Staged {
   readonly changed = new Map<string, Row>();
   /** Also erases the log, which may name documents that the user has lost. */
   clearsLog = false;
@@ -97,8 +75,9 @@ export class Draft {
 export class Store {
   /** Equal in all tabs that share the store. */
   readonly name: string;
+  readonly userId: string;
   readonly observers = new Observers();
-  readonly #database: IDBPDatabase<Schema>;
+  readonly #database: Database;
   readonly #path: string;
   readonly #channel: BroadcastChannel;
   readonly #closed = new AbortController();
@@ -110,22 +89,24 @@ export class Store {
   readonly #deferred: Update[] = [];
   #isCommitting = false;
   #blockage: KnotError | undefined;
+  /** The connection was lost, and no transaction has found the store since. */
+  #mayBeRemoved = false;
+  #isRefreshDue = false;
 
-  private constructor(database: IDBPDatabase<Schema>, subject: Subject) {
-    this.name = database.name + subject.path;
-    this.#database = database;
+  private constructor(userId: string, subject: Subject) {
+    this.#database = new Database(userId, { onReplaced: () => this.close(erased()), onLost: () => this.#onLost() });
+    this.name = this.#database.name + subject.path;
+    this.userId = userId;
     this.#path = subject.path;
     this.#header = { subject, revision: 0, query: {}, causalToken: "" };
 
     this.#channel = new BroadcastChannel(this.name);
-    // If this fails, the next transaction reads the same changes.
-    this.#channel.onmessage = () => void this.refresh().catch(() => undefined);
-    database.addEventListener("versionchange", () => this.close(erased()));
-    database.addEventListener("close", () => this.close(new KnotError("storage", "the browser has removed the store")));
+    this.#channel.onmessage = () => this.#refreshSoon();
+    openStores.add(this);
   }
 
   static async open(userId: string, subject: Subject, query: OfflineQuery): Promise<Store> {
-    const store = new Store(await openDatabase(userId), subject);
+    const store = new Store(userId, subject);
     try {
       await store.select(query);
       return store;
@@ -164,8 +145,8 @@ export class Store {
     return [...this.#edited.values()];
   }
 
-  /** Resolves once the change is on disk. `change` can run twice. If it throws, it must not have touched the draft. */
-  update(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
+  /** Resolves once the change is on disk. `change` can run twice. If it throws, it must not have touched the staged. */
+  update(change: (staged: Staged) => void, options?: UpdateOptions): Promise<void> {
     return new Promise((resolve, reject) => {
       this.#updates.push({ ...options, change, resolve, reject });
       if (!this.#isCommitting) void this.#commitAll();
@@ -173,7 +154,7 @@ export class Store {
   }
 
   /** Like {@link update}, but waits for the next {@link flush}, so that a row which both change is written once. */
-  defer(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
+  defer(change: (staged: Staged) => void, options?: UpdateOptions): Promise<void> {
     return new Promise((resolve, reject) => {
       const update = { ...options, change, resolve, reject };
       this.#deferred.push(update);
@@ -184,7 +165,7 @@ export class Store {
   }
 
   /** Like {@link update}, and commits the deferred updates in the same transaction. */
-  flush(change: (draft: Draft) => void, options?: UpdateOptions): Promise<void> {
+  flush(change: (staged: Staged) => void, options?: UpdateOptions): Promise<void> {
     this.#updates.push(...this.#deferred.splice(0));
     return this.update(change, options);
   }
@@ -198,20 +179,35 @@ export class Store {
   select({ prefix, where }: OfflineQuery): Promise<void> {
     // The caller may change its array of conditions later.
     const query = structuredClone({ prefix, where });
-    return this.update((draft) => {
-      if (draft.header.revision > 0 && isSameQuery(query, draft.header.query)) return;
-      draft.header = { ...draft.header, query };
-      draft.positions = {};
+    return this.update((staged) => {
+      if (staged.header.revision > 0 && isSameQuery(query, staged.header.query)) return;
+      staged.header = { ...staged.header, query, ...(staged.header.revision === 0 && { id: randomKey() }) };
+      staged.positions = {};
     }, DRAINING);
   }
 
   close(reason: KnotError): void {
     if (this.closed.aborted) return;
     this.#closed.abort(reason);
-    this.#database.close();
+    this.#database.close(reason);
+    openStores.delete(this);
     if (!this.#isCommitting) this.#release();
     this.observers.notify();
     this.observers.unsubscribeAll();
+  }
+
+  /** A frozen tab still gets messages, so they share one refresh. If it fails, the next one reads the same. */
+  #refreshSoon(): void {
+    if (this.#isRefreshDue) return;
+    this.#isRefreshDue = true;
+    const onRead = () => void (this.#isRefreshDue = false);
+    this.update(onRead, DRAINING).catch(onRead);
+  }
+
+  #onLost(): void {
+    if (this.#mayBeRemoved) return;
+    this.#mayBeRemoved = true;
+    this.#refreshSoon();
   }
 
   #release(): void {
@@ -243,7 +239,7 @@ export class Store {
   async #retryWithReserve(update: Update): Promise<void> {
     try {
       // A full store still allows a transaction that only deletes.
-      await transact(this.#database, (transaction) => transaction.objectStore("reserve").clear());
+      await this.#database.transact((transaction) => transaction.objectStore("reserve").clear());
       await this.#commit([update], { isFull: true });
       update.resolve();
     } catch (error) {
@@ -254,7 +250,7 @@ export class Store {
   async #commit(updates: Update[], { isFull = false } = {}): Promise<void> {
     const needsReserve = updates.some((update) => !update.mayUseReserve);
     this.closed.throwIfAborted();
-    const draft = await transact(this.#database, async (transaction) => {
+    const staged = await this.#database.transact(async (transaction) => {
       const reserve = transaction.objectStore("reserve");
       const [reserveKey, hasChanged] = await Promise.all([
         this.#awaitTurn(reserve.getKey(RESERVE_KEY)),
@@ -262,38 +258,39 @@ export class Store {
       ]);
       if (hasChanged) this.observers.notify();
 
-      const draft = new Draft(this.#rows, this.#header, this.#positions);
-      for (const update of updates) {
+      const staged = new Staged(this.#rows, this.#header, this.#positions);
+      for (const update of updates.filter(({ hasThrown }) => !hasThrown)) {
         try {
-          update.change(draft);
+          update.change(staged);
         } catch (error) {
           update.hasThrown = true;
           update.reject(error);
         }
       }
-      const keepsHeader = draft.header === this.#header;
-      if (draft.changed.size === 0 && keepsHeader && draft.positions === this.#positions) return undefined;
+      const keepsHeader = staged.header === this.#header;
+      if (staged.changed.size === 0 && keepsHeader && staged.positions === this.#positions) return undefined;
 
-      const records = draft.changedRecords();
-      const moved = FEEDS.filter((feed) => draft.positions[feed] !== this.#positions[feed]);
-      const hasPuts = records.some(({ record }) => record) || moved.some((feed) => draft.positions[feed] !== undefined);
+      const records = staged.changedRecords();
+      const moved = FEEDS.filter((feed) => staged.positions[feed] !== this.#positions[feed]);
+      const hasPuts =
+        records.some(({ record }) => record) || moved.some((feed) => staged.positions[feed] !== undefined);
       // Other tabs notice such a commit by the number of records, so it must delete one.
       const skipsRevision = isFull && keepsHeader && !hasPuts && records.length > 0;
-      if (!skipsRevision) draft.header = { ...draft.header, revision: draft.header.revision + 1 };
+      if (!skipsRevision) staged.header = { ...staged.header, revision: staged.header.revision + 1 };
 
       await Promise.all([
         this.#writeRecords(transaction, records),
-        ...moved.map((feed) => this.#writePosition(transaction, feed, draft.positions[feed])),
-        skipsRevision ? this.#clearLog(transaction) : this.#writeRevision(transaction, draft),
+        ...moved.map((feed) => this.#writePosition(transaction, feed, staged.positions[feed])),
+        skipsRevision ? this.#clearLog(transaction) : this.#writeRevision(transaction, staged),
       ]);
       if (needsReserve && reserveKey === undefined) await reserve.put(padding(), RESERVE_KEY);
-      return draft;
+      return staged;
     });
-    if (!draft) return;
+    if (!staged) return;
 
-    this.#header = draft.header;
-    this.#positions = draft.positions;
-    for (const row of draft.changed.values()) this.#remember(row);
+    this.#header = staged.header;
+    this.#positions = staged.positions;
+    for (const row of staged.changed.values()) this.#remember(row);
     this.#channel.postMessage(null);
     this.observers.notify();
   }
@@ -326,7 +323,12 @@ export class Store {
       transaction.objectStore("headers").get(path),
       log.getKey([path, known]),
     ]);
-    if (!header && known > 0) throw erased();
+    if (known > 0 && (!header || header.id !== this.#header.id)) {
+      const reason = this.#mayBeRemoved ? new KnotError("storage", "the browser has removed the store") : erased();
+      this.close(reason);
+      throw reason;
+    }
+    this.#mayBeRemoved = false;
     if (!header) return false;
 
     // Within one revision, records can only vanish, so their number tells whether any has.
@@ -373,7 +375,7 @@ export class Store {
   }
 
   /** The log loses only its oldest entries, so a tab that finds the entry of its revision also finds all later ones. */
-  async #writeRevision(transaction: Transaction, { header, changed, clearsLog }: Draft): Promise<void> {
+  async #writeRevision(transaction: Transaction, { header, changed, clearsLog }: Staged): Promise<void> {
     const path = this.#path;
     const log = transaction.objectStore("log");
     await Promise.all([
@@ -399,18 +401,29 @@ export class Store {
 /** Unsent writes, and the collection that they belong to. */
 export type UnsentInCollection = Unsent & Pick<Subject, "collection" | "zone">;
 
-/** Deletes the user's database, or returns the writes that prevent it. */
+/**
+ * Empties the user's database and ends its stores in all tabs, or returns the writes that prevent that. Deleting the
+ * database would wait for every tab, and a frozen one cannot close its connection.
+ */
 export async function erase(userId: string, discardsUnsent: boolean): Promise<UnsentInCollection[]> {
-  const database = await openDatabase(userId);
+  const database = new Database(userId);
   // One transaction checks and clears, so that no tab can write in between.
-  const unsent = await transact(database, async (transaction) => {
+  const check = async (transaction: Transaction) => {
+    const paths = await transaction.objectStore("headers").getAllKeys();
     const unsent = discardsUnsent ? [] : await readUnsent(transaction);
     if (unsent.length === 0) await Promise.all(TABLES.map((table) => transaction.objectStore(table).clear()));
-    return unsent;
-  }).finally(() => database.close());
+    return { paths, unsent };
+  };
+  const { paths, unsent } = await database.transact(check).finally(() => database.close());
+  if (unsent.length > 0) return unsent;
 
-  if (unsent.length === 0) await deleteDB(database.name);
-  return unsent;
+  for (const store of openStores) if (store.userId === userId) store.close(erased());
+  for (const path of paths) {
+    const channel = new BroadcastChannel(database.name + path);
+    channel.postMessage(null);
+    channel.close();
+  }
+  return [];
 }
 
 export function isSameQuery(one: OfflineQuery, other: OfflineQuery): boolean {
@@ -427,51 +440,10 @@ async function readUnsent(transaction: Transaction): Promise<UnsentInCollection[
   return found;
 }
 
-async function openDatabase(userId: string): Promise<IDBPDatabase<Schema>> {
-  // All users with the id `undefined` would share one database.
-  if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
-  try {
-    if (!("locks" in navigator)) throw new Error("the page has no Web Locks; serve it over HTTPS");
-    return await openDB<Schema>(`knot/${userId}`, 1, {
-      upgrade(database) {
-        for (const table of TABLES) database.createObjectStore(table);
-      },
-    });
-  } catch (error) {
-    throw storageError(error);
-  }
-}
-
-/** Commits all requests of `work` to disk, or none. */
-async function transact<T>(database: IDBPDatabase<Schema>, work: (transaction: Transaction) => Promise<T>): Promise<T> {
-  const transaction = database.transaction(TABLES, "readwrite", { durability: "strict" });
-  try {
-    const [result] = await Promise.all([work(transaction), transaction.done]);
-    return result;
-  } catch (error) {
-    try {
-      transaction.abort();
-    } catch {
-      // The browser has aborted it already.
-    }
-    throw storageError(transaction.error ?? error);
-  }
-}
-
-/** The keys that begin with these elements. IndexedDB sorts numbers and strings before arrays. */
-function rangeOf(...prefix: string[]): IDBKeyRange {
-  return IDBKeyRange.bound(prefix, [...prefix, []]);
-}
-
 function isEdited(row: Row): boolean {
   return row.branch !== undefined || Boolean(row.refused?.length);
 }
 
 function erased(): KnotError {
   return new KnotError("closed", "the user has logged out, or another tab has replaced the store");
-}
-
-function storageError(cause: unknown): KnotError {
-  if (cause instanceof KnotError) return cause;
-  return new KnotError("storage", `the browser's store has failed: ${String(cause)}`, { cause });
 }

@@ -12,7 +12,7 @@ import { Leadership } from "./leadership.js";
 import { isStoreFull } from "./reserve.js";
 import { type Reason, shownBranch, toReason } from "./row.js";
 import { asKnotError, type Session, type SyncOptions } from "./session.js";
-import { type Draft, DRAINING, isSameQuery, type Store } from "./store.js";
+import { DRAINING, type Staged, isSameQuery, type Store } from "./store.js";
 import { Upload } from "./upload.js";
 
 /** A lagging server can refuse a valid login, so a paused tab tries again. */
@@ -30,6 +30,7 @@ export class Sync {
   #status: Announcement;
   #error: KnotError | undefined;
   readonly #leadership: Leadership;
+  #isAnswerDue = false;
 
   /** Runs until the store closes. */
   constructor(
@@ -42,7 +43,7 @@ export class Sync {
     this.#channel = new BroadcastChannel(`${store.name}/status`);
     this.#channel.onmessage = ({ data }: MessageEvent<Announcement | "ask">) => {
       if (this.#leadership.isLeading) {
-        if (data === "ask") this.#channel.postMessage(this.#status);
+        if (data === "ask") this.#answerSoon();
       } else if (data !== "ask") {
         this.#leadership.handleAnswer();
         this.#show(data);
@@ -60,6 +61,16 @@ export class Sync {
     const { state, server } = this.#status;
     if (this.store.blockage && state !== "paused") return { state: "stale", server, error: this.store.blockage };
     return { state, server, error: this.#error };
+  }
+
+  /** A frozen tab still gets messages, but its timers and requests stand still. */
+  #answerSoon(): void {
+    if (this.#isAnswerDue) return;
+    this.#isAnswerDue = true;
+    setTimeout(() => {
+      this.#isAnswerDue = false;
+      if (this.#leadership.isLeading && !this.store.closed.aborted) this.#channel.postMessage(this.#status);
+    });
   }
 
   #onSilence(): void {
@@ -162,10 +173,10 @@ export class Sync {
 
   /** No feed would update the conflicts that a tab with other options has stored. */
   async #forgetConflicts(): Promise<void> {
-    const change = (draft: Draft) => {
-      if (draft.positions.conflicted !== undefined) draft.positions = { ...draft.positions, conflicted: undefined };
-      for (const key of draft.committed.keys()) {
-        draft.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
+    const change = (staged: Staged) => {
+      if (staged.positions.conflicted !== undefined) staged.positions = { ...staged.positions, conflicted: undefined };
+      for (const key of staged.committed.keys()) {
+        staged.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
       }
     };
 

@@ -12,8 +12,9 @@
 import { isFromKnot, KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
-import { type BatchWrite, encodeWrite, type Outcomes, sendBatch } from "./batch.js";
+import { type BatchWrite, encodeWrite, type Outcomes, readLatest, sendBatch } from "./batch.js";
 import { type FinalOutcome, Outbox } from "./outbox.js";
+import { isInvalidResult, mayMoveAfter } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 
 /** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
@@ -22,6 +23,10 @@ const BATCH_WRITES_MAX = 56;
 const BATCH_LENGTH_MAX = 256 * 1024;
 /** The server works on one batch while the browser handles the other. */
 const MAIN_REQUESTS = 2;
+/** A user who has emptied a required field usually types again within this time. */
+const CORRECTION_WAIT_MS = 3000;
+/** A user edits only a few documents at once. More writes in a batch are a backlog, which nobody watches. */
+const WATCHED_WRITES_MAX = 4;
 /** A retry would get the same answer. */
 const REFUSALS = ["invalid", "forbidden", "not-found", "deleted", "conflict", "unprocessable"];
 
@@ -139,10 +144,35 @@ export class Upload {
   async #settle(outcomes: Outcomes): Promise<void> {
     const finals: FinalOutcome[] = [];
     for (const [{ key, editId }, outcome] of outcomes) {
+      const final = { key, editId, outcome };
       if (outcome instanceof KnotError && !isRefusal(outcome)) void this.#retry(key, outcome);
-      else finals.push({ key, editId, outcome });
+      else if (outcome instanceof KnotError && isInvalidResult(outcome)) void this.#recordUnlessCorrected(final);
+      else if (outcomes.size <= WATCHED_WRITES_MAX && this.#hidesOthers(final)) void this.#recordWithLatest(final);
+      else finals.push(final);
     }
+    await this.#record(finals);
+  }
 
+  /** Whether others have changed the document, and further writes keep the mirror from showing that. */
+  #hidesOthers({ key, editId, outcome }: FinalOutcome): boolean {
+    if (outcome instanceof KnotError || outcome.etag === outcome.base) return false;
+    return mayMoveAfter(this.session.store.rows.get(key) ?? { key }, editId);
+  }
+
+  async #recordWithLatest(final: FinalOutcome): Promise<void> {
+    await this.#record([{ ...final, latest: await readLatest(this.session, final.key) }]);
+  }
+
+  /** Gives the user a moment for a further write. The row then joins the two, instead of refusing them. */
+  async #recordUnlessCorrected(final: FinalOutcome): Promise<void> {
+    const { store, signal } = this.session;
+    const hasChanged = () => store.rows.get(final.key)?.branch?.queue.at(-1)?.id !== final.editId;
+    const patience = AbortSignal.any([signal, AbortSignal.timeout(CORRECTION_WAIT_MS)]);
+    await store.observers.until(hasChanged, patience).catch(() => undefined);
+    await this.#record([final]);
+  }
+
+  async #record(finals: readonly FinalOutcome[]): Promise<void> {
     // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
     const mayDefer = this.#main.keys.size > 0;
     await this.#outbox.record(finals, mayDefer);

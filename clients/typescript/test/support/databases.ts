@@ -1,5 +1,5 @@
 /**
- * Copies a page's IndexedDB databases to JSON and back, without the client.
+ * Reads a page's IndexedDB databases, and copies them to JSON and back, without the client.
  *
  * Chromium's own files would tie a fixture to one version of Chromium and to one port, and hold 4 MiB of padding.
  */
@@ -75,4 +75,21 @@ export function importDatabases(page: Page, databases: Database[]): Promise<void
       request.result.close();
     }
   }, JSON.stringify(databases));
+}
+
+/** All records of all IndexedDB databases as text, read without the client. */
+export function stored(page: Page): Promise<string> {
+  return page.evaluate(async () => {
+    const result = <T>(request: IDBRequest<T>) =>
+      new Promise<T>((resolve) => (request.onsuccess = () => resolve(request.result)));
+    const records = [];
+    for (const { name = "" } of await indexedDB.databases()) {
+      const database = await result(indexedDB.open(name));
+      for (const table of database.objectStoreNames) {
+        records.push(await result(database.transaction(table).objectStore(table).getAll()));
+      }
+      database.close();
+    }
+    return JSON.stringify(records);
+  });
 }

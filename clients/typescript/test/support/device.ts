@@ -101,20 +101,3 @@ export function write(page: Page, key: string, edit: Edit, collection?: string):
     { key, json: JSON.stringify(edit), collection },
   );
 }
-
-/** All records of all IndexedDB databases as text, read without the client. */
-export function stored(page: Page): Promise<string> {
-  return page.evaluate(async () => {
-    const result = <T>(request: IDBRequest<T>) =>
-      new Promise<T>((resolve) => (request.onsuccess = () => resolve(request.result)));
-    const records = [];
-    for (const { name = "" } of await indexedDB.databases()) {
-      const database = await result(indexedDB.open(name));
-      for (const table of database.objectStoreNames) {
-        records.push(await result(database.transaction(table).objectStore(table).getAll()));
-      }
-      database.close();
-    }
-    return JSON.stringify(records);
-  });
-}

@@ -1,0 +1,136 @@
+/**
+ * The writes of this tab that are not on disk yet. Reads show them at once, on top of the stored rows.
+ *
+ * Each document has at most one commit under way, and its later writes share the next. If a write fails, the later ones
+ * of its document fail with it, because their author has seen it.
+ */
+
+import { enqueue, type QueuedEdit, type Row } from "./row.js";
+import type { Staged, Store } from "./store.js";
+
+interface Write extends QueuedEdit {
+  /** The row that its author saw. */
+  readonly seen: Row;
+  readonly resolve: () => void;
+  readonly reject: (error: unknown) => void;
+}
+
+interface Overlay {
+  /** The stored row with all of these writes. */
+  row: Row;
+  /** Oldest first. */
+  readonly writes: Write[];
+}
+
+/** How many writes, from the oldest, have fit a row, and why the next has not. */
+interface Applied {
+  row: Row;
+  count: number;
+  failure?: { error: unknown };
+}
+
+export class Uncommitted {
+  readonly #overlays = new Map<string, Overlay>();
+  readonly #commits = new Set<Promise<void>>();
+  /** The observers have heard of a change in this turn of the event loop. */
+  #notice: "none" | "given" | "due" = "none";
+
+  constructor(readonly store: Store) {}
+
+  /** The row that the tab shows. */
+  row(key: string): Row | undefined {
+    return this.#overlays.get(key)?.row ?? this.store.rows.get(key);
+  }
+
+  /** Replaces those of the stored rows that have uncommitted writes, and adds the rest of those. */
+  *over(stored: Iterable<Row>): Generator<Row, void> {
+    const overlays = new Map(this.#overlays);
+    for (const row of stored) if (!overlays.has(row.key)) yield row;
+    for (const { row } of overlays.values()) yield row;
+  }
+
+  /** Shows the write, or throws. Resolves once it is on disk. */
+  add(seen: Row, next: QueuedEdit): Promise<void> {
+    const { key } = seen;
+    const row = enqueue(this.row(key) ?? { key }, seen, next);
+    const earlier = this.#overlays.get(key);
+    const overlay = earlier ?? { row, writes: [] };
+    overlay.row = row;
+    this.#overlays.set(key, overlay);
+
+    const durable = new Promise<void>((resolve, reject) => overlay.writes.push({ ...next, seen, resolve, reject }));
+    if (!earlier) {
+      const commit: Promise<void> = this.#commitAll(key, overlay).finally(() => this.#commits.delete(commit));
+      this.#commits.add(commit);
+    }
+    this.#notify();
+    return durable;
+  }
+
+  /** Resolves once the present writes are on disk or have failed. */
+  async settled(): Promise<void> {
+    await Promise.all(this.#commits);
+  }
+
+  async #commitAll(key: string, overlay: Overlay): Promise<void> {
+    const { writes } = overlay;
+    while (writes.length > 0) {
+      const { count, failure } = await this.#commit(key, [...writes]);
+      for (const { resolve } of writes.splice(0, count)) resolve();
+      if (failure) for (const { reject } of writes.splice(0)) reject(failure.error);
+
+      // The stored row may have gained the changes of others. A write that no longer fits fails in the next commit.
+      overlay.row = applyWrites(this.store.rows.get(key) ?? { key }, writes).row;
+      if (writes.length === 0) this.#overlays.delete(key);
+      this.#notify();
+    }
+  }
+
+  async #commit(key: string, writes: readonly Write[]): Promise<Omit<Applied, "row">> {
+    let outcome: Omit<Applied, "row"> = { count: 0 };
+    const change = (staged: Staged) =>
+      staged.update(key, (row) => {
+        const applied = applyWrites(row, writes);
+        outcome = applied;
+        return applied.row;
+      });
+
+    try {
+      await this.store.update(change, { mayUseReserve: writes.every(({ edit }) => edit.type === "delete") });
+      return outcome;
+    } catch (error) {
+      return { count: 0, failure: { error } };
+    }
+  }
+
+  /**
+   * Notifies at once, because a controlled input must get its value before its event ends. Further changes share one
+   * later call, so that a loop of writes does not render each, and a listener that writes does not recurse.
+   */
+  #notify(): void {
+    if (this.#notice !== "none") {
+      this.#notice = "due";
+      return;
+    }
+
+    this.#notice = "given";
+    queueMicrotask(() => {
+      const isDue = this.#notice === "due";
+      this.#notice = "none";
+      if (isDue) this.#notify();
+    });
+    this.store.observers.notify();
+  }
+}
+
+function applyWrites(stored: Row, writes: readonly Write[]): Applied {
+  let row = stored;
+  for (const [count, { seen, id, edit }] of writes.entries()) {
+    try {
+      row = enqueue(row, seen, { id, edit });
+    } catch (error) {
+      return { row, count, failure: { error } };
+    }
+  }
+  return { row, count: writes.length };
+}

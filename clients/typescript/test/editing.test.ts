@@ -1,0 +1,394 @@
+/** Code as applications write it: it awaits few writes, keeps forms open, and runs in tabs that the browser freezes. */
+
+import assert from "node:assert/strict";
+import { Client, type KnotError } from "knot-client";
+import type { Draft, Edit, Version } from "knot-client/offline";
+import type { Page } from "playwright-core";
+import { type Doc, EVERYWHERE } from "./scenarios/rig.js";
+import { stored } from "./support/databases.js";
+import { type Device, synced, write } from "./support/device.js";
+import { ann, check, logIn, openOffline, picker, SEEDS, servers, shown } from "./support/offline.js";
+
+declare global {
+  var draft: Draft<Doc>;
+  var version: Version<Doc>;
+  /** The connections that the page has opened to IndexedDB. */
+  var connections: IDBDatabase[];
+}
+
+interface Tab {
+  name: string;
+  device: Device;
+  page: Page;
+  /** Set while the tab is frozen. */
+  resume?: () => Promise<unknown>;
+}
+
+/** Waits until the page shows this value of a field of the document `a`. */
+function shows(page: Page, name: string, value: unknown): Promise<void> {
+  const wanted = { name, json: JSON.stringify(value) };
+  return page.evaluate(
+    ({ name, json }) => mirror.until(() => JSON.stringify(mirror.get("a")?.[name]) === json),
+    wanted,
+  );
+}
+
+/** Returns the function that resumes the tab. */
+async function freeze(page: Page): Promise<() => Promise<unknown>> {
+  const tools = await page.context().newCDPSession(page);
+  await tools.send("Page.setWebLifecycleState", { state: "frozen" });
+  return () => tools.send("Page.setWebLifecycleState", { state: "active" });
+}
+
+check("a write shows before its call returns, and the next builds on it", async ({ docs, device }) => {
+  await docs.put("a", { title: "old", done: false, list: ["a", "b", "c", "d"] });
+  const page = await device.open(ann);
+  await synced(page);
+  const seen = await page.evaluate(() => {
+    let calls = 0;
+    mirror.subscribe(() => calls++);
+    const remove = (item: string) => {
+      const path = `/list/${(mirror.get("a")?.list as string[]).indexOf(item)}`;
+      void mirror.patch("a", [{ op: "remove", path }]);
+    };
+    void mirror.put("a", { ...mirror.get("a"), title: "new" });
+    const first = [mirror.get("a")?.title, mirror.status("a"), calls];
+    void mirror.put("a", { ...mirror.get("a"), done: true });
+    remove("a");
+    remove("c");
+    // Closing takes no write back.
+    mirror.close();
+    return first;
+  });
+
+  assert.deepEqual(seen, ["new", "pending", 1]);
+  const expected = { a: { title: "new", done: true, list: ["b", "d"] } };
+  const other = await device.open(ann);
+  await shows(other, "list", expected.a.list);
+  assert.deepEqual(await synced(other), expected);
+});
+
+check("a write that cannot be stored is taken back, with those built on it", async ({ docs, device }) => {
+  await docs.put("a", { n: 0 });
+  const page = await openOffline(device);
+  const story = await page.evaluate(async () => {
+    IDBObjectStore.prototype.put = () => {
+      throw new DOMException("the disk is broken", "DataError");
+    };
+    const writes = [mirror.merge("a", { n: 1 }), mirror.increment("a", "/n", 1)];
+    const before = mirror.get("a")?.n;
+    const kinds = await Promise.all(writes.map((write) => write.catch((error: unknown) => (error as KnotError).kind)));
+    return [before, ...kinds, mirror.get("a")?.n, mirror.status("a")];
+  });
+  assert.deepEqual(story, [2, "storage", "storage", 0, "synced"]);
+});
+
+check("a write with a version keeps later changes, and a clash becomes a conflict", async ({ docs, device }) => {
+  await docs.put("a", { title: "old", owner: "nobody" });
+  const page = await device.open(ann);
+  await synced(page);
+  await page.evaluate(() => void (globalThis.version = mirror.version("a")));
+  await docs.merge("a", { owner: "bob" });
+  await shows(page, "owner", "bob");
+
+  const save = (fields: Doc) =>
+    page.evaluate((fields) => mirror.put("a", { ...version.value, ...fields }, { base: version }), fields);
+  await save({ title: "mine" });
+  assert.deepEqual(await shown(page), { a: { title: "mine", owner: "bob" } });
+  await synced(page);
+
+  await save({ owner: "ann" });
+  await page.evaluate(() => mirror.until(() => mirror.status("a") === "conflict"));
+  const owners = await page.evaluate(() => mirror.conflicts("a").flatMap(({ values }) => values.map((it) => it.value)));
+  assert.deepEqual([owners.sort(), (await synced(page)).a?.title], [["ann", "bob"], "mine"]);
+  await assert.rejects(
+    page.evaluate(() => mirror.delete("b", { base: version })),
+    /version of this document/,
+  );
+});
+
+check("a draft shows the changes of others, and saves only its own", async ({ docs, device }) => {
+  await docs.put("a", { title: "old", owner: "nobody", text: ["one", "two", "three"] });
+  const page = await device.open(ann);
+  await synced(page);
+  await page.evaluate(() => {
+    globalThis.draft = mirror.draft("a");
+    draft.merge({ title: "mine", text: offline.toLines("one\ntwo\nthree!\nfour") });
+  });
+  const state = () => page.evaluate(() => ({ ...draft.value, isDirty: draft.isDirty, hasClash: draft.hasClash }));
+
+  await docs.merge("a", { owner: "bob", text: ["zero", "one", "2", "three"] });
+  await shows(page, "owner", "bob");
+  const text = ["zero", "one", "2", "three!", "four"];
+  assert.deepEqual(await state(), { title: "mine", owner: "bob", text, isDirty: true, hasClash: false });
+
+  // After a clash, the draft still takes in other fields, and further edits.
+  await docs.merge("a", { title: "theirs", owner: "cat" });
+  await shows(page, "owner", "cat");
+  assert.deepEqual(await state(), { title: "mine", owner: "cat", text, isDirty: true, hasClash: true });
+  await page.evaluate(async () => {
+    draft.set({ ...draft.value, done: true });
+    await draft.save();
+    await mirror.until(() => mirror.status("a") === "conflict");
+  });
+
+  const { a } = await synced(page);
+  assert.deepEqual(await state(), { title: a?.title, owner: "cat", text, done: true, isDirty: false, hasClash: false });
+  assert.deepEqual(await page.evaluate(() => mirror.conflicts("a").map(({ pointer }) => pointer)), ["/title"]);
+});
+
+check("two users who type in different lines see each other, and keep both", async ({ docs, addDevice }) => {
+  await docs.put("a", { text: ["", "-", ""] }, EVERYWHERE);
+  const pages = [await (await addDevice()).open(ann), await (await addDevice()).open(ann)];
+  for (const page of pages) await synced(page);
+
+  // Each types until the other's line has grown three times before its eyes, and never pauses for a response.
+  const type = async (line: number) => {
+    const lengths = new Set<number>();
+    let keys = 0;
+    for (; lengths.size < 4 && mirror.get("a")?.isOver === undefined; keys++) {
+      const lines = [...(mirror.get("a")?.text as string[])];
+      lengths.add(lines[2 - line]?.length ?? 0);
+      lines[line] = `${lines[line] ?? ""}${line}`;
+      await mirror.merge("a", { text: lines });
+    }
+    await mirror.merge("a", { isOver: true });
+    return `${line}`.repeat(keys);
+  };
+  const [first, last] = await Promise.all(pages.map((page, index) => page.evaluate(type, 2 * index)));
+  for (const page of pages) await shows(page, "text", [first, "-", last]);
+  assert.equal(await docs.count({ conflicts: true }), 0);
+});
+
+check("a valid result is not refused for a step on the way", async ({ docs, device }) => {
+  await docs.setSchema({ properties: { title: { type: "string", minLength: 1 } } });
+  for (const key of ["a", "mixed", "online"]) await docs.put(key, { title: "Old" }, EVERYWHERE);
+  const page = await openOffline(device);
+  await page.evaluate(async () => {
+    for (const title of ["", "N", "New"]) await mirror.merge("a", { title });
+    await mirror.put("mixed", { title: "" });
+    await mirror.increment("mixed", "/n", 1);
+    await mirror.patch("mixed", [{ op: "replace", path: "/title", value: "New" }]);
+  });
+  await docs.increment("mixed", "/n", 10, EVERYWHERE);
+  await device.connect();
+  await synced(page);
+
+  const refusal = page.waitForResponse((response) => response.request().method() === "POST");
+  await page.evaluate(() => mirror.merge("online", { title: "" }));
+  await refusal;
+  await page.evaluate(() => mirror.merge("online", { title: `${String(mirror.get("online")?.title)}New` }));
+  const title = "New";
+  assert.deepEqual(await synced(page), { a: { title }, mixed: { title, n: 11 }, online: { title } });
+  assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
+});
+
+check("a delete needs no new connection", async ({ docs, device }) => {
+  await docs.put("a", {});
+  const page = await device.open(ann, undefined, { trackConflicts: false });
+  await synced(page);
+  const feeds = () => device.proxies.flatMap(({ seen }) => seen).filter(({ url }) => url.includes("changes")).length;
+  const before = feeds();
+  await page.evaluate(() => mirror.delete("a").then(() => mirror.until(() => mirror.status("a") === "synced")));
+  assert.equal(feeds(), before);
+});
+
+check("a frozen tab delays neither a write, nor a logout, nor the next login", async ({ docs, device }) => {
+  await docs.put("a", { secret: 1 });
+  const login = await logIn("ann");
+  const leader = await device.open(login, undefined, { trackConflicts: false });
+  await synced(leader);
+  const page = await device.open(login, undefined, { trackConflicts: false });
+  const resume = await freeze(leader);
+
+  await page.evaluate(() => mirror.merge("a", { n: 1 }));
+  assert.deepEqual(await synced(page), { a: { secret: 1, n: 1 } });
+  const causalToken = await page.evaluate(async (id) => {
+    await offline.logout(knot, id);
+    return knot.causalToken();
+  }, ann.userId);
+  await assert.rejects(new Client({ servers: servers.urls, token: login.token, causalToken }).shares());
+  assert.doesNotMatch(await stored(page), /secret/);
+
+  // The frozen tab does not join the store of the next login.
+  await synced(await device.open(ann, page));
+  await resume();
+  assert.equal(await write(leader, "b", { type: "put", value: {} }), "closed");
+});
+
+check("a lost connection to the store is opened again", async ({ docs, device }) => {
+  await docs.put("a", { n: 0 });
+  await device.context.addInitScript(`globalThis.connections = [];
+    const transaction = IDBDatabase.prototype.transaction;
+    IDBDatabase.prototype.transaction = function (...given) {
+      connections.push(this);
+      return transaction.apply(this, given);
+    };`);
+  const page = await device.open(ann);
+  await synced(page);
+
+  // Safari reports some losses with an event, and others only when the next transaction fails.
+  for (const hasEvent of [true, false]) {
+    await page.evaluate((hasEvent) => {
+      connections.at(-1)?.close();
+      if (hasEvent) connections.at(-1)?.dispatchEvent(new Event("close"));
+      return mirror.increment("a", "/n", 1);
+    }, hasEvent);
+  }
+  assert.deepEqual(await synced(page), { a: { n: 2 } });
+});
+
+for (const seed of SEEDS) {
+  // The checker is the server, which merges the same edit with the same base for a second document.
+  check(`seed ${seed}: an edit of an old version gives what the server's merge gives`, async ({ docs, device }) => {
+    const pick = picker(seed);
+    const direct = new Client({ servers: servers.urls, token: ann.token }).collection<Doc>(device.collection);
+    const page = await device.open(ann);
+    const start = {
+      title: "t",
+      n: 0,
+      lines: ["a", "b", "c", "d"],
+      items: [1, 2, 3].map((id) => ({ id, done: false, n: 0 })),
+      rows: [1, 2, 3].map((x) => ({ x, done: false })),
+    };
+    const draw = (mark: string): Edit => {
+      const index = pick(0, 1, 2);
+      const array = pick("lines", "items", "rows");
+      const value = { lines: mark, items: { id: mark }, rows: { x: mark, done: false } }[array];
+      const patch = (op: string, path: string, rest: object = {}) => ({
+        type: "patch",
+        operations: [{ op, path, ...rest }],
+      });
+      return pick<unknown>(
+        { type: "merge", patch: { [pick("title", mark)]: mark } },
+        { type: "merge", patch: { lines: start.lines.with(index, mark) } },
+        { type: "put", value: { ...start, lines: start.lines.toSpliced(index, 1) } },
+        { type: "increment", pointer: pick("/n", `/items/${index}/n`), by: 1 },
+        patch("add", `/${array}/${index}`, { value }),
+        patch("remove", `/${array}/${index}`),
+        patch("replace", `/${array}/${index}`, { value }),
+        patch("replace", `/${pick("items", "rows")}/${index}/done`, { value: true }),
+        patch("move", `/${array}/${index}`, { from: `/${array}/${pick(0, 1, 2)}` }),
+      ) as Edit;
+    };
+    const send = (key: string, edit: Edit, base?: string) => {
+      if (edit.type === "put") return direct.put(key, edit.value as Doc, { base });
+      if (edit.type === "merge") return direct.merge(key, edit.patch, { base });
+      if (edit.type === "patch") return direct.patch(key, edit.operations, { base });
+      return edit.type === "increment" ? direct.increment(key, edit.pointer, edit.by, { base }) : direct.delete(key);
+    };
+
+    const play = async (round: number, theirs: Edit, mine: Edit) => {
+      const [key, twin] = [`mirror${round}`, `server${round}`];
+      const [{ etag }] = await Promise.all([direct.put(twin, start), direct.put(key, start)]);
+      const base = await page.evaluateHandle(
+        (key) => mirror.until(() => !!mirror.get(key)).then(() => mirror.version(key)),
+        key,
+      );
+      const [{ changed }] = await Promise.all([send(key, theirs), send(twin, theirs)]);
+      await send(twin, mine, etag);
+      await page.evaluate(
+        async ({ base, edit, changed }) => {
+          const { key } = base;
+          await mirror.until(() => !changed || mirror.get(key) !== base.value);
+          if (edit.type === "put") await mirror.put(key, edit.value as Doc, { base });
+          if (edit.type === "merge") await mirror.merge(key, edit.patch, { base });
+          if (edit.type === "patch") await mirror.patch(key, edit.operations, { base });
+          if (edit.type === "increment") await mirror.increment(key, edit.pointer, edit.by, { base });
+        },
+        { base, edit: mine, changed },
+      );
+      return JSON.stringify({ theirs, mine });
+    };
+    const stories = await Promise.all(
+      Array.from({ length: 100 }, (_, round) => play(round, draw("theirs"), draw("mine"))),
+    );
+    await synced(page);
+    await servers.revive([0, 1, 2]);
+
+    // The winner of a conflict is arbitrary, and so is the order of two insertions at one place.
+    const conflicted = new Set((await docs.page({ conflicts: true, limit: 1000 })).data.map(({ key }) => key));
+    const all = await synced(page);
+    const outcome = (key: string) => {
+      if (conflicted.has(key)) return "a conflict";
+      const sorted = (value: unknown) => (Array.isArray(value) ? value.map((it) => JSON.stringify(it)).sort() : value);
+      return Object.entries(all[key] ?? {}).map(([name, value]) => [name, sorted(value)]);
+    };
+    for (const [round, story] of stories.entries()) {
+      assert.deepEqual(outcome(`mirror${round}`), outcome(`server${round}`), story);
+    }
+  });
+
+  // The checker knows only what each page showed and what its user meant. Each tab owns a field, and removes an element
+  // by the index at which its page showed it.
+  check(`seed ${seed}: writes that nobody awaits change what their page showed`, async ({ docs, addDevice }) => {
+    const pick = picker(seed);
+    await docs.put("a", { list: [], sum: 0 }, EVERYWHERE);
+    const devices = [await addDevice(), await addDevice(servers.urls.toReversed())];
+    const tabs: Tab[] = [];
+    for (const [index, device] of [...devices, ...devices].entries()) {
+      const page = await device.open(ann, undefined, { trackConflicts: false });
+      await synced(page);
+      tabs.push({ name: `tab${index}`, device, page });
+    }
+
+    const meant = { elements: new Set<number>(), sum: 0, fields: {} as Doc };
+    const settle = async (tab: Tab) => {
+      await tab.resume?.();
+      tab.resume = undefined;
+      assert.deepEqual(await tab.page.evaluate("Promise.all(globalThis.writes ?? []).then(() => [])"), []);
+    };
+    for (let step = 1; step <= 80; step++) {
+      const tab = pick(...tabs);
+      const { name, device, page } = tab;
+      await tab.resume?.();
+      tab.resume = undefined;
+
+      const kinds = Array.from({ length: pick(1, 2, 4) }, () => pick("insert", "insert", "remove", "count", "put"));
+      const removed = await page.evaluate(burst, { name, step, kinds });
+      for (const [offset, kind] of kinds.entries()) {
+        if (kind === "insert") meant.elements.add(10 * step + offset);
+        if (kind === "count") meant.sum += step;
+        if (kind === "put") meant.fields[name] = step;
+      }
+      for (const element of removed) meant.elements.delete(element);
+
+      const event = pick("freeze", "reload", "offline", "online", "online", "none", "none", "none", "none", "none");
+      if (event === "freeze") tab.resume = await freeze(page);
+      if (event === "offline") device.disconnect();
+      if (event === "online") for (const proxy of device.proxies) proxy.fault = {};
+      if (event === "reload") {
+        await settle(tab);
+        await device.open(ann, page, { trackConflicts: false });
+      }
+    }
+
+    for (const tab of tabs) await settle(tab);
+    for (const device of devices) await device.connect();
+    for (const { page } of tabs) await synced(page);
+    await servers.revive([0, 1, 2]);
+    const { list, ...rest } = (await docs.get("a"))?.value ?? {};
+    assert.deepEqual((list as number[]).toSorted(), [...meant.elements].sort());
+    assert.deepEqual(rest, { ...meant.fields, sum: meant.sum });
+    for (const { page } of tabs) assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
+  });
+}
+
+/** Runs in the page. Makes several writes in one turn of the event loop, and returns the elements that they remove. */
+function burst({ name, step, kinds }: { name: string; step: number; kinds: string[] }): number[] {
+  const writes = ((globalThis as { writes?: Promise<void>[] }).writes ??= []);
+  const removed = [];
+  for (const [offset, kind] of kinds.entries()) {
+    const list = mirror.get("a")?.list as number[];
+    const index = step % Math.max(list.length, 1);
+    if (kind === "insert")
+      writes.push(mirror.patch("a", [{ op: "add", path: `/list/${index}`, value: 10 * step + offset }]));
+    if (kind === "count") writes.push(mirror.increment("a", "/sum", step));
+    if (kind === "put") writes.push(mirror.put("a", { ...mirror.get("a"), [name]: step }));
+    if (kind === "remove" && list.length > 0) {
+      removed.push(...list.slice(index, index + 1));
+      writes.push(mirror.patch("a", [{ op: "remove", path: `/list/${index}` }]));
+    }
+  }
+  return removed;
+}

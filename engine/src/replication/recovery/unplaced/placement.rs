@@ -152,8 +152,12 @@ pub(super) fn end_actors_of_deleted(
     // The creation was deleted again. An older copy of the disk lacks that delete, and must not repeat the creation.
     let creator = entry.edits.created_by.filter(|creator| !recorded_actors(present).contains(creator));
     planted!(cx.store.faults(), CreatorKept, let creator = None);
+
+    // A leaf asks the cluster for that instead. Another server may hold the creation, and the leaf could then never
+    // fetch the document again.
     if let Some(creator) = creator
         && outcome.listed.is_empty()
+        && !cx.store.author().is_leaf()
     {
         cx.retained.purge_actors(cx.store, scope, vec![creator], None);
     }

@@ -1,6 +1,6 @@
 //! Checks that a repair which compares a whole scope brings all that the peer had when it began.
 //!
-//! A server runs one such repair with a peer at a time, so the next comparison shows that the previous one has ended.
+//! If a server runs only one repair, its next comparison with a peer shows that the previous one has ended.
 //! That one is judged unless something can have cut it short: a fault, a new stream, or a message that either side has
 //! counted as dropped. A repair that leaves something out is always followed by another, because the roots still differ.
 
@@ -72,7 +72,7 @@ impl Comparisons {
 
         let Some(ended) = self.latest.insert((node, peer, scope.clone()), next) else { return };
         let had_no_fault = cluster.calm.active().is_empty() && cluster.calm.changed_at() < ended.began;
-        if had_no_fault && ended.stream == stream && ended.drops == drops {
+        if had_no_fault && ended.stream == stream && ended.drops == drops && !has_several_repairs(cluster, node) {
             self.check_ended(cx, &ended, peer, &scope);
         }
     }
@@ -107,6 +107,12 @@ fn applies<D: Document>(cluster: &Cluster<D>) -> bool {
         && scenario.bounds.history_ms.is_none()
         && scenario.core.is_empty()
         && !scenario.nodes.iter().any(|node| node.hostile)
+}
+
+/// A repair can begin beside one that only has the rest of a long document to fetch, and both may then compare.
+fn has_several_repairs<D: Document>(cluster: &Cluster<D>, node: usize) -> bool {
+    let Some(running) = &cluster.nodes[node].running else { return false };
+    running.engine.queues().iter().any(|queue| queue.name == "repairs" && queue.depth > 1)
 }
 
 fn count_drops<D: Document>(cluster: &Cluster<D>, node: usize) -> u64 {

@@ -107,6 +107,29 @@ check("a write with a version keeps later changes, and a clash becomes a conflic
   );
 });
 
+check("a removal spares the element that has taken the place of its own", async ({ docs, device }) => {
+  await docs.put("a", { list: ["a", "x", "b", "y"] });
+  const page = await openOffline(device);
+  const lists = await page.evaluate(async () => {
+    const base = mirror.version("a");
+    const swap = (index: number, value: string) => {
+      const path = `/list/${index}`;
+      return [{ op: "remove", path } as const, { op: "add", path, value } as const];
+    };
+    await mirror.patch("a", [...swap(1, "new"), { op: "add", path: "/list/0", value: "first" }]);
+    await mirror.patch("a", [{ op: "remove", path: "/list/1" }], { base });
+    await mirror.patch("a", swap(3, "mine"), { base });
+    return mirror.get("a")?.list;
+  });
+  assert.deepEqual(lists, ["first", "a", "new", "b", "mine"]);
+
+  // The edit that has moved still removes and inserts, so it does not clash with a replacement.
+  await docs.patch("a", [{ op: "replace", path: "/list/3", value: "theirs" }], EVERYWHERE);
+  await device.connect();
+  const list = (await synced(page)).a?.list as string[];
+  assert.deepEqual(list.toSorted(), ["a", "b", "first", "mine", "new", "theirs"]);
+});
+
 check("a draft shows the changes of others, and saves only its own", async ({ docs, device }) => {
   await docs.put("a", { title: "old", owner: "nobody", text: ["one", "two", "three"] });
   const page = await device.open(ann);

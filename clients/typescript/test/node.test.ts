@@ -6,6 +6,12 @@ import { play } from "./scenarios/all.js";
 import { fails } from "./scenarios/rig.js";
 import { declareScenarios } from "./support/suite.js";
 
+interface Manifest {
+  types: string;
+  peerDependencies: object;
+  peerDependenciesMeta: object;
+}
+
 // These replace the global `fetch`, so they must not run beside the scenarios.
 describe("with what Node's fetch reports", () => {
   const things = () => new Client({ servers: ["https://127.0.0.1:1"] }).collection("things");
@@ -39,12 +45,14 @@ describe("with what Node's fetch reports", () => {
 });
 
 describe("in Node", { concurrency: true }, () => {
-  it("the tarball holds the built client, its types, a README and the licences, and has no dependencies", () => {
-    const manifest = JSON.parse(readFileSync("node_modules/knot-client/package.json", "utf8")) as { types: string };
+  it("the tarball holds the built client, its types, a README and the licences, and needs no other package", () => {
+    const manifest = JSON.parse(readFileSync("node_modules/knot-client/package.json", "utf8")) as Manifest;
     assert.deepEqual(
       Object.keys(manifest).filter((name) => /dependencies/i.test(name)),
-      ["devDependencies"],
+      ["peerDependencies", "peerDependenciesMeta", "devDependencies"],
     );
+    assert.deepEqual(Object.keys(manifest.peerDependencies), ["react"]);
+    assert.deepEqual(manifest.peerDependenciesMeta, { react: { optional: true } });
     const files = readdirSync("node_modules/knot-client").sort();
     assert.deepEqual(files, ["LICENSE-APACHE", "LICENSE-MIT", "README.md", "dist", "package.json"]);
     assert.ok(existsSync(`node_modules/knot-client/${manifest.types}`));

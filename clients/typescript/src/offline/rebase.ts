@@ -8,6 +8,7 @@
  * merges it, because only the server can keep both values as a conflict.
  */
 
+import type { PatchOperation } from "../collection.js";
 import { KnotError } from "../error.js";
 import { Alignment } from "./alignment.js";
 import { applyEdit, type Edit, parsePointer, pointerTo } from "./edits.js";
@@ -36,7 +37,41 @@ export function rebase(edit: Edit, { from, onto, overwrites = false }: Move): Ed
   const merger = new Merger({ overwrites, joinsEqualInsertions: edit.type !== "patch" });
   const value = merger.merge(from, applyEdit(from, edit), onto);
   if (merger.hasClashed || !isObject(value)) return undefined;
-  return isEqual(tryEdit(onto, edit), value) ? edit : { type: "put", value };
+  if (isEqual(tryEdit(onto, edit), value)) return edit;
+  if (edit.type !== "patch" || !onto) return { type: "put", value };
+
+  // A patch stays one. In a put, the server would take a removal beside an insertion for a replacement.
+  if (edit.operations.some(({ op }) => op === "move")) return undefined;
+  const mayRemove = edit.operations.some(({ op }) => op === "remove");
+  return { type: "patch", operations: [...operationsBetween("", onto, value, mayRemove)] };
+}
+
+/** Turns one value into another. With `mayRemove`, a changed element without an identifier counts as another one. */
+function* operationsBetween(path: string, old: unknown, next: unknown, mayRemove: boolean): Generator<PatchOperation> {
+  if (isEqual(old, next)) return;
+
+  if (isObject(old) && isObject(next)) {
+    for (const name of namesIn(old, next)) {
+      yield* operationsBetween(path + pointerTo(name), fieldOf(old, name), fieldOf(next, name), mayRemove);
+    }
+  } else if (Array.isArray(old) && Array.isArray(next)) {
+    // Going backwards keeps the earlier indexes valid.
+    const alignment = new Alignment(old, next);
+    for (let index = old.length; index >= 0; index--) {
+      const element = `${path}/${index}`;
+      const successor = alignment.successorOf(index);
+      if (mayRemove && successor !== undefined && alignment.placeOf(index) === undefined) {
+        yield* [{ op: "remove", path: element } as const, { op: "add", path: element, value: successor } as const];
+      } else {
+        yield* operationsBetween(element, old[index], successor, mayRemove);
+      }
+      for (const value of [...alignment.insertedBefore(index)].reverse()) yield { op: "add", path: element, value };
+    }
+  } else if (next === undefined) {
+    yield { op: "remove", path };
+  } else {
+    yield { op: old === undefined ? "add" : "replace", path, value: next };
+  }
 }
 
 /** A three-way merge of what the edit has made of a value, `mine`, with the later version, `theirs`. */
@@ -72,9 +107,11 @@ class Merger {
   #mergeArrays(mine: Alignment, theirs: Alignment): unknown[] {
     const pieces: (readonly unknown[])[] = [];
     for (let index = 0; index <= mine.before.length; index++) {
-      // One side has moved an element that the other has changed too. Merging would duplicate or revive it.
+      // One side has moved an element that the other has changed too. Merging would duplicate or revive it, and letting
+      // one array win would drop the other side's insertions.
       if (isMovedAndChanged(index, mine, theirs) || isMovedAndChanged(index, theirs, mine)) {
-        return this.#clash([...mine.after]);
+        this.hasClashed = true;
+        return [];
       }
 
       const [myNew, theirNew] = [mine.insertedBefore(index), theirs.insertedBefore(index)];
@@ -95,7 +132,9 @@ class Merger {
     }
 
     // Without an identifier, a changed object may be another item, so its fields must not mix with the edited ones.
-    return isEqual(myValue, theirValue) ? myValue : this.#clash(myValue);
+    if (isEqual(myValue, theirValue)) return myValue;
+    // For the same reason, a removal never wins: what stands there now may be a new element.
+    return this.#clash(myValue === undefined ? theirValue : myValue);
   }
 
   #clash<Value>(mine: Value): Value {

@@ -142,7 +142,7 @@ export function seal(row: Row): Row {
 
 /** Whether the branch may move onto a later version once this edit is accepted: no tab has sent what follows it. */
 export function mayMoveAfter({ branch, isLastEditOpen }: Row, editId: string): boolean {
-  return isLastEditOpen === true && branch?.queue.length === 2 && branch.queue[0]?.id === editId;
+  return branch?.queue[0]?.id === editId && branch.queue.length <= (isLastEditOpen ? 2 : 1);
 }
 
 /** A server has taken the first queued edit. `latest` is a version that includes it. */
@@ -226,11 +226,14 @@ function branchAt(row: Row, seen: Row, id: string): Branch | undefined {
   return row.branch?.root === earlier.root && isEqual(row.branch.value, earlier.value) ? row.branch : undefined;
 }
 
-/** Moves a branch with one queued edit onto a version that has all its accepted ones, unless the two clash. */
+/** Moves a branch with at most one queued edit onto a version that has all its accepted ones, unless the two clash. */
 function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): Branch {
   const [queued] = branch.queue;
-  const edit = queued && rebase(queued.edit, { from: branch.baseValue, onto });
-  if (!queued || !edit) return branch;
+  const moved = { ...branch, root: etag, base: etag, baseValue: onto, value: onto };
+  if (!queued) return conflicts.length === 0 ? moved : branch;
+
+  const edit = rebase(queued.edit, { from: branch.baseValue, onto });
+  if (!edit) return branch;
 
   // On the new base, the edit would resolve a conflict whose other value its author has not seen.
   const value = applyEdit(onto, edit);
@@ -238,7 +241,7 @@ function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): B
     const [name = ""] = parsePointer(pointer);
     if (!value || !isEqual(fieldOf(onto as Fields, name), fieldOf(value as Fields, name))) return branch;
   }
-  return { ...branch, root: etag, base: etag, baseValue: onto, queue: [{ ...queued, edit }], value };
+  return { ...moved, queue: [{ ...queued, edit }], value };
 }
 
 /**

@@ -156,7 +156,11 @@ export class Upload {
   /** Whether others have changed the document, and further writes keep the mirror from showing that. */
   #hidesOthers({ key, editId, outcome }: FinalOutcome): boolean {
     if (outcome instanceof KnotError || outcome.etag === outcome.base) return false;
-    return mayMoveAfter(this.session.store.rows.get(key) ?? { key }, editId);
+
+    // After a single write, the feed shows the changes. If the branch has had several, the next may be on its way.
+    const row = this.session.store.rows.get(key) ?? { key };
+    const hasSeveralEdits = row.branch?.receipt !== undefined || row.isLastEditOpen === true;
+    return hasSeveralEdits && mayMoveAfter(row, editId);
   }
 
   async #recordWithLatest(final: FinalOutcome): Promise<void> {

@@ -87,7 +87,7 @@ pub(crate) struct Store {
     /// The last position that was given out before the disk last refused a batch.
     refused_until: u64,
     lost_position: LostPosition,
-    /// Documents whose rows a pending batch replaces or removes.
+    /// Documents with a rewrite or removal that is not durable yet. The index is out of date for them.
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents. Repair skips them, because their pushes may still be on the way.
     recent: RecentPushes,

@@ -102,7 +102,7 @@ pub(crate) enum Question {
         number: u64,
     },
     Members(Vec<NodeId>),
-    /// The runs whose counts have risen last.
+    /// Asks for the most recently updated write counts.
     Latest,
 }
 

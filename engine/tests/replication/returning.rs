@@ -33,7 +33,7 @@ fn begin_return(cluster: &mut Cluster) {
     assert_eq!(cluster.nodes[1].engine.unplaced(0, 1)[0].reason, UnplacedReason::Pending);
 }
 
-/// What `backup restore --same-cluster` makes of this disk.
+/// Backs up `disk`, and restores it to a new disk as `backup restore --same-cluster` does.
 pub(super) fn replacement_from(disk: &Disk) -> Disk {
     let mut entries = vec![ArchiveEntry::replacement()];
     archive::export::<()>(&|query| Ok(scan(disk, query).0), &mut |entry| {

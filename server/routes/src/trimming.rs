@@ -27,7 +27,7 @@ pub struct Trimming {
     /// Present until a new or restored server has met its cluster.
     pub joining: Option<Joining>,
     pub trimmed_changes: u64,
-    /// The first documents whose last trim has failed, and why.
+    /// The error of each document's latest trim, if that failed. The number of entries is capped.
     pub trim_failures: BTreeMap<String, TrimFailure>,
     pub purged_documents: u64,
     pub healed_documents: u64,

@@ -81,13 +81,13 @@ pub(crate) struct Failure {
     pub(crate) earlier: usize,
 }
 
-/// The result of a campaign, or its state so far.
+/// The failures and counts that a chaos search has collected so far.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) tallies: BTreeMap<Source, Tally>,
     /// The first failure of each kind.
     pub(crate) failures: Vec<Failure>,
-    /// The others. They may have other causes.
+    /// Later failures of a kind that `failures` has. They are saved too, because the cause may differ.
     repeats: Vec<Failure>,
     pub(crate) cases: BTreeMap<Promise, Cases>,
     pub(crate) marks: BTreeSet<&'static str>,

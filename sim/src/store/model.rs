@@ -399,7 +399,7 @@ impl Difference {
     }
 }
 
-/// The keys whose rows differ, or exist on one side only.
+/// The keys that have different values in `one` and `other`, or are in only one of them.
 fn differing_keys<'a>(one: &'a Rows, other: &'a Rows) -> impl Iterator<Item = &'a Key> {
     let changed = one.iter().filter(|(key, value)| other.get(key) != Some(value)).map(|(key, _)| key);
     changed.chain(other.keys().filter(|key| !one.contains_key(key)))

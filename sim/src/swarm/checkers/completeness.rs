@@ -153,14 +153,17 @@ impl Judge<'_> {
             return false;
         }
 
-        let lasts = |fault: &&Disturbance<'_>| {
-            fault.from + NOTICED_WITHIN <= answer.at && answer.at + ANSWER_WITHIN <= fault.until
-        };
-        let is_out_of_reach =
-            |other: usize| self.disturbances.iter().filter(lasts).any(|fault| fault.separates(node, other));
-        let has_stopped = |other: usize| self.disturbances.iter().any(|fault| fault.has_stopped(other, answer.at));
-        let others = || swarm.servers().filter(|other| *other != node);
-        others().all(is_out_of_reach) && !others().all(has_stopped)
+        let others: Vec<usize> = swarm.servers().filter(|other| *other != node).collect();
+        let has_stopped = |other: &usize| self.disturbances.iter().any(|fault| fault.has_stopped(*other, answer.at));
+        others.iter().all(|other| self.is_out_of_reach(*other, answer)) && !others.iter().all(has_stopped)
+    }
+
+    /// Whether a fault has separated `other` from the answering server for `NOTICED_WITHIN`, and outlasts the answer.
+    fn is_out_of_reach(&self, other: usize, answer: &CompletenessAnswer) -> bool {
+        self.disturbances.iter().any(|fault| {
+            let lasts = fault.from + NOTICED_WITHIN <= answer.at && answer.at + ANSWER_WITHIN <= fault.until;
+            lasts && fault.separates(answer.step.node, other)
+        })
     }
 
     /// Whether the disk of the answering server is still full, and no other fault or cap has kept the write from it.

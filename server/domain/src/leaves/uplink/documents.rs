@@ -101,7 +101,7 @@ struct PurgedDocument {
     with_latest_actor: bool,
 }
 
-/// A document whose changes are in a push.
+/// One document's part of a push to the server.
 struct PushedDocument {
     stored: StoredDocument,
     changes: Vec<Bytes>,
@@ -109,7 +109,7 @@ struct PushedDocument {
     count_if_all: Option<usize>,
 }
 
-/// A document whose changes the server has refused.
+/// The server's refusal of one document in a push.
 struct RefusedPush {
     id: DocumentId,
     reason: Reason,

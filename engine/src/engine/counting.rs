@@ -425,7 +425,7 @@ impl Counting {
         repair: &'a Repair,
         now: Instant,
     ) -> Sealer<'a, 'c, D> {
-        Sealer { cx, repair, table: &mut self.table, contact: self.exchange.contact(), now }
+        Sealer { cx, repair, table: &mut self.table, contact: self.exchange.contact(), abandoned: &self.abandoned, now }
     }
 
     /// Gives up what this node lacks of the ended runs of some members, and returns those gaps.
@@ -572,8 +572,7 @@ impl Counting {
     /// Visits every run and member. It brings the table up to date, and works on the gaps.
     fn review(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
         self.exchange.settle_contact(cx, repair, &self.table);
-        let abandoned = self.abandoned.clone();
-        self.sealer(cx, repair, now).review(&abandoned);
+        self.sealer(cx, repair, now).review();
         self.review_own_data(cx, repair, now);
         if self.exchange.contact().is_informed() {
             self.table.correct_unnumbered();

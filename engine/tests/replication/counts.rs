@@ -231,6 +231,28 @@ fn a_restart_under_writes_on_a_slow_link_leaves_no_server_behind() {
     assert_eq!([0, 1, 2, 3].map(|node| answers(&cluster, node)[0]), ["complete"; 4]);
 }
 
+/// The stored table has the count of the writes, but is older than the writes themselves.
+#[test]
+fn a_crash_just_after_writes_have_arrived_leaves_no_server_behind() {
+    let mut cluster = cluster(2);
+    cluster.held = Some(Vec::new());
+    write(&mut cluster, 1, &Scope::Global, 0..50);
+    cluster.run(12_000);
+    cluster.deliver_held();
+    cluster.held = None;
+    cluster.run(100);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+
+    cluster.partition(&[1]);
+    for _ in 0..2 {
+        cluster.restart(0);
+        cluster.run_watching(DETECTION_MS, &mut |cluster| assert_eq!(answers(cluster, 0)[0], "unknown"));
+    }
+    cluster.heal();
+    cluster.run(5_000);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
+}
+
 #[test]
 fn the_count_of_missing_writes_falls_during_a_repair() {
     const WRITES: usize = 1_500;

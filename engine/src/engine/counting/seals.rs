@@ -35,6 +35,8 @@ pub(super) struct Sealer<'a, 'c, D> {
     pub(super) repair: &'a Repair,
     pub(super) table: &'a mut Table,
     pub(super) contact: &'a Contact,
+    /// The former zones of this node whose missing writes are given up.
+    pub(super) abandoned: &'a BTreeSet<ZoneHash>,
     pub(super) now: Instant,
 }
 
@@ -78,7 +80,7 @@ impl<D: Document> Sealer<'_, '_, D> {
     }
 
     /// Applies the rules of the module doc to all runs.
-    pub(super) fn review(&mut self, abandoned: &BTreeSet<ZoneHash>) {
+    pub(super) fn review(&mut self) {
         let cx = self.cx;
         for missing in cx.membership.departures().missing() {
             if !cx.membership.evicted().contains(&missing.record.node) {
@@ -98,7 +100,7 @@ impl<D: Document> Sealer<'_, '_, D> {
         for run in self.table.others() {
             let is_retired = is_retired(cx.membership, &run.statement);
             for scope in (0..2).filter(|scope| run.statement.counts[*scope].given_up == 0) {
-                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, abandoned)) {
+                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, self.abandoned)) {
                     unwanted.push((run.statement.run, scope));
                 }
             }

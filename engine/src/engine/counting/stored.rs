@@ -26,7 +26,17 @@ struct Row {
     runs: Vec<StoredRun>,
     /// See [`Table::unnumbered`].
     unnumbered: [u64; 2],
+    /// How many changes of others the run had stored by then.
+    received: [u64; 2],
     origin: Origin,
+}
+
+impl Row {
+    /// The changes without numbers at the end of the run. The row has no numbers of those that have arrived after it.
+    fn unnumbered_at_end(&self, rows: &CountRows) -> [u64; 2] {
+        let later = |scope: usize| rows.received()[scope].saturating_sub(self.received[scope]);
+        [0, 1].map(|scope| self.unnumbered[scope].saturating_add(later(scope)))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,7 +54,7 @@ pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, origin: O
     cx.replica.count_writes([0; 2]);
     let unnumbered = [0, 1].map(|scope| table.unnumbered(scope));
     let runs = table.iter().map(store).collect();
-    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs, unnumbered, origin });
+    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs, unnumbered, received: table.received(), origin });
 }
 
 /// Builds the table with which this node starts, and stores it.
@@ -64,8 +74,8 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
             end_previous_run(entry, row.sequence, rows);
             previous = Some(entry.statement.clone());
         }
+        unnumbered = row.unnumbered_at_end(rows);
         runs = row.runs;
-        unnumbered = row.unnumbered;
     }
 
     // An earlier release may also have run since the table was stored.
@@ -87,7 +97,7 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     // An earlier release has stored all changes without their numbers.
     let is_upgraded = previous.as_ref().map_or(has_started_before, |previous| has_run_since(cx, previous));
     if rows.lost_until.is_none() && cx.replica.newcomer().is_none() {
-        table.note_received(if is_upgraded { [UNNUMBERED_AFTER_UPGRADE; 2] } else { unnumbered });
+        table.add_unnumbered(if is_upgraded { [UNNUMBERED_AFTER_UPGRADE; 2] } else { unnumbered });
     }
 
     cx.replica.remove_replaced_rows(rows);

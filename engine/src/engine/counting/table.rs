@@ -29,6 +29,8 @@ pub(super) struct Table {
     /// For each scope: the changes of others that this node has stored, less the numbers that it has come to hold.
     /// A repair brings changes before their numbers, so this many of the missing writes may be here already.
     unnumbered: [i64; 2],
+    /// For each scope: the changes of others that this node has stored in its present run.
+    received: [u64; 2],
     /// When the last member that told no counts was upgraded or retired.
     pub(super) upgraded_at: Option<Instant>,
     pub(super) pending: Pending,
@@ -53,6 +55,7 @@ impl Table {
             own_zone: zone,
             latest: [run; 2],
             unnumbered: [0; 2],
+            received: [0; 2],
             upgraded_at: None,
             pending: Pending::default(),
         }
@@ -123,8 +126,19 @@ impl Table {
         u64::try_from(self.unnumbered[scope]).unwrap_or(0)
     }
 
+    pub(super) const fn received(&self) -> [u64; 2] {
+        self.received
+    }
+
     /// Notes the number of other nodes' changes that have become durable, for each scope.
     pub(super) fn note_received(&mut self, counts: [u64; 2]) {
+        for (received, count) in self.received.iter_mut().zip(counts) {
+            *received += count;
+        }
+        self.add_unnumbered(counts);
+    }
+
+    pub(super) fn add_unnumbered(&mut self, counts: [u64; 2]) {
         for (unnumbered, count) in self.unnumbered.iter_mut().zip(counts) {
             *unnumbered = unnumbered.saturating_add_unsigned(count);
         }

@@ -1,14 +1,15 @@
 //! Stores what the engine's module `counting` knows.
 //!
-//! The row with the counts of this node's own writes is in every batch that has such a write, so the two always agree.
-//! The table of all runs may be older than the data. It then claims too little, which the next proof corrects.
+//! The row with the counts of stored changes is in every batch that has a change, so the two always agree. The table of
+//! all runs may be older than the data. It then claims too little, and those counts tell by how much.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Replica;
 use crate::documents::Document;
-use crate::replication::store::meta::{LAST_WRITES, MOVES, RUNS, WRITTEN, meta_removal, meta_write};
+use crate::replication::store::batch::ChangeCounts;
+use crate::replication::store::meta::{CHANGE_COUNTS, LAST_WRITES, MOVES, RUNS, meta_removal, meta_write};
 use crate::replication::store::records::decode;
 use crate::storage::{LOST_COMMITS_KEY, Table};
 
@@ -16,7 +17,7 @@ use crate::storage::{LOST_COMMITS_KEY, Table};
 #[derive(Debug, Default)]
 pub(crate) struct CountRows {
     runs: Vec<u8>,
-    written: Vec<u8>,
+    change_counts: Vec<u8>,
     last_writes: Vec<u8>,
     moves: Vec<u8>,
     /// The store has lost commits, none of them later than this sequence number.
@@ -28,7 +29,7 @@ impl CountRows {
     pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) {
         match key {
             RUNS => self.runs = value.to_vec(),
-            WRITTEN => self.written = value.to_vec(),
+            CHANGE_COUNTS => self.change_counts = value.to_vec(),
             LAST_WRITES => self.last_writes = value.to_vec(),
             MOVES => self.moves = value.to_vec(),
             LOST_COMMITS_KEY => self.lost_until = Some(value.try_into().map_or(u64::MAX, u64::from_be_bytes)),
@@ -42,7 +43,16 @@ impl CountRows {
 
     /// The counts of this node's writes to the global scope and to its zone.
     pub(crate) fn written(&self) -> Option<[u64; 2]> {
-        decode(Table::Meta, &self.written).ok()
+        self.change_counts().map(|counts| counts.written)
+    }
+
+    /// The counts of other servers' changes that the previous run has stored, in the same scopes.
+    pub(crate) fn received(&self) -> [u64; 2] {
+        self.change_counts().unwrap_or_default().received
+    }
+
+    fn change_counts(&self) -> Option<ChangeCounts> {
+        decode(Table::Meta, &self.change_counts).ok()
     }
 
     /// Whether there are rows of an earlier release, which the table of runs replaces.

@@ -11,9 +11,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::base::Rank;
-use super::meta::{WRITTEN, meta_write};
+use super::meta::{CHANGE_COUNTS, meta_write};
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
 use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, ReadOptions, Reviewed, Summary};
@@ -101,8 +102,37 @@ pub(crate) struct Batches {
     /// The disk has refused that row, so it joins the next batch. It names the cluster, and documents that were stored
     /// without it could belong to another cluster after a restart.
     is_node_row_refused: bool,
-    /// This node's writes to the global scope and to its zone, with those in flight. `None` unless they are counted.
-    written: Option<[u64; 2]>,
+    /// Includes the changes in flight. `None` unless writes are counted.
+    counts: Option<ChangeCounts>,
+}
+
+/// The row `own`: how many changes this node has stored, in the global scope and in its zone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ChangeCounts {
+    /// Its own changes, and those of its leaves.
+    pub(crate) written: [u64; 2],
+    /// The changes of other servers, since this node has started.
+    pub(crate) received: [u64; 2],
+}
+
+impl ChangeCounts {
+    fn from_completions(completions: &[Completion]) -> Self {
+        let mut counts = Self::default();
+        for done in completions {
+            if let Completion::Update { record, authored, .. } = done {
+                let kind = if authored.is_some() { &mut counts.written } else { &mut counts.received };
+                kind[scope_index(record.id.scope())] += 1;
+            }
+        }
+        counts
+    }
+
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self {
+            written: [0, 1].map(|scope| operation(self.written[scope], other.written[scope])),
+            received: [0, 1].map(|scope| operation(self.received[scope], other.received[scope])),
+        }
+    }
 }
 
 /// A batch for the driver to write.
@@ -125,7 +155,7 @@ impl Batches {
             in_flight_bytes: 0,
             node_row: None,
             is_node_row_refused: false,
-            written: None,
+            counts: None,
         }
     }
 
@@ -143,12 +173,15 @@ impl Batches {
         self.then(Completion::Node);
     }
 
-    /// Adds to the counts of this node's writes, and stores them. From then on, each batch counts its local changes.
+    /// Adds to the counts of this node's writes, and stores them. From then on, each batch counts its changes.
     pub(crate) fn count_writes(&mut self, added: [u64; 2]) {
-        let [global, zone] = self.written.unwrap_or_default();
-        let written = [global + added[0], zone + added[1]];
-        self.written = Some(written);
-        self.write(meta_write(WRITTEN, &[], Some(&written)));
+        self.count_changes(ChangeCounts { written: added, received: [0; 2] });
+    }
+
+    fn count_changes(&mut self, added: ChangeCounts) {
+        let counts = self.counts.unwrap_or_default().combine(added, u64::saturating_add);
+        self.counts = Some(counts);
+        self.write(meta_write(CHANGE_COUNTS, &[], Some(&counts)));
     }
 
     pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
@@ -193,9 +226,9 @@ impl Batches {
             self.write_node(row);
         }
 
-        let authored = count_authored(&self.completions);
-        if self.written.is_some() && authored != [0; 2] {
-            self.count_writes(authored);
+        let added = ChangeCounts::from_completions(&self.completions);
+        if self.counts.is_some() && added != ChangeCounts::default() {
+            self.count_changes(added);
         }
 
         assert!(
@@ -226,9 +259,9 @@ impl Batches {
         let mut pending = self.in_flight.iter().flat_map(|batch| &batch.completions).chain(&self.completions);
         self.is_node_row_refused |= pending.any(|done| matches!(done, Completion::Node));
 
-        for batch in &self.in_flight {
-            for (written, refused) in self.written.iter_mut().flatten().zip(count_authored(&batch.completions)) {
-                *written = written.saturating_sub(refused);
+        if let Some(counts) = &mut self.counts {
+            for batch in &self.in_flight {
+                *counts = counts.combine(ChangeCounts::from_completions(&batch.completions), u64::saturating_sub);
             }
         }
 
@@ -242,17 +275,6 @@ impl Batches {
         self.open_id += 1;
         done
     }
-}
-
-/// Counts the local changes and those of leaves, in the global scope and in zones.
-fn count_authored(completions: &[Completion]) -> [u64; 2] {
-    let mut counts = [0; 2];
-    for done in completions {
-        if let Completion::Update { record, authored: Some(_), .. } = done {
-            counts[scope_index(record.id.scope())] += 1;
-        }
-    }
-    counts
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub(crate) const FETCHING: &[u8] = b"fetching";
 pub(crate) const SOURCES: &[u8] = b"sources";
 /// The runs of the members, with the writes that this node has heard of and those that it holds.
 pub(crate) const RUNS: &[u8] = b"runs";
-/// The counts of this node's own writes.
-pub(crate) const WRITTEN: &[u8] = b"own";
+/// The counts of this node's own writes, and of the changes that it has received.
+pub(crate) const CHANGE_COUNTS: &[u8] = b"own";
 /// Release 0.1.3 has this row and the next in place of [`RUNS`].
 pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
 pub(crate) const MOVES: &[u8] = b"moves";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use steps::grants::{USE_TOKENS, User, ann_with, grant};
 use support::accounts::standalone;
-use support::{Client, Server, Setup, cluster};
+use support::{Client, Server, Setup, cluster, wait_until};
 
 const BATCH: &str = "/api/batch/todos";
 const DOC: &str = "/api/documents/todos/k";
@@ -149,4 +149,38 @@ fn each_write_has_its_own_replicas_token_and_base() {
     let answers = send(&b.client(), BATCH, &writes);
     assert_eq!(statuses(&answers), [503, 201]);
     assert_eq!(answers[0]["error"]["base"], "behind");
+}
+
+#[test]
+fn the_response_counts_the_servers_that_could_hold_a_write() {
+    let [mut a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "uk"])).try_into().unwrap();
+    let replicas_max = |server: &Server, path: &str| {
+        server.client().post(path, &json!({"writes": []})).expect(200).json()["replicas_max"].as_u64()
+    };
+    assert_eq!(replicas_max(&a, BATCH), None);
+    assert_eq!(replicas_max(&a, "/api/batch/todos?w=0"), Some(1));
+    assert_eq!(replicas_max(&a, "/api/zones/au/batch/todos?w=1"), Some(0));
+
+    // A server that is down still counts, even if this one has not seen it since its own start.
+    cluster::wait_until_remembered(&a, &b);
+    b.kill();
+    a.kill();
+    a.restart();
+    assert_eq!(replicas_max(&a, "/api/batch/todos?w=1"), Some(1));
+}
+
+#[test]
+fn a_delete_of_a_deleted_document_reaches_its_replicas() {
+    let [a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    let client = a.client();
+    let base = send(&client, BATCH, &[put("k")])[0]["result"]["etag"].take();
+    let delete = [json!({"key": "k", "kind": "delete", "base": base, "idempotency_key": "second"})];
+    let status = || statuses(&send(&client, "/api/batch/todos?w=1", &delete))[0];
+
+    b.kill();
+    client.delete(DOC).expect(200);
+    assert_eq!(status(), 202);
+
+    b.restart();
+    wait_until("the peer holds the delete", || status() == 200);
 }

@@ -77,6 +77,9 @@ pub enum WriteKind {
 pub struct BatchResponse {
     /// One for each write, in the order of the request.
     pub answers: Vec<BatchAnswer>,
+    /// With `w`: the number of other servers that could hold the writes, whether they are reachable or not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_max: Option<usize>,
 }
 
 /// The response that one write would have got by itself.

@@ -146,7 +146,7 @@ impl BasedWrite<'_, '_> {
             }
             Rebased::Unchanged => self.leave_unchanged(&stored).await,
             Rebased::Deletes | Rebased::LosesDelete if stored.is_deleted() => {
-                Ok(BasedWritten { written: self.on_tombstone(&stored)?, next_base: stored.etag() })
+                Ok(BasedWritten { written: self.on_tombstone(&stored).await?, next_base: stored.etag() })
             }
             Rebased::Deletes => self.delete(&stored).await,
             Rebased::LosesDelete => Err(BaseError::Edited.into()),
@@ -225,7 +225,7 @@ impl BasedWrite<'_, '_> {
 
         // Such an edit undoes no delete, but the client's next one may. A renewal must learn that it has come too late.
         if stored.is_deleted() && !self.may_renew().await? {
-            return Ok(BasedWritten { written: self.on_tombstone(stored)?, next_base });
+            return Ok(BasedWritten { written: self.on_tombstone(stored).await?, next_base });
         }
 
         let request = EditRequest { edit: Edit::JsonPatch(json!([])), ..self.request };
@@ -250,10 +250,14 @@ impl BasedWrite<'_, '_> {
     }
 
     /// The outcome of a write that merges with a concurrent delete, and has nothing to add to it.
-    fn on_tombstone(&self, stored: &StoredDocument) -> Result<Written, EditError> {
+    async fn on_tombstone(&self, stored: &StoredDocument) -> Result<Written, DocumentError> {
         CausalContext::depend_on(&stored.id);
         let etag = stored.etag().ok_or(EditError::NotFound)?;
-        let replicated = self.request.replicas == 0;
-        Ok(Written { edited: Edited { etag, created: false, changed: false, held_by: 0, replicated }, total: None })
+        let held_by = match self.request.replicas {
+            0 => 0,
+            _ => self.writer.holdings.count_holders(&self.request).await?,
+        };
+        let replicated = held_by >= self.request.replicas;
+        Ok(Written { edited: Edited { etag, created: false, changed: false, held_by, replicated }, total: None })
     }
 }

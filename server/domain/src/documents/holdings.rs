@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_engine::membership::Status;
-use knot_engine::{EditError, EditRequest, Edited};
-use knot_node::handle::{Handle, ServerEngine};
+use knot_engine::membership::{Member, Status};
+use knot_engine::{EditError, EditRequest, Edited, NodeId};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -121,6 +121,29 @@ impl Holdings {
         Ok(upstream.ensure_replaced(id).await?)
     }
 
+    /// The highest `w` that a write in this scope can reach. A stopped or unreachable server counts until it has left
+    /// for good.
+    pub async fn replicas_max(&self, scope: Scope) -> Result<usize, Stopped> {
+        if self.is_leaf() {
+            return Ok(1);
+        }
+        self.handle.query(move |engine, _| peers_holding(engine, &scope).count()).await
+    }
+
+    /// Counts the other servers that hold this server's version of a document, for a request that has written nothing.
+    /// Only a leaf waits for them.
+    pub(super) async fn count_holders(&self, request: &EditRequest) -> Result<usize, Stopped> {
+        if let Some(mut wait) = self.take_wait(&mut [request.clone()]) {
+            return Ok(usize::from(wait.is_confirmed(&request.document).await));
+        }
+
+        let scope = request.document.scope().clone();
+        let count = move |engine: &ServerEngine, now| {
+            peers_holding(engine, &scope).filter(|peer| engine.agreed_with(*peer, now) == Some(now)).count()
+        };
+        self.handle.query(count).await
+    }
+
     /// On a leaf, moves the wait for replicas out of the requests, which all have the same `w` and `timeout`. Returns
     /// `None` if the engine does all the waiting.
     pub(super) fn take_wait(&self, requests: &mut [EditRequest]) -> Option<ClusterWait> {
@@ -143,15 +166,29 @@ impl Holdings {
 impl ClusterWait {
     /// Waits for the cluster to confirm each successful write, and notes that in its outcome. Each request has one.
     pub(super) async fn finish(mut self, outcomes: &mut [Result<Edited, EditError>]) {
-        for (id, outcome) in self.documents.iter().zip(outcomes) {
+        for (id, outcome) in std::mem::take(&mut self.documents).iter().zip(outcomes) {
             let Ok(edited) = outcome else { continue };
-            let is_held = tokio::select! {
-                biased;
-                is_held = self.confirmation.confirmed(id, self.deadline) => is_held,
-                _ = self.stopping.wait_for(|stop| *stop) => false,
-            };
-            edited.held_by = usize::from(is_held);
+            edited.held_by = usize::from(self.is_confirmed(id).await);
             edited.replicated = edited.held_by >= self.replicas;
         }
     }
+
+    async fn is_confirmed(&mut self, id: &DocumentId) -> bool {
+        tokio::select! {
+            biased;
+            is_held = self.confirmation.confirmed(id, self.deadline) => is_held,
+            _ = self.stopping.wait_for(|stop| *stop) => false,
+        }
+    }
+}
+
+/// The other members that replicate the scope, and are running or expected to return.
+fn peers_holding(engine: &ServerEngine, scope: &Scope) -> impl Iterator<Item = NodeId> {
+    let listed = engine.members().filter(Member::is_expected).map(|member| member.record);
+    // The member table drops a server that has been down for long.
+    let missing = engine.departures().missing().map(|missing| Arc::clone(&missing.record));
+    let unlisted = missing.filter(|record| engine.member(&record.node).is_none());
+
+    let holders = listed.chain(unlisted).filter(|record| scope.is_held_in(&record.zone));
+    holders.map(|record| record.node).filter(|node| *node != engine.me().record.node)
 }

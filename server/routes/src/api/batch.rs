@@ -55,7 +55,11 @@ async fn post(State(api): State<Shared>, request: Request) -> Result<Json<BatchR
 
     let batch = Batch { api: &api, headers: parts.headers, scope, collection, replicas, timeout };
     let answers = join_all(writes.into_iter().map(|write| batch.answer(write))).await;
-    Ok(Json(build!(BatchResponse { answers })))
+    let replicas_max = match w {
+        Some(_) => Some(api.documents.holdings().replicas_max(batch.scope).await?),
+        None => None,
+    };
+    Ok(Json(build!(BatchResponse { answers, replicas_max })))
 }
 
 /// What the writes of one request share.

@@ -9,6 +9,7 @@ mod client;
 mod conflicts;
 mod expiry;
 pub(crate) mod feed;
+mod feeds;
 pub(crate) mod files;
 mod history;
 pub(crate) mod mirror;

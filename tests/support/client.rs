@@ -135,8 +135,19 @@ impl Client {
     }
 
     pub fn changes(&self, query: &str, headers: &[(&str, &str)]) -> Events {
+        self.events(&(self.head("GET", &format!("/api/changes{query}"), headers) + "\r\n"))
+    }
+
+    /// Opens several feeds on one connection.
+    pub fn feeds(&self, request: &Value) -> Events {
+        let body = request.to_string();
+        let head = self.head("POST", "/api/feeds", &[("content-length", &body.len().to_string())]);
+        self.events(&format!("{head}\r\n{body}"))
+    }
+
+    fn events(&self, request: &str) -> Events {
         let mut stream = self.connect().unwrap();
-        stream.write_all((self.head("GET", &format!("/api/changes{query}"), headers) + "\r\n").as_bytes()).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
         let mut reader = BufReader::new(stream);
         let (status, headers) = read_head(&mut reader).unwrap();
         assert_eq!(status, 200, "{headers:?}");

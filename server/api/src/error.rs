@@ -45,6 +45,10 @@ pub struct ErrorBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     pub urls: Option<Vec<String>>,
+    /// With 401: the session belongs to a deleted user, so no login will follow. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub user_deleted: bool,
 }
 
 /// Why a server answered 401.

@@ -65,6 +65,7 @@ pub mod error;
 mod evolution;
 mod exact;
 pub mod factors;
+pub mod feeds;
 pub mod grants;
 pub mod groups;
 pub mod inside;

@@ -32,6 +32,7 @@ pub mod error;
 mod etag;
 pub mod eviction;
 mod factors;
+pub(crate) mod feeds;
 pub mod grants;
 pub mod guard;
 mod history;

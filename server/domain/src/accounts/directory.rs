@@ -145,6 +145,13 @@ impl Directory {
         self.users.get(id)
     }
 
+    /// Whether a user with this id has existed, and is deleted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_user_deleted(&self, id: &str) -> bool {
+        self.deleted_users.contains_key(id)
+    }
+
     /// All roles. The administrator role comes first.
     pub fn roles(&self) -> impl Iterator<Item = Cow<'_, Role>> {
         std::iter::once(Cow::Owned(Role::administrator())).chain(self.roles.values().map(Cow::Borrowed))

@@ -21,14 +21,17 @@
 //! |---|---|
 //! | `dispatch` | wakes a feed for the live updates that can concern it |
 //! | `result`, `window` | what a reader with conditions holds; the same with `limit` |
-//! | `indexed` | narrows a snapshot with an index |
+//! | `indexed`, `stored` | narrow a snapshot with an index, or by what the reader has already |
+//! | `multiplexer` | sends several feeds in one stream |
 //! | `view`, `position`, `event` | the readable documents; event ids; the text of an event |
 
 mod dispatch;
 mod event;
 mod indexed;
+mod multiplexer;
 mod position;
 mod result;
+mod stored;
 mod view;
 mod window;
 
@@ -41,6 +44,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
+use knot_api::feeds::StoredVersion;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
 use knot_engine::knob;
 use knot_engine::{Completeness, NodeId, Summary};
@@ -53,9 +57,12 @@ use tokio::sync::watch;
 
 pub use self::dispatch::Dispatcher;
 use self::dispatch::{Interest, Subscription};
-use self::event::{describe, push, read_value};
+use self::event::{describe, push, push_named, read_value};
+#[doc(hidden)]
+pub use self::multiplexer::Multiplexer;
 pub use self::position::{EventId, Since};
 use self::result::HeldResult;
+use self::stored::StoredVersions;
 use self::view::View;
 use self::window::{Placement, Window};
 use super::error::DocumentError;
@@ -184,7 +191,7 @@ struct Sources {
     dispatcher: Arc<Dispatcher>,
 }
 
-/// The documents of which a selective feed has sent no event.
+/// The documents of which the feed has sent no event.
 #[derive(Default)]
 struct Skipped {
     documents: usize,
@@ -197,6 +204,12 @@ enum Verdict {
     Matches(Value),
     Rejected,
     Unparsable,
+}
+
+/// What has ended the wait of a live feed.
+enum Wake {
+    Interrupt(Interrupt),
+    Update(Result<Summary, RecvError>),
 }
 
 /// An open feed. [`Feed::next`] produces its events.
@@ -214,6 +227,8 @@ pub struct Feed {
     window: Option<Window>,
     /// The documents that the reader holds. Only a selective feed without a window keeps track of them here.
     held: HeldResult,
+    /// The versions that the snapshot leaves out.
+    omitted: Option<StoredVersions>,
     /// What the feed has skipped since the last heartbeat of the snapshot.
     skipped: Skipped,
     /// Everything up to here has been sent.
@@ -234,6 +249,8 @@ pub struct Feed {
     /// The live updates. They include a document that fails the conditions only while the feed *watches* it, so the
     /// feed watches each document for which the reader may need a `leave`.
     live: Subscription,
+    /// The end of a wait that the feed has yet to handle.
+    wake: Option<Wake>,
     /// The previous change, whose strings the next one reuses.
     spare: DocumentChange,
     /// The text of the events that the reader has not taken yet.
@@ -292,6 +309,8 @@ impl Feed {
             filter,
             window,
             held: HeldResult::UNKNOWN,
+            omitted: None,
+            wake: None,
             skipped: Skipped::default(),
             cursor: 0,
             snapshot_at: 0,
@@ -306,18 +325,41 @@ impl Feed {
         }
     }
 
+    /// Whether a feed that has just opened begins with all documents, because it has no position to resume at.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn begins_with_all(&self) -> bool {
+        self.held.is_exact()
+    }
+
+    /// Makes a full snapshot leave out the versions that its reader has. Call it before the first event.
+    #[doc(hidden)]
+    pub fn omit_stored(&mut self, scope: &Scope, stored: &[StoredVersion]) {
+        self.omitted = Some(StoredVersions::new(scope, stored));
+    }
+
     /// The next chunk of events, and the feed that follows it.
     pub async fn next(mut self) -> Option<(Bytes, Self)> {
         while self.out.is_empty() {
-            if let Err(end) = self.advance().await {
-                self.phase = Phase::Ended;
-                match end {
-                    End::Closed => return None,
-                    End::Reset(reason) => self.push_reset(reason, None),
-                }
+            self.step().await?;
+        }
+        Some((self.take_chunk().await?, self))
+    }
+
+    /// Advances the feed, which need not produce an event. Returns `None` if it has ended.
+    async fn step(&mut self) -> Option<()> {
+        if let Err(end) = self.advance().await {
+            self.phase = Phase::Ended;
+            match end {
+                End::Closed => return None,
+                End::Reset(reason) => self.push_reset(reason, None),
             }
         }
+        Some(())
+    }
 
+    /// Takes the next bytes of the events, unless the feed has ended.
+    async fn take_chunk(&mut self) -> Option<Bytes> {
         // A slow reader may lose its right while it receives one document.
         if self.is_reauthorization_due() && self.reauthorize().await.is_err() {
             return None;
@@ -325,7 +367,14 @@ impl Feed {
 
         let chunk = self.out.next_chunk();
         self.is_mid_event = !self.out.is_empty();
-        Some((chunk, self))
+        Some(chunk)
+    }
+
+    /// Waits until the feed has events, or its next step has something to do. It holds no permit meanwhile.
+    async fn wait_for_work(&mut self) {
+        if self.phase == Phase::Live && self.out.is_empty() && !self.must_fill_window() {
+            self.wake = Some(self.next_wake().await);
+        }
     }
 
     /// Restricts a full snapshot to the documents that an index offers, if there is one for the conditions.
@@ -385,14 +434,17 @@ impl Feed {
             return Ok(());
         }
 
-        let must_fill_window = self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty());
         match self.phase {
-            Phase::Snapshot | Phase::Live if must_fill_window => self.fill_window().await,
+            Phase::Snapshot | Phase::Live if self.must_fill_window() => self.fill_window().await,
             Phase::Snapshot if self.window.is_some() => self.end_snapshot().await,
             Phase::Snapshot => self.advance_snapshot().await,
             Phase::Live => self.advance_live().await,
             Phase::Ended => Err(End::Closed),
         }
+    }
+
+    fn must_fill_window(&self) -> bool {
+        self.window.as_ref().is_some_and(|window| window.has_room() || !self.page.is_empty())
     }
 
     /// Sends the next part of the snapshot, and fetches a page first if none is left.
@@ -444,6 +496,9 @@ impl Feed {
     async fn end_snapshot(&mut self) -> Result<(), End> {
         self.phase = Phase::Live;
         let progress = self.describe_snapshot().await?;
+        if let Some(omitted) = self.omitted.take() {
+            push_named(self.out.buffer(), "unchanged", &omitted.into_unchanged());
+        }
         self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
         Ok(())
     }
@@ -533,13 +588,24 @@ impl Feed {
         Ok(has_more || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_in_view(id))))
     }
 
-    /// Waits for a live update, a heartbeat, a change of the reader's rights, or shutdown.
     async fn advance_live(&mut self) -> Result<(), End> {
+        match self.next_wake().await {
+            Wake::Interrupt(interrupt) => self.on_interrupt(interrupt).await,
+            Wake::Update(summary) => self.on_live(summary).await,
+        }
+    }
+
+    /// Waits for a live update, a heartbeat, a change of the reader's rights, or shutdown.
+    async fn next_wake(&mut self) -> Wake {
+        if let Some(wake) = self.wake.take() {
+            return wake;
+        }
+
         let subscriber = &self.subscriber;
         tokio::select! {
             biased;
-            interrupt = self.reader.interrupted(|| subscriber.now()) => self.on_interrupt(interrupt).await,
-            summary = self.live.recv() => self.on_live(summary).await,
+            interrupt = self.reader.interrupted(|| subscriber.now()) => Wake::Interrupt(interrupt),
+            summary = self.live.recv() => Wake::Update(summary),
         }
     }
 
@@ -678,10 +744,23 @@ impl Feed {
         }
 
         self.cursor = position;
-        if let Some(event) = self.event_for(summary, change, document.as_ref()) {
-            self.push_document_event(event, document.as_ref());
+        match self.event_for(summary, change, document.as_ref()) {
+            Some(FeedEvent::Change(change)) if self.omit(&change) => self.note_skipped(document.as_ref()),
+            Some(event) => self.push_document_event(event, document.as_ref()),
+            None => {}
         }
         Ok(())
+    }
+
+    /// Returns whether the snapshot leaves out this change, because the reader has stored its version.
+    fn omit(&mut self, change: &DocumentChange) -> bool {
+        // After where it began, the snapshot may have sent another version of the document already.
+        change.sequence <= self.snapshot_at && self.omitted.as_mut().is_some_and(|omitted| omitted.confirm(change))
+    }
+
+    fn note_skipped(&mut self, document: Option<&DocumentJson>) {
+        self.skipped.documents += 1;
+        self.skipped.bytes += document.map_or(0, |document| document.json.len());
     }
 
     /// Writes a `change` or `leave` at the cursor.
@@ -768,8 +847,7 @@ impl Feed {
     ) -> Option<FeedEvent> {
         self.live.unwatch(id);
         if !was_held {
-            self.skipped.documents += 1;
-            self.skipped.bytes += document.map_or(0, |document| document.json.len());
+            self.note_skipped(document);
             return None;
         }
 
@@ -820,6 +898,7 @@ impl Feed {
         self.cursor = 0;
         self.snapshot_at = last_sequence;
         self.held = HeldResult::EMPTY;
+        self.omitted = None;
         if let Some(window) = &mut self.window {
             window.reset(readable_keys(&self.access, &self.query));
         }

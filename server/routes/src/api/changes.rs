@@ -24,6 +24,11 @@ use super::{guard, query};
 pub(super) const PATH: &str = "/api/changes";
 /// Holds the first of the warnings that a list has in its body.
 pub(super) const WARNING_HEADER: HeaderName = HeaderName::from_static("knot-warning");
+pub(super) const STREAM_HEADERS: [(HeaderName, &str); 3] = [
+    (header::CONTENT_TYPE, "text/event-stream"),
+    (header::CACHE_CONTROL, "no-store"),
+    (HeaderName::from_static("x-accel-buffering"), "no"),
+];
 
 /// The credentials of the request that has opened a feed.
 struct Credentials {
@@ -57,32 +62,39 @@ pub(super) async fn changes(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (query, [conditions]): (ChangesQuery, _) = query::parse_repeating(&uri, ["where"])?;
+    let (mut query, [conditions]): (ChangesQuery, _) = query::parse_repeating(&uri, ["where"])?;
     let warning = Outline::of(&conditions, query.order.as_deref()).warnings.into_iter().next();
     let warning = warning.map(|text| [(WARNING_HEADER, printable_ascii(&text))]);
 
+    query.conditions = conditions;
+    let since = since(query.since.as_deref(), headers.get("last-event-id"))?;
+    let feed = open(&api, access, &headers, query, since).await?;
+    let events = stream::unfold(feed, Feed::next).fuse().map(Ok::<_, Infallible>);
+    Ok((STREAM_HEADERS, warning, Body::from_stream(events)).into_response())
+}
+
+/// Opens a feed for the caller with these request headers.
+pub(super) async fn open(
+    api: &Shared,
+    access: Access,
+    headers: &HeaderMap,
+    query: ChangesQuery,
+    since: Since,
+) -> Result<Feed, ApiError> {
     let request = FeedRequest {
-        since: since(query.since.as_deref(), headers.get("last-event-id"))?,
+        since,
         query: query.clone(),
-        conditions,
+        conditions: query.conditions.clone(),
         subscriber: Box::new(Credentials { api: api.clone(), headers: headers.clone() }),
         heartbeat: api.limits.heartbeat,
         stopping: api.stopping.clone(),
     };
-    let feed = match feed::open(api.documents.holdings(), (&api.indexes, &api.feeds), access, request).await {
+    match feed::open(api.documents.holdings(), (&api.indexes, &api.feeds), access, request).await {
         Err(refusal @ (DocumentError::Forbidden | DocumentError::NotGranted)) => {
-            return Err(confirm_refusal(&api, &headers, refusal.into(), |access| may_follow(access, &query)).await);
+            Err(confirm_refusal(api, headers, refusal.into(), |access| may_follow(access, &query)).await)
         }
-        feed => feed?,
-    };
-
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
-    ];
-    let events = stream::unfold(feed, Feed::next).fuse().map(Ok::<_, Infallible>);
-    Ok((headers, warning, Body::from_stream(events)).into_response())
+        feed => Ok(feed?),
+    }
 }
 
 /// Replaces control characters and those outside ASCII with `?`, so that the text fits into a header.
@@ -129,7 +141,7 @@ pub(super) fn collection_of(uri: &Uri) -> Option<String> {
 
 /// Where the feed starts. `Last-Event-ID` overrides `?since=`, because a reconnecting browser repeats its original
 /// query.
-fn since(query: Option<&str>, header: Option<&HeaderValue>) -> Result<Since, ApiError> {
+pub(super) fn since(query: Option<&str>, header: Option<&HeaderValue>) -> Result<Since, ApiError> {
     const FORM: &str = "an event id of this feed, 0 for everything, or now for only later changes";
     if let Some(value) = header.filter(|value| !value.is_empty()) {
         let bad = RequestError::BadHeader { name: "Last-Event-ID", why: FORM };

@@ -18,6 +18,7 @@ use knot_api::documents::{
     ConflictView, DocumentPage, EditQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
     REPLICAS_MAX, ReadQuery, WriteResult,
 };
+use knot_api::feeds::FeedsRequest;
 use knot_domain::accounts::{Access, Permission};
 use knot_domain::collections::parse_ttl;
 use knot_domain::documents::based::BasedWritten;
@@ -37,7 +38,7 @@ use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
 use super::operation::{self as op, Needs, Operation};
 use super::path::{Resource, resource};
 use super::state::{Api, Shared};
-use super::{body, changes, etag, history, idempotency, list, query};
+use super::{body, changes, etag, feeds, history, idempotency, list, query};
 
 const TAG: &str = "Documents";
 /// The seconds until a document expires, rounded up.
@@ -52,6 +53,10 @@ pub(super) fn operations() -> Vec<Operation> {
         op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, changes::changes)
             .takes_last_event_id()
             .query::<ChangesQuery>()
+            .gives_as::<String>("text/event-stream"),
+        op::post(feeds::PATH, TAG, "Stream several change feeds on one connection", READS, feeds::feeds)
+            .only_reads()
+            .takes::<FeedsRequest>()
             .gives_as::<String>("text/event-stream"),
     ];
 

@@ -41,6 +41,10 @@ pub enum ApiError {
     Unauthorized,
     /// The token may be valid on the servers that this one has not met.
     UnauthorizedWhileJoining,
+    /// The session belongs to a deleted user.
+    UserDeleted,
+    /// A feed that may only resume would need a full snapshot.
+    CannotResume,
     Forbidden(Needs),
     /// The request is outside the token's scopes.
     TokenLimited,
@@ -243,6 +247,10 @@ impl ApiError {
                 "authentication required",
                 "log in, or send an API token as `Authorization: Bearer <token>`; the admin token is in the file `admin.token` in the server's data_dir",
             ),
+            Self::UserDeleted => parts(StatusCode::UNAUTHORIZED, "the user is deleted", "log in with another account"),
+            Self::CannotResume => {
+                parts(StatusCode::GONE, "the feed cannot resume at this position", "ask again without `since`")
+            }
             Self::Forbidden(needs) => parts(
                 StatusCode::FORBIDDEN,
                 "permission denied",
@@ -347,6 +355,7 @@ impl ApiError {
         let ErrorParts { status, message, hint } = self.parts();
         let mut body = ErrorBody::new(message, hint);
         body.auth = self.auth_failure();
+        body.user_deleted = *self == Self::UserDeleted;
         body.etag = self.current_etag().map(|state| state.map(|etag| etag.to_string()));
         if let Self::Misdirected { urls, .. } = self {
             body.urls = Some(urls.clone());
@@ -371,7 +380,7 @@ impl ApiError {
         if *self == Self::UnauthorizedWhileJoining {
             return Some(AuthFailure::Joining);
         }
-        (*self == Self::Unauthorized).then_some(AuthFailure::Required)
+        matches!(self, Self::Unauthorized | Self::UserDeleted).then_some(AuthFailure::Required)
     }
 
     /// The ETag to retry with. `Some(None)` means the document does not exist.

@@ -27,7 +27,7 @@ use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
 use super::usage::RequestPermit;
-use super::{causal, changes, cluster, collections, grants, path, query};
+use super::{causal, changes, cluster, collections, feeds, grants, path, query};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
 pub(super) const SESSION_COOKIE: &str = "__Host-knot";
@@ -54,6 +54,11 @@ pub(super) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
+    // Everything from here on tells a read by its method.
+    if operation.only_reads && request.method() == operation.method {
+        *request.method_mut() = Method::GET;
+    }
+
     let context = CausalContext::default();
     let is_write = !is_safe(request.method());
     let has_causal_tokens = request.headers().contains_key(causal::HEADER);
@@ -116,10 +121,11 @@ async fn authorize(
     }
 
     // The reader of a feed takes a refusal as final, so the server confirms it first.
-    let is_feed = operation.path == changes::PATH;
+    let is_feed = [changes::PATH, feeds::PATH].contains(&operation.path);
     let is_query = is_safe(method) && is_query(operation, uri);
     let (access, permit) = match authenticate_within_limits(api, method, headers, is_query).await? {
         Some(authenticated) => authenticated,
+        None if has_deleted_user(api, headers) => return Err(ApiError::UserDeleted),
         None if is_feed => return Err(changes::confirm_refusal(api, headers, ApiError::Unauthorized, |_| true).await),
         None => return Err(unauthorized(api, headers).await),
     };
@@ -166,13 +172,18 @@ fn is_cross_site_write(request: &Request) -> bool {
 
 /// Allows a request by the caller's permissions, or else by its grants.
 fn check_with_grants(access: &Access, operation: &Operation, method: &Method, uri: &Uri) -> Result<(), ApiError> {
+    // The body names the collections, so the handler checks the rights for each feed.
+    if operation.path == feeds::PATH {
+        return Ok(());
+    }
+
     check(access.caller(), operation.needs, method, uri)
         .or_else(|refused| grants::check(access, operation, uri, refused))
 }
 
 /// Whether a read counts against the user's limit on concurrent queries.
 fn is_query(operation: &Operation, uri: &Uri) -> bool {
-    if operation.path == super::rules::INVALID_PATH {
+    if [super::rules::INVALID_PATH, feeds::PATH].contains(&operation.path) {
         return true;
     }
 
@@ -182,6 +193,15 @@ fn is_query(operation: &Operation, uri: &Uri) -> bool {
     }
     let parameters = query::parse::<Vec<(String, String)>>(uri).unwrap_or_default();
     parameters.iter().any(|(name, _)| QUERY_PARAMETERS.contains(&name.as_str()))
+}
+
+/// Whether the bearer token is the key of a session of a deleted user.
+///
+/// The secret is not checked, because the session may have ended long ago. A caller that knows a user's id thus learns
+/// whether that user is deleted, and nothing else.
+fn has_deleted_user(api: &Api, headers: &HeaderMap) -> bool {
+    let key = headers.get(header::AUTHORIZATION).and_then(bearer_token).and_then(SessionKey::parse);
+    key.is_some_and(|key| api.accounts.directory().is_user_deleted(&key.user))
 }
 
 /// The 401 for a request without valid credentials. It tells whether this server may not know the token yet.

@@ -6,6 +6,8 @@ pub use knot_formats::size::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_M
 
 /// The body of a batch. It has room for a write of the greatest size.
 pub(super) const BATCH_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// The body of a request for several feeds, which lists the documents that its reader has stored.
+pub(super) const FEEDS_REQUEST_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 /// How many requests may each hold up to [`DOCUMENT_TEXT_BYTES_MAX`] at once.
 pub(super) const LARGE_UPLOADS_MAX: usize = 2;
 /// Maximum path and query size. Percent-encoding can triple a 512-byte key.

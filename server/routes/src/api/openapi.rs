@@ -283,7 +283,7 @@ fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     if let Some((media, schema_of)) = operation.answer {
         success["content"] = json!({media: {"schema": inline_schema(schema_of(schemas))}});
     }
-    if !operation.method.is_safe() {
+    if !operation.only_reads {
         success["headers"] = json!({"Knot-Causal": {
             "description": "An opaque token that covers this write and the request's tokens. Send it with later requests.",
             "schema": {"type": "string", "maxLength": TOKEN_BYTES_MAX},

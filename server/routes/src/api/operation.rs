@@ -31,6 +31,8 @@ pub(super) struct Operation {
     pub(super) tag: &'static str,
     pub(super) summary: &'static str,
     pub(super) needs: Needs,
+    /// Whether it changes nothing. A POST can have this too, if its parameters do not fit into a URL.
+    pub(super) only_reads: bool,
     pub(super) query: Option<SchemaOf>,
     /// Takes `Idempotency-Key` and `Knot-Base`.
     pub(super) edits_document: bool,
@@ -64,6 +66,7 @@ impl Operation {
         handler: MethodRouter<Shared>,
     ) -> Self {
         Self {
+            only_reads: method.is_safe(),
             method,
             path,
             tag,
@@ -86,6 +89,11 @@ impl Operation {
     /// Declares the fields of `T` as query parameters.
     pub(super) fn query<T: JsonSchema>(mut self) -> Self {
         self.query = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    pub(super) fn only_reads(mut self) -> Self {
+        self.only_reads = true;
         self
     }
 

@@ -53,8 +53,12 @@ fn split_scope(path: &str) -> Result<(Scope, &str), ApiError> {
     let rest = path.strip_prefix("/api/zones/").ok_or(ApiError::NoRoute)?;
     let (zone, rest) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
     let rest = strip_format(rest).ok_or(ApiError::NoRoute)?;
-    let zone = decode(zone)?;
-    if is_label(&zone, ZONE_BYTES_MAX) { Ok((Scope::Zone(zone.into()), rest)) } else { Err(NameError::Zone.into()) }
+    Ok((self::zone(decode(zone)?)?, rest))
+}
+
+/// Validates the name of a zone.
+pub(super) fn zone(name: String) -> Result<Scope, ApiError> {
+    if is_label(&name, ZONE_BYTES_MAX) { Ok(Scope::Zone(name.into())) } else { Err(NameError::Zone.into()) }
 }
 
 /// Removes the segment before the collection, which selects JSON, an Automerge file or a batch. All need the same rights.

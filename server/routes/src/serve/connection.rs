@@ -28,6 +28,7 @@ use super::repoll::Repoll;
 use super::streams::{Streams, is_event_stream};
 use super::{ClientConnection, ConnectionContext, HEAD_BYTES_MAX, LOG_TARGET, Serving, Takeover, unread};
 use crate::api;
+use crate::api::feeds::FeedCount;
 use crate::api::state::stopped;
 
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -191,7 +192,8 @@ fn watch_response(
         return response.map(|body| ResponseBody::new(body, activity));
     }
 
-    match streams.enter(peer.ip(), response.extensions().get()) {
+    let feeds = response.extensions().get().map_or(1, |FeedCount(count)| *count);
+    match streams.enter(peer.ip(), response.extensions().get(), feeds) {
         Ok(permit) => response.map(|body| ResponseBody::stream(body, activity, permit)),
         Err(error) => {
             // A script of another origin may read the error only with the CORS headers.

@@ -32,12 +32,12 @@ impl Streams {
         Self { all: Arc::new(Semaphore::new(limits.all)), hosts: Hosts::new(limits.all), limits }
     }
 
-    /// Admits a stream. `user` is `None` if the stream belongs to no user, as with the admin token.
-    pub(super) fn enter(&self, from: IpAddr, user: Option<&UserFeeds>) -> Result<StreamPermit, ApiError> {
-        let per_user = user.map(|feeds| self.user_permit(feeds)).transpose()?;
+    /// Admits a stream of `count` feeds. `user` is `None` if it belongs to no user, as with the admin token.
+    pub(super) fn enter(&self, from: IpAddr, user: Option<&UserFeeds>, count: u32) -> Result<StreamPermit, ApiError> {
+        let per_user = user.map(|feeds| self.user_permit(feeds, count)).transpose()?;
 
         let full = || ApiError::TooManyStreams { all: self.limits.all, per_host: self.limits.per_host };
-        let global = Arc::clone(&self.all).try_acquire_owned().map_err(|_| full())?;
+        let global = Arc::clone(&self.all).try_acquire_many_owned(count).map_err(|_| full())?;
         let per_host = self.hosts.enter(from).ok_or_else(full)?;
         // A user's own limit replaces that of the host, which may be a proxy.
         if user.is_none() && self.count_of(host(from)) > self.limits.per_host {
@@ -46,12 +46,12 @@ impl Streams {
         Ok(StreamPermit { _global: global, _per_host: per_host, _per_user: per_user })
     }
 
-    fn user_permit(&self, feeds: &UserFeeds) -> Result<OwnedSemaphorePermit, UserBusy> {
+    fn user_permit(&self, feeds: &UserFeeds, count: u32) -> Result<OwnedSemaphorePermit, UserBusy> {
         // Under a low open file limit, one user gets at most half of all streams.
         let allowed = self.limits.all.div_ceil(2).min(feeds.max);
         let busy = UserBusy::Feeds { max: allowed };
 
-        let permit = Arc::clone(&feeds.permits).try_acquire_owned().map_err(|_| busy)?;
+        let permit = Arc::clone(&feeds.permits).try_acquire_many_owned(count).map_err(|_| busy)?;
         let open = feeds.max - feeds.permits.available_permits();
         if open <= allowed { Ok(permit) } else { Err(busy) }
     }

@@ -6,6 +6,7 @@ use std::io::Write as _;
 use knot_api::changes::{DocumentChange, FeedEvent};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{DocumentJson, Handle, ServerEngine};
+use serde::Serialize;
 
 use super::{BUSY, End, EventId};
 use crate::documents::conflicts;
@@ -78,6 +79,13 @@ pub(super) fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent, va
     // Remove the closing brace, so that the value can be copied in without parsing it.
     out.pop();
     end_object(out, value);
+    out.extend_from_slice(b"\n\n");
+}
+
+/// Appends an event without an id.
+pub(super) fn push_named(out: &mut Vec<u8>, name: &str, data: &impl Serialize) {
+    let _ = write!(out, "event: {name}\ndata: ");
+    let _ = serde_json::to_writer(&mut *out, data);
     out.extend_from_slice(b"\n\n");
 }
 

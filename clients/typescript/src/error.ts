@@ -57,6 +57,8 @@ export interface ErrorBody {
   field?: string;
   /** With 409: the quota that the write would exceed, `documents`, `bytes` or `history`. */
   quota?: string;
+  /** With 401: the session belongs to a deleted user. */
+  user_deleted?: boolean;
   /** With 421: servers of the zone. */
   urls?: string[];
 }

@@ -1,7 +1,7 @@
 /** Incremental parser of server-sent events (HTML standard, section 9.2.6). */
 
 import { KnotError } from "./error.js";
-import { TEXT_LENGTH_MAX } from "./exchange.js";
+import { type Exchange, NoResponse, TEXT_LENGTH_MAX } from "./exchange.js";
 
 export interface ServerEvent {
   name: string;
@@ -9,7 +9,38 @@ export interface ServerEvent {
   data: string;
 }
 
-export class EventParser {
+/** The events of a response. */
+export class EventStream {
+  readonly #exchange: Exchange;
+  readonly #parser = new EventParser();
+
+  /** Fails if the response is no stream of events. */
+  constructor(exchange: Exchange) {
+    this.#exchange = exchange;
+    if (exchange.response.headers.get("content-type")?.startsWith("text/event-stream")) return;
+
+    const { server } = exchange;
+    exchange.close();
+    throw new KnotError("decode", `${server} has sent no stream of events`, { server });
+  }
+
+  get server(): string {
+    return this.#exchange.server;
+  }
+
+  /** The events that the next piece completes. Fails at the end of the stream. */
+  async read(silenceMs: number): Promise<ServerEvent[]> {
+    const piece = await this.#exchange.read(silenceMs);
+    if (piece === undefined) throw new NoResponse(this.server, "broken", "has closed the feed");
+    return this.#parser.read(piece);
+  }
+
+  close(): void {
+    this.#exchange.close();
+  }
+}
+
+class EventParser {
   #line = "";
   #event: ServerEvent = { name: "", data: "" };
   #isAfterReturn = false;

@@ -223,7 +223,7 @@ class Call {
     readonly token: string | undefined,
     readonly request: ApiRequest,
   ) {
-    this.isRead = request.method === "GET";
+    this.isRead = request.method === "GET" || request.isRead === true;
     this.isRepeatable = this.isRead || request.isRepeatable === true;
     this.#target = target(request);
   }

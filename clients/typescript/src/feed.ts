@@ -2,15 +2,16 @@
 
 import type { Conflict } from "./collection.js";
 import { KnotError, positive } from "./error.js";
-import { EventParser, type ServerEvent } from "./events.js";
-import { type Exchange, NoResponse } from "./exchange.js";
+import { EventStream, type ServerEvent } from "./events.js";
+import { NoResponse } from "./exchange.js";
 import type { CallOptions, Route } from "./failover.js";
+import type { BigInts } from "./json.js";
 import { backOff } from "./pacing.js";
 import type { ApiRequest } from "./request.js";
 import { optional, parseResponse, type Shape } from "./shape.js";
 
 /** Three missed heartbeats. */
-const SILENCE_MS = 45_000;
+export const SILENCE_MS = 45_000;
 /** The pauses add up to at most 36 s. */
 const RECONNECTS_MAX = 12;
 const CHANGE: Shape = { scope: "string", key: "string", etag: "string", deleted: "boolean", value: optional({}) };
@@ -66,6 +67,16 @@ export interface Step<T> {
   position?: string;
   /** Of the event's JSON, in UTF-16 code units. */
   length: number;
+  /** Of a document's update, in the order of one server. */
+  sequence?: number;
+}
+
+/** What is needed to decode the events of a feed. */
+export interface Source {
+  server: string;
+  bigints: BigInts;
+  /** The feed skips the documents of other zones. */
+  zone: string | undefined;
 }
 
 /** The documents that a feed is about. */
@@ -78,6 +89,7 @@ export interface Subject {
 
 /** The data of the server's events. */
 interface EventData<T> {
+  sequence: number;
   scope: string;
   key: string;
   etag: string;
@@ -140,13 +152,13 @@ export class Feed<T> implements AsyncIterable<FeedEvent<T>> {
 export class Follower<T> {
   readonly #route: Route;
   readonly #request: ApiRequest;
-  readonly #scope: string;
+  readonly #zone: string | undefined;
   readonly #silenceMs: number;
   readonly #reconnectsMax: number;
   readonly #needsAll: boolean;
   readonly #signal: AbortSignal | undefined;
   readonly #closed = new AbortController();
-  #connection: { exchange: Exchange; parser: EventParser } | undefined;
+  #connection: EventStream | undefined;
   #position: string | undefined;
   /** Read, but not yet returned. */
   #steps: Step<T>[] = [];
@@ -176,7 +188,7 @@ export class Follower<T> {
       prerequisite: zone === undefined ? undefined : `${path}?limit=1&values=false`,
       signal: this.#closed.signal,
     };
-    this.#scope = zone === undefined ? "global" : `zone:${zone}`;
+    this.#zone = zone;
     this.#position = query.since;
     this.#silenceMs = positive("silenceMs", options.silenceMs ?? SILENCE_MS);
     this.#reconnectsMax = options.reconnectsMax ?? RECONNECTS_MAX;
@@ -234,7 +246,7 @@ export class Follower<T> {
         this.close();
         throw error;
       }
-      this.#connection?.exchange.close();
+      this.#connection?.close();
       this.#connection = undefined;
       this.#wasInterrupted = true;
       this.#route.doubt();
@@ -244,54 +256,61 @@ export class Follower<T> {
 
   async #connect(): Promise<void> {
     const request = { ...this.#request, query: { ...this.#request.query, since: this.#position } };
-    this.#connection = await this.#route.send(request, (exchange) => {
-      const { server, response } = exchange;
-      if (response.headers.get("content-type")?.startsWith("text/event-stream")) {
-        return { exchange, parser: new EventParser() };
-      }
-      exchange.close();
-      throw new KnotError("decode", `${server} has sent no stream of events`, { server });
-    });
+    this.#connection = await this.#route.send(request, (exchange) => new EventStream(exchange));
   }
 
   async #receive(): Promise<void> {
-    const connection = this.#connection;
-    const piece = await connection?.exchange.read(this.#silenceMs);
-    if (!connection || piece === undefined) throw new NoResponse(this.server, "broken", "has closed the feed");
-    for (const received of connection.parser.read(piece)) {
-      const event = this.#decode(received);
+    const source = { server: this.server, bigints: this.#route.cluster.bigints, zone: this.#zone };
+    for (const received of (await this.#connection?.read(this.#silenceMs)) ?? []) {
+      const step = decodeStep<T>(received, source);
+      if (this.#needsAll && isIncomplete(step)) {
+        // Such a server still reports that it is ready.
+        this.#route.passOver(source.server);
+        throw incomplete(source.server);
+      }
+
       this.#reconnects = 0;
-      this.#position = received.id ?? this.#position;
-      this.#steps.push({ event, position: this.#position, length: received.data.length });
+      this.#position = step.position ?? this.#position;
+      this.#steps.push({ ...step, position: this.#position });
     }
   }
+}
 
-  /** Skips heartbeats, the documents of other scopes, and events that a later release has added. */
-  #decode({ name, id, data }: ServerEvent): FeedEvent<T> | undefined {
-    if (name === "snapshot-end") {
-      const end = this.#parse(data, {});
-      if (!end.incomplete || (end.zone_only && this.#scope === "global")) return { type: name };
-      if (!this.#needsAll) return { type: name, incomplete: true };
-      // Such a server still reports that it is ready.
-      const { server } = this;
-      this.#route.passOver(server);
-      throw new NoResponse(server, "broken", "has not caught up with its cluster, or has damaged data");
-    }
-    if (name !== "reset" && name !== "change" && name !== "leave") return undefined;
-    if (name === "reset") {
-      const { reason } = this.#parse(data, {});
-      // Without an id, the reader keeps its state and resumes.
-      if (id === undefined) throw new NoResponse(this.server, "broken", `has ended the feed: ${reason}`);
-      return { type: name, reason };
-    }
-    const { scope, key, etag, deleted, expired, value, rank, conflicts } = this.#parse(data, CHANGE);
-    if (scope !== this.#scope) return undefined;
-    if (deleted) return { type: "delete", key, etag, ...(expired && { expired }) };
-    if (name === "leave") return { type: name, key, etag };
-    return { type: name, key, etag, value, ...(rank !== undefined && { rank }), ...(conflicts && { conflicts }) };
-  }
+/** Heartbeats, the documents of other zones, and the events that a later release has added give only a position. */
+export function decodeStep<T>({ name, id, data }: ServerEvent, { server, bigints, zone }: Source): Step<T> {
+  const parse = (shape: Shape) => parseResponse(server, data, bigints, shape) as EventData<T>;
+  const step = { position: id, length: data.length };
 
-  #parse(data: string, shape: Shape): EventData<T> {
-    return parseResponse(this.server, data, this.#route.cluster.bigints, shape) as EventData<T>;
+  if (name === "snapshot-end") {
+    const end = parse({});
+    const isComplete = !end.incomplete || (end.zone_only && zone === undefined);
+    return { ...step, event: isComplete ? { type: name } : { type: name, incomplete: true } };
   }
+  if (name === "reset") {
+    const { reason } = parse({});
+    // Without an id, the reader keeps its state and resumes.
+    if (id === undefined) throw new NoResponse(server, "broken", `has ended the feed: ${reason}`);
+    return { ...step, event: { type: name, reason } };
+  }
+  if (name !== "change" && name !== "leave") return step;
+
+  const change = parse(CHANGE);
+  if (change.scope !== (zone === undefined ? "global" : `zone:${zone}`)) return step;
+  return { ...step, event: documentEvent(name, change), sequence: change.sequence };
+}
+
+export function isIncomplete({ event }: Step<unknown>): boolean {
+  return event?.type === "snapshot-end" && event.incomplete === true;
+}
+
+/** The error for a snapshot that may lack documents. */
+export function incomplete(server: string): KnotError {
+  return new NoResponse(server, "broken", "has not caught up with its cluster, or has damaged data");
+}
+
+function documentEvent<T>(name: "change" | "leave", change: EventData<T>): FeedEvent<T> {
+  const { key, etag, deleted, expired, value, rank, conflicts } = change;
+  if (deleted) return { type: "delete", key, etag, ...(expired && { expired }) };
+  if (name === "leave") return { type: name, key, etag };
+  return { type: name, key, etag, value, ...(rank !== undefined && { rank }), ...(conflicts && { conflicts }) };
 }

@@ -15,6 +15,8 @@ export interface ApiRequest {
   readonly body?: string;
   /** Of the JSON of a successful response. */
   readonly shape?: Shape;
+  /** It changes nothing, although its method is POST. */
+  readonly isRead?: boolean;
   /** Sending this write twice does no harm. */
   readonly isRepeatable?: boolean;
   /** How long the server may wait on purpose. */

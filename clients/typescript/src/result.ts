@@ -47,16 +47,13 @@ export function resultLimits({ documentsMax, lengthMax }: ResultLimits): Require
 
 export class QueryResult<T> {
   readonly #limits: Required<ResultLimits>;
-  #visible: DocumentSet<T>;
+  #visible: DocumentSet<T> = { documents: new Map(), length: 0 };
   #pending: DocumentSet<T> | undefined;
   #isLive = false;
   #interruption: KnotError | undefined;
 
-  /** If the feed resumes, `documents` is the result at its position. */
-  constructor(limits: ResultLimits, documents = new Map<string, Reported<T>>()) {
+  constructor(limits: ResultLimits) {
     this.#limits = resultLimits(limits);
-    this.#visible = { documents, length: 0 };
-    for (const { length } of documents.values()) this.#visible.length += length;
   }
 
   /** The last complete result. */
@@ -104,20 +101,23 @@ export class QueryResult<T> {
         const { value, etag, rank, conflicts } = event;
         result.documents.set(event.key, { value, etag, length, rank, conflicts });
         result.length += length - (held?.length ?? 0);
-        this.#checkLimits(result);
+        checkLimits(this.#limits, result.documents.size, result.length);
         return this.#isLive;
       }
     }
   }
+}
 
-  #checkLimits({ documents, length }: DocumentSet<T>): void {
-    if (documents.size > this.#limits.documentsMax) {
-      throw new KnotError("too-large", `the result exceeds documentsMax, which is ${this.#limits.documentsMax}`);
-    }
-    if (length > this.#limits.lengthMax) {
-      throw new KnotError("too-large", `the result exceeds lengthMax, which is ${this.#limits.lengthMax}`);
-    }
+/** Fails with `too-large` if a result of this many documents and characters exceeds a limit. */
+export function checkLimits(
+  { documentsMax, lengthMax }: Required<ResultLimits>,
+  documents: number,
+  length: number,
+): void {
+  if (documents > documentsMax) {
+    throw new KnotError("too-large", `the result exceeds documentsMax, which is ${documentsMax}`);
   }
+  if (length > lengthMax) throw new KnotError("too-large", `the result exceeds lengthMax, which is ${lengthMax}`);
 }
 
 function copy<T>({ documents, length }: DocumentSet<T>): DocumentSet<T> {

@@ -210,7 +210,7 @@ check("a delete needs no new connection", async ({ docs, device }) => {
   await docs.put("a", {});
   const page = await device.open(ann, undefined, { trackConflicts: false });
   await synced(page);
-  const feeds = () => device.proxies.flatMap(({ seen }) => seen).filter(({ url }) => url.includes("changes")).length;
+  const feeds = () => device.proxies.flatMap(({ seen }) => seen).filter(({ url }) => url === "/api/feeds").length;
   const before = feeds();
   await page.evaluate(() => mirror.delete("a").then(() => mirror.until(() => mirror.status("a") === "synced")));
   assert.equal(feeds(), before);

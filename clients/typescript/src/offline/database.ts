@@ -28,6 +28,9 @@ export interface Header {
   /** Tells this store from the one after a logout and a new login. Release 0.1.3 wrote none. */
   readonly id?: string;
   readonly revision: number;
+  /** Equals `revision`, unless release 0.1.3 has committed last. */
+  readonly checkedRevision?: number;
+  /** The query with which the store was created. */
   readonly query: OfflineQuery;
   /** Of the latest accepted writes. */
   readonly causalToken: string;
@@ -36,7 +39,7 @@ export interface Header {
 /** Each key, except that of the reserve, begins with the collection's path. */
 interface Schema extends DBSchema {
   headers: { key: string; value: Header };
-  positions: { key: [string, FeedName]; value: string };
+  positions: { key: [path: string, name: string]; value: string };
   rows: { key: [path: string, key: string, name: string]; value: Row };
   log: { key: [string, number]; value: string[] };
   reserve: { key: number; value: ArrayBuffer };

@@ -1,272 +1,391 @@
 /**
- * Copies one feed into the store.
+ * Copies the feeds of one collection into its store, in commits of a limited size.
  *
- * It also finds out when the server's version of a document includes the user's accepted writes. Usually, the feed
+ * It also finds out when the server's version of a document includes the user's accepted writes. Usually, a feed
  * reports the etag of the write's response. But it skips that etag if another write follows at once, or if the document
  * stays outside the query. The download then reconnects. The request carries the causal tokens of the accepted writes,
  * so its `snapshot-end` proves that the result has them.
  */
 
-import { isFromKnot, type KnotError } from "../error.js";
-import { Follower } from "../feed.js";
-import { backOff, pause } from "../pacing.js";
-import { QueryResult, type Reported } from "../result.js";
-import type { FeedName, OfflineQuery } from "./database.js";
-import { isStoreFull } from "./reserve.js";
+import type { KnotError } from "../error.js";
+import type { Step } from "../feed.js";
+import { Observers } from "../observers.js";
+import { pause } from "../pacing.js";
+import type { ConnectedFeed, Connection, FeedGroup } from "./connection.js";
+import type { FeedName } from "./database.js";
+import { eraseResults, removeFromAllResults } from "./erasure.js";
+import type { Portion, Reader } from "./reader.js";
+import { isSamePositions, StoredResult } from "./results.js";
 import { awaitedReceipt, catchUp, hasQueuedEdits, type Row, shownBranch } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { DRAINING, isSameQuery, type Staged, type UpdateOptions } from "./store.js";
+import { DRAINING, type Staged, type UpdateOptions } from "./store.js";
+import { type FeedStatus, losesResult, Subscription } from "./subscription.js";
+import type { Wish } from "./wishes.js";
 
 /** How long an accepted write waits for its etag before the feed reconnects. */
 const ETAG_WAIT_MS = 250;
 /** While more documents than this have queued edits, the feed gathers its events for {@link GATHER_MS} per commit. */
 const LONG_OUTBOX_DOCUMENTS = 100;
 const GATHER_MS = 200;
+/** Several queries report one write within this time. A common commit keeps its document from vanishing in between. */
+const SAME_WRITE_MS = 20;
 /** How long a merged branch stays, for the tabs that have not heard of the merge. */
 const MERGED_KEPT_MS = 10_000;
-/** How often to ask whether a user has regained access. */
-const FORBIDDEN_RETRY_MS = 30_000;
-/** The pause before a result that was too large is fetched again. It doubles, because each attempt can be large. */
-const TOO_LARGE_RETRY_MIN_MS = 10_000;
-const TOO_LARGE_RETRY_MAX_MS = 600_000;
+/** How long a result stays after its last mirror has closed, so that a tab that reloads finds it again. */
+const UNWANTED_KEPT_MS = 30_000;
 
-export interface FeedStatus {
-  state: "live" | "stale" | "paused";
-  error?: KnotError;
+/** One feed's part of a commit. */
+interface Part {
+  readonly subscription: Subscription;
+  readonly reader: Reader;
+  readonly portion: Portion;
 }
 
-/** What the feed has changed since the last commit. */
-interface Progress {
-  keys: Set<string>;
-  /** The result replaces all stored documents. */
-  isReset: boolean;
-  position?: string;
-}
-
-export class Download {
-  readonly #query: OfflineQuery;
+export class Download implements FeedGroup {
+  /** By the names of their results. */
+  #subscriptions = new Map<string, Subscription>();
   /** The edits that were accepted before the current connection began. */
   #coveredIds = new Set<string>();
-  /** The stored position that the next commit builds on. */
-  #position: string | undefined;
-  #isConnecting = true;
-  #retries = 0;
-  /** How often in a row the result has exceeded a limit. */
-  #oversized = 0;
-  /** The etags with which edited documents have left the result. Their rows have no version that could tell. */
+  /** The etags with which edited documents have left a result. Their rows have no version that could tell. */
   readonly #departures = new Map<string, string>();
-  /** The last commit has not fit. */
-  #isStoreFull = false;
+  /** With several queries: the last update of each document that a feed of this connection has reported. */
+  readonly #sequences = new Map<string, number>();
+  #isSaving = false;
+  /** Notified after each commit. */
+  readonly #saved = new Observers();
+  /** The erasures that are under way. A feed must not begin in the middle of one. */
+  #erasing = Promise.resolve();
+  /** Aborts when the wishes change. */
+  #sameWishes = new AbortController();
 
   constructor(
     readonly session: Session,
-    readonly feed: FeedName,
-    readonly onStatus?: (status: FeedStatus) => void,
-  ) {
-    this.#query = session.store.header.query;
-  }
+    readonly connection: Connection,
+    readonly onStatus: () => void,
+  ) {}
 
-  /** Runs until the session ends. Fails only if the login has expired. */
+  /** Runs until the session ends. */
   async run(): Promise<void> {
-    while (!this.session.signal.aborted) {
-      const connection = new AbortController();
-      const signal = AbortSignal.any([this.session.signal, connection.signal]);
-      this.#isConnecting = true;
-      if (this.feed === "remote") {
-        this.#coveredIds = this.#awaitedIds();
-        this.#departures.clear();
-        void this.#untilWriteIsOverdue(signal).then(() => connection.abort());
-      }
-
-      try {
-        await this.#follow(signal);
-      } catch (error) {
-        await this.#onFailure(asKnotError(error), signal);
-      } finally {
-        connection.abort();
-      }
+    const { store, signal } = this.session;
+    while (!signal.aborted) {
+      // This fails only if the signal aborts.
+      await store.observers.until(() => this.#awaitedIds().size > 0, signal).catch(() => undefined);
+      const earlier = this.#awaitedIds();
+      await pause(ETAG_WAIT_MS, signal);
+      // If the store is full, a later commit does the same.
+      await this.#settleOverdue(earlier).catch(() => undefined);
     }
   }
 
-  async #follow(signal: AbortSignal): Promise<void> {
-    const { store, route, options } = this.session;
-    const since = store.positions[this.feed];
-    this.#position = since;
-    const result = new QueryResult(options, since === undefined ? undefined : this.#storedDocuments());
-    const query = { ...this.#query, since, ...(this.feed === "conflicted" && { conflicts: true }) };
-    const patience = { silenceMs: options.silenceMs, reconnectsMax: Infinity, needsAll: true };
-    const follower = new Follower<object>(route, store.header.subject, query, patience);
-    signal.addEventListener("abort", follower.close);
-
-    let progress: Progress = { keys: new Set(), isReset: since === undefined };
-    for (let steps; (steps = await follower.next());) {
-      for (const step of steps) {
-        result.apply(step);
-        progress.position = step.position;
-        if (step.event?.type === "reset") progress.isReset = true;
-        if (step.event && "key" in step.event) progress.keys.add(step.event.key);
-        if (step.event?.type === "delete" || step.event?.type === "leave") this.#noteDeparture(step.event);
-      }
-
-      // Part of a snapshot is no result.
-      if (result.isLive) {
-        if (!(await this.#save(result.documents, progress))) return;
-        progress = { keys: new Set(), isReset: false };
-        this.#retries = 0;
-        this.#oversized = 0;
-        // The position is valid only on this server, so the next connection should go there too.
-        if (this.#isConnecting && this.feed === "remote") route.current = follower.server;
-      }
-      this.#isConnecting = !result.isLive;
-      // The mirror stays paused until a result that was too large has fit.
-      const state = result.isLive ? "live" : "stale";
-      if (this.#oversized === 0) this.onStatus?.({ state, error: result.interruption });
-      if (result.isLive && this.#isOutboxLong()) await pause(GATHER_MS, signal);
-    }
-  }
-
-  async #onFailure(error: KnotError, signal: AbortSignal): Promise<void> {
-    if (error.kind === "unauthenticated") throw error;
-    // The 403 of a proxy says nothing about the user's rights.
-    const isRevoked = isFromKnot(error) && error.kind === "forbidden";
-    if (!isRevoked && error.kind !== "too-large") {
-      this.onStatus?.({ state: "stale", error });
-      return backOff(this.#retries++, signal);
+  /** Sets what the open mirrors want of this collection. */
+  follow(wishes: readonly Wish[]): void {
+    const earlier = this.#subscriptions;
+    this.#subscriptions = new Map();
+    for (const wish of wishes) {
+      this.#subscribe("remote", wish, earlier);
+      if (wish.trackConflicts) this.#subscribe("conflicted", wish, earlier);
     }
 
-    // Without a complete result, any stored document may be one that the user has lost.
-    try {
-      if (!(await this.#save(new Map(), { keys: new Set(), isReset: true }))) return;
-    } catch (failure) {
-      return this.#onFailure(asKnotError(failure), signal);
-    }
-    this.#isConnecting = false;
-    this.onStatus?.({ state: "paused", error });
-    if (isRevoked) return pause(FORBIDDEN_RETRY_MS, signal);
-    await pause(Math.min(TOO_LARGE_RETRY_MIN_MS * 2 ** this.#oversized++, TOO_LARGE_RETRY_MAX_MS), signal);
+    const isSame =
+      earlier.size === this.#subscriptions.size && this.#all().every((it) => earlier.get(it.result.name) === it);
+    if (isSame) return;
+    this.connection.restart();
+    void this.#eraseUnwantedLater();
   }
 
-  #noteDeparture({ key, etag }: { key: string; etag: string }): void {
-    const row = this.session.store.rows.get(key);
-    if (this.feed === "remote" && row && shownBranch(row)) this.#departures.set(key, etag);
+  statusOf({ query }: Wish): FeedStatus {
+    const { name } = StoredResult.of(this.session.store.header, "remote", query);
+    return this.#subscriptions.get(name)?.status ?? { state: "stale" };
   }
 
-  /** Ends the branches whose last write has taken their document out of the result. */
-  async #catchUpDepartures(): Promise<void> {
+  async connect(): Promise<ConnectedFeed[]> {
+    void this.#saveAll();
+    await this.#saved.until(() => !this.#isSaving, undefined);
+    await this.#erasing;
+
+    this.#coveredIds = this.#awaitedIds();
+    this.#departures.clear();
+    this.#sequences.clear();
+    return this.#all().flatMap((subscription) => this.#connect(subscription) ?? []);
+  }
+
+  untilReady(): Promise<void> {
+    void this.#saveAll();
+    return this.#saved.until(() => !this.#all().some(({ readerWithNews }) => readerWithNews?.isFull), undefined);
+  }
+
+  handleInterruption(error: KnotError): void {
+    for (const subscription of this.#all()) subscription.handleInterruption(error);
+    this.onStatus();
+  }
+
+  #all(feed?: FeedName): Subscription[] {
+    return [...this.#subscriptions.values()].filter(({ result }) => feed === undefined || result.feed === feed);
+  }
+
+  /** Mirrors with the same query share a feed, which gets the limits of the first wish. */
+  #subscribe(feed: FeedName, { query, limits }: Wish, earlier: ReadonlyMap<string, Subscription>): void {
+    const result = StoredResult.of(this.session.store.header, feed, query);
+    if (this.#subscriptions.has(result.name)) return;
+
+    const kept = earlier.get(result.name);
+    const hasSameLimits = JSON.stringify(kept?.limits) === JSON.stringify(limits);
+    this.#subscriptions.set(result.name, kept && hasSameLimits ? kept : new Subscription(result, query, limits));
+  }
+
+  #connect(subscription: Subscription): ConnectedFeed | undefined {
     const { store } = this.session;
-    const hasDeparted = (row: Row) =>
-      !row.remote && awaitedReceipt(row)?.etag === (this.#departures.get(row.key) ?? "");
-    const departed = store.editedRows().filter(hasDeparted);
-    if (departed.length === 0) return;
+    const reader = subscription.connect(store);
+    if (!reader) return undefined;
 
-    const ids = new Set(departed.flatMap((row) => awaitedReceipt(row)?.editId ?? []));
-    await store.update((staged) => {
-      for (const { key } of departed) staged.update(key, (row) => catchUp(row, ids));
-    }, DRAINING);
-    for (const { key } of departed) this.#departures.delete(key);
+    // The connection can bring further events of a feed that has ended.
+    const whileOpen =
+      <Given extends unknown[]>(handle: (...given: Given) => void) =>
+      (...given: Given) => {
+        if (subscription.reader === reader) handle(...given);
+      };
+    const conflicts = subscription.result.feed === "conflicted" || undefined;
+    return {
+      subject: store.header.subject,
+      query: { ...subscription.query, conflicts, since: reader.since },
+      stored: new Map(reader.unconfirmed),
+      isComparing: () => subscription.reader === reader && reader.isComparing,
+      handleStep: whileOpen((step) => this.#onStep(subscription, reader, step)),
+      handleUnchanged: whileOpen((keys) => reader.confirm(keys)),
+      handleReset: whileOpen(() => this.#onReset(subscription)),
+      handleFailure: whileOpen((error) => void this.#onFailure(subscription, error)),
+    };
   }
 
-  /**
-   * Commits the documents together with their position. Returns false if another leader has moved the stored position,
-   * so that the feed must restart from there.
-   */
-  async #save(documents: ReadonlyMap<string, Reported<object>>, progress: Progress): Promise<boolean> {
-    const { keys, isReset, position } = progress;
-    const { feed } = this;
-    const { store, route } = this.session;
-    let isCurrent = false;
-    const change = (staged: Staged) => {
-      isCurrent = isSameQuery(staged.header.query, this.#query) && staged.positions[feed] === this.#position;
-      if (!isCurrent) return;
-
-      for (const key of isReset ? [...staged.committed.keys(), ...keys] : keys) {
-        staged.update(key, (row) => withDocument(row, feed, documents.get(key)));
-      }
-      if (feed === "remote") {
-        for (const { key } of store.editedRows()) {
-          staged.update(key, (row) => expireMergedBranch(catchUp(row, this.#coveredIds), isReset));
-        }
-      }
-
-      staged.clearsLog ||= isReset;
-      if (position !== staged.positions[feed]) {
-        staged.positions = { ...staged.positions, [feed]: position };
-        staged.header = { ...staged.header, causalToken: route.cluster.ledger.exportLatest() };
-      }
-    };
-
-    const options = { mayUseReserve: this.#mayUseReserve(documents, keys) };
-    try {
-      if (this.#isStoreFull) await this.#makeRoom(documents, isReset);
-      await (feed === "remote" ? store.flush(change, options) : store.update(change, options));
-      this.#isStoreFull = false;
-    } catch (error) {
-      this.#isStoreFull = isStoreFull(error);
-      throw error;
+  #onStep(subscription: Subscription, reader: Reader, step: Step<object>): void {
+    const { event } = step;
+    if (reader.result.feed === "remote" && (event?.type === "delete" || event?.type === "leave")) {
+      const row = this.session.store.rows.get(event.key);
+      if (row && shownBranch(row)) this.#departures.set(event.key, event.etag);
     }
-    this.#position = position;
-    return isCurrent;
+
+    try {
+      reader.apply(step, this.#isOutdated(reader, step));
+    } catch (error) {
+      void this.#onFailure(subscription, asKnotError(error));
+      // The server would send all of the result.
+      this.connection.restart();
+    }
+  }
+
+  /** Whether the feed of another query has reported a later update of the step's document. */
+  #isOutdated({ result }: Reader, { event, sequence }: Step<object>): boolean {
+    if (sequence === undefined || !event || !("key" in event) || !this.#hasSeveralQueries()) return false;
+    const name = `${result.feed}/${event.key}`;
+    if (sequence < (this.#sequences.get(name) ?? 0)) return true;
+    this.#sequences.set(name, sequence);
+    return false;
+  }
+
+  #onReset(subscription: Subscription): void {
+    subscription.handleReset();
+    this.onStatus();
+    // The cause may be a lost right, and no feed would remove its documents from those results.
+    this.#erase(this.#unwanted()).catch(() => undefined);
+    this.connection.restart();
+  }
+
+  async #onFailure(subscription: Subscription, cause: KnotError): Promise<void> {
+    const { store, signal } = this.session;
+    subscription.disconnect();
+    let error = cause;
+    try {
+      if (losesResult(cause)) {
+        await this.#erase([subscription.result, ...this.#unwanted()]);
+        await store.update((staged) => this.#endBranches(staged, new Set(), true), DRAINING);
+      }
+    } catch (failure) {
+      error = asKnotError(failure);
+    }
+
+    const retry = subscription.waitForRetry(error, signal);
+    this.onStatus();
+    await retry;
+    if (!signal.aborted && this.#all().includes(subscription)) this.connection.restartSoon();
+  }
+
+  async #saveAll(): Promise<void> {
+    if (this.#isSaving) return;
+    this.#isSaving = true;
+    while (this.#all().some(({ readerWithNews }) => readerWithNews)) {
+      if (this.#hasSeveralQueries()) await pause(SAME_WRITE_MS, this.session.signal);
+      await this.#save();
+      this.#saved.notify();
+      if (this.#isOutboxLong()) await pause(GATHER_MS, this.session.signal);
+    }
+    this.#isSaving = false;
+    this.#saved.notify();
+  }
+
+  /** Commits the next changes of each feed, together with its position. */
+  async #save(): Promise<void> {
+    const parts = this.#all().flatMap((subscription): Part[] => {
+      const reader = subscription.readerWithNews;
+      return reader ? [{ subscription, reader, portion: reader.nextPortion() }] : [];
+    });
+
+    let current: Part[] = [];
+    const change = (staged: Staged) => {
+      current = parts.filter(({ reader }) => reader.isCurrent(staged));
+      this.#stage(staged, current);
+    };
+    try {
+      for (const { subscription, reader } of parts) if (subscription.isStoreFull) await this.#makeRoom(reader);
+      await this.session.store.flush(change, { mayUseReserve: parts.every((part) => this.#mayUseReserve(part)) });
+    } catch (error) {
+      for (const { subscription } of parts.filter(isOpen)) void this.#onFailure(subscription, asKnotError(error));
+      this.connection.restartSoon();
+      return;
+    }
+
+    for (const part of parts.filter(isOpen)) {
+      if (current.includes(part)) {
+        part.subscription.handleStored(part.portion);
+      } else {
+        // Another leader has moved the stored position, so the feed must restart from there.
+        part.subscription.dropReader();
+        this.connection.restart();
+      }
+    }
+    this.onStatus();
+  }
+
+  #stage(staged: Staged, parts: readonly Part[]): void {
+    const { positions } = staged;
+    for (const { reader, portion } of parts) {
+      for (const [key, change] of portion.changes) reader.stage(staged, key, change);
+      staged.positions = reader.result.setPositions(staged.positions, portion.positions);
+      staged.clearsLog ||= portion.endsSnapshot;
+    }
+    if (staged.positions !== positions) {
+      staged.header = { ...staged.header, causalToken: this.session.route.cluster.ledger.exportLatest() };
+    }
+
+    const remote = parts.filter(({ reader }) => reader.result.feed === "remote");
+    if (remote.length === 0) return;
+    const hasCaughtUp = (reader: Reader) =>
+      reader.isCaughtUp || remote.some((part) => part.reader === reader && part.portion.isCaughtUp);
+    const coveredIds = this.#readers().every(hasCaughtUp) ? this.#coveredIds : new Set<string>();
+    const mayBeRevoked = remote.some(({ portion }) => portion.endsSnapshot);
+    this.#endBranches(staged, coveredIds, mayBeRevoked);
+  }
+
+  /** Returns to the server's version where that has the accepted writes, and drops the branches that have expired. */
+  #endBranches(staged: Staged, coveredIds: ReadonlySet<string>, mayBeRevoked: boolean): void {
+    for (const { key } of this.session.store.editedRows()) {
+      staged.update(key, (row) => expireMergedBranch(catchUp(row, coveredIds), mayBeRevoked));
+    }
   }
 
   /**
    * Stores the parts of a result that a full store should not wait for. Erasing lost documents needs no space. A sent
    * document replaces its branch, so it needs only its own space for a moment, if it has a commit to itself.
    */
-  async #makeRoom(documents: ReadonlyMap<string, Reported<object>>, isReset: boolean): Promise<void> {
+  async #makeRoom(reader: Reader): Promise<void> {
     const { store } = this.session;
-    if (isReset) {
-      const lost = [...store.rows.keys()].filter((key) => !documents.has(key));
-      await this.#savePart(documents, lost, DRAINING);
+    await this.#erase(this.#unwanted());
+    if (reader.since === undefined) {
+      const lost = [...reader.changes].flatMap(([key, { document }]) => (document ? [] : [key]));
+      await this.#savePart(reader, lost, DRAINING);
     }
-    if (this.feed !== "remote") return;
+    if (reader.result.feed !== "remote") return;
 
     for (const row of store.editedRows()) {
-      if (row.branch && !hasQueuedEdits(row)) await this.#savePart(documents, [row.key], DRAINING);
+      if (row.branch && !hasQueuedEdits(row)) await this.#savePart(reader, [row.key], DRAINING);
     }
     // Chromium counts what a failed commit has written, so a small commit should fail before the large one does.
-    for (const { key } of store.editedRows().filter(hasQueuedEdits)) await this.#savePart(documents, [key]);
+    for (const { key } of store.editedRows().filter(hasQueuedEdits)) await this.#savePart(reader, [key]);
   }
 
   /** Afterwards the stored documents are the result at no position, so the feed starts over. */
-  #savePart(documents: ReadonlyMap<string, Reported<object>>, keys: string[], options?: UpdateOptions): Promise<void> {
-    const { feed } = this;
+  #savePart(reader: Reader, keys: string[], options?: UpdateOptions): Promise<void> {
+    const { result } = reader;
     return this.session.store.update((staged) => {
-      const isSuperseded = ![this.#position, undefined].includes(staged.positions[feed]);
-      if (isSuperseded || !isSameQuery(staged.header.query, this.#query)) return;
+      const hasPosition = !isSamePositions(result.positionsIn(staged.positions), {});
+      if (hasPosition && !reader.isCurrent(staged)) return;
 
       for (const key of keys) {
-        staged.update(key, (row) => withDocument(row, feed, documents.get(key)));
-        if (feed === "remote") staged.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
+        const change = reader.changes.get(key);
+        if (change?.document) reader.stage(staged, key, change);
+        else if (change) removeFromAllResults(staged, result, key);
+        if (result.feed === "remote") staged.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
       }
       if (!keys.some((key) => staged.changed.has(key))) return;
-      staged.positions = { ...staged.positions, [feed]: undefined };
-      staged.clearsLog ||= keys.some((key) => !documents.has(key));
+      staged.positions = result.setPositions(staged.positions, {});
+      staged.clearsLog ||= keys.some((key) => !staged.changed.get(key)?.[result.feed]);
     }, options);
   }
 
-  /** The feed may always remove documents from a full store. Once the outbox is empty, it may finish its writes too. */
-  #mayUseReserve(documents: ReadonlyMap<string, Reported<object>>, keys: ReadonlySet<string>): boolean {
+  /** A feed may always remove documents from a full store. Once the outbox is empty, it may finish its writes too. */
+  #mayUseReserve({ reader, portion }: Part): boolean {
     const { store } = this.session;
     const isOutboxEmpty = !store.editedRows().some(hasQueuedEdits);
-    return [...keys].every((key) => {
+    return [...portion.changes].every(([key, { document }]) => {
       const row = store.rows.get(key);
-      const document = documents.get(key);
-      if (!document || document.etag === row?.[this.feed]?.etag) return true;
+      if (!document || document.etag === row?.[reader.result.feed]?.etag) return true;
       return isOutboxEmpty && row?.branch !== undefined;
     });
   }
 
-  /** Resolves once an accepted write has waited in vain for its etag, or the signal has aborted. */
-  async #untilWriteIsOverdue(signal: AbortSignal): Promise<void> {
-    while (!signal.aborted) {
-      // This fails only if the signal aborts.
-      await this.session.store.observers.until(() => this.#awaitedIds().size > 0, signal).catch(() => undefined);
-      const earlier = this.#awaitedIds();
-      await pause(ETAG_WAIT_MS, signal);
-      // If the store is full, the next connection does the same.
-      await this.#catchUpDepartures().catch(() => undefined);
-      if (!this.#isConnecting && [...this.#awaitedIds()].some((id) => earlier.has(id))) return;
+  /** Acts on those of the accepted writes that have waited in vain for their etags. */
+  async #settleOverdue(earlierIds: ReadonlySet<string>): Promise<void> {
+    const { store, signal } = this.session;
+    if (signal.aborted) return;
+
+    const hasDeparted = (row: Row) => !row.remote && awaitedReceipt(row)?.etag === this.#departures.get(row.key);
+    const isPaused = this.#all("remote").every(({ status }) => status.state === "paused");
+    // No further event will tell of a write that has taken its document out of the result, or of any while paused.
+    const settled = store.editedRows().filter((row) => awaitedReceipt(row) && (isPaused || hasDeparted(row)));
+    if (settled.length > 0) {
+      const ids = new Set(settled.flatMap((row) => awaitedReceipt(row)?.editId ?? []));
+      await store.update((staged) => this.#endBranches(staged, ids, isPaused), DRAINING);
+      for (const { key } of settled) this.#departures.delete(key);
     }
+
+    if (this.#isLive() && [...this.#awaitedIds()].some((id) => earlierIds.has(id))) this.connection.restartSoon();
+  }
+
+  async #eraseUnwantedLater(): Promise<void> {
+    this.#sameWishes.abort();
+    this.#sameWishes = new AbortController();
+    const signal = AbortSignal.any([this.session.signal, this.#sameWishes.signal]);
+
+    // Without a server, the user could not get those documents back.
+    do await pause(UNWANTED_KEPT_MS, signal);
+    while (!signal.aborted && !this.#isLive());
+    // The next session tries again.
+    if (!signal.aborted) await this.#erase(this.#unwanted()).catch(() => undefined);
+  }
+
+  #erase(results: readonly StoredResult[]): Promise<void> {
+    const erased = eraseResults(this.session.store, results);
+    this.#erasing = Promise.allSettled([this.#erasing, erased]).then(() => undefined);
+    return erased;
+  }
+
+  #unwanted(): StoredResult[] {
+    const { rows, positions } = this.session.store;
+    return StoredResult.allIn(rows.values(), positions).filter(({ name }) => !this.#subscriptions.has(name));
+  }
+
+  /** Those of the documents, as opposed to their conflicts. */
+  #readers(): Reader[] {
+    return this.#all("remote").flatMap(({ reader }) => reader ?? []);
+  }
+
+  /** Whether some query is live, and no connected one is still catching up. */
+  #isLive(): boolean {
+    const isAnyLive = this.#all("remote").some(({ status }) => status.state === "live");
+    return isAnyLive && this.#readers().every(({ isCaughtUp }) => isCaughtUp);
+  }
+
+  #hasSeveralQueries(): boolean {
+    return this.#all("remote").length > 1;
   }
 
   #isOutboxLong(): boolean {
@@ -276,28 +395,18 @@ export class Download {
   #awaitedIds(): Set<string> {
     return new Set(this.session.store.editedRows().flatMap((row) => awaitedReceipt(row)?.editId ?? []));
   }
-
-  #storedDocuments(): Map<string, Reported<object>> {
-    const documents = new Map<string, Reported<object>>();
-    for (const [key, row] of this.session.store.rows) {
-      const document = row[this.feed];
-      if (document) documents.set(key, document);
-    }
-    return documents;
-  }
 }
 
-function withDocument(row: Row, feed: FeedName, document: Reported<object> | undefined): Row {
-  return row[feed]?.etag === document?.etag ? row : { ...row, [feed]: document };
+function isOpen({ subscription, reader }: Part): boolean {
+  return subscription.reader === reader;
 }
 
 function dropMergedBranch(row: Row): Row {
   return row.branch?.mergedAtMs === undefined ? row : { ...row, branch: undefined };
 }
 
-function expireMergedBranch(row: Row, isReset: boolean): Row {
+function expireMergedBranch(row: Row, mayBeRevoked: boolean): Row {
   if (row.branch?.mergedAtMs === undefined) return row;
-  const mayBeRevoked = isReset && !row.remote;
   const isOld = Math.abs(Date.now() - row.branch.mergedAtMs) > MERGED_KEPT_MS;
-  return mayBeRevoked || isOld ? dropMergedBranch(row) : row;
+  return (mayBeRevoked && !row.remote) || isOld ? dropMergedBranch(row) : row;
 }

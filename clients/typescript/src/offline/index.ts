@@ -1,8 +1,11 @@
 /**
  * Reads and writes in a browser without a connection. `docs/develop/offline.md` states the laws.
  *
- *     any tab     mirror.ts --- write --->  store.ts  <--- documents --- download.ts  \  the leading tab,
- *                           <-- read -----  IndexedDB ---- outbox -----> upload.ts    /  chosen in sync.ts
+ *     any tab     mirror.ts --- write --->  store.ts  <--- documents --- download.ts  \  leader.ts, in one tab,
+ *                           <-- read -----  IndexedDB ---- outbox -----> upload.ts    /  for every open collection
+ *
+ * `sync.ts` connects a mirror with the leader, and `connection.ts` carries the feeds of all downloads. `results.ts` says
+ * which queries have a document, and `selection.ts` hides the others from a mirror.
  *
  * `uncommitted.ts` shows a tab's writes until they are stored. `row.ts` has the state of one document, and `records.ts`
  * its stored form. `edits.ts` computes the effect of a write, and `rebase.ts` moves it onto a later version. Those last

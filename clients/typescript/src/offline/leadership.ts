@@ -1,5 +1,5 @@
 /**
- * Chooses the tab that talks to the servers.
+ * Chooses the tab that talks to the servers. If a tab has several mirrors, each takes part like a tab of its own.
  *
  * Every tab asks for one Web Lock, and its holder *leads*. The browser releases the lock when that tab closes or
  * crashes, but not while it is frozen or shows a dialog. So the other tabs ping the leader, and steal the lock if it is
@@ -22,7 +22,10 @@ export class Leadership {
   /** Aborting it makes a tab that waits for the lock steal it. */
   #patience = new AbortController();
 
-  constructor(readonly store: Store) {}
+  constructor(
+    readonly store: Store,
+    readonly lockName: string,
+  ) {}
 
   get isLeading(): boolean {
     return this.#isLeading;
@@ -58,7 +61,7 @@ export class Leadership {
       const signal = AbortSignal.any([this.store.closed, this.#patience.signal]);
       const released = new AbortController();
       try {
-        await navigator.locks.request(this.store.name, steal ? { steal } : { signal }, async () => {
+        await navigator.locks.request(this.lockName, steal ? { steal } : { signal }, async () => {
           if (released.signal.aborted) return;
           this.#isLeading = true;
           this.#unansweredPings = 0;

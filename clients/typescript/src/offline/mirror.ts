@@ -13,6 +13,7 @@ import { Draft } from "./draft.js";
 import type { Edit } from "./edits.js";
 import { isStoreFull } from "./reserve.js";
 import { discard, discardBranch, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
+import { copyQuery, Selection } from "./selection.js";
 import type { SyncOptions } from "./session.js";
 import { DRAINING, erase, Store, type UnsentInCollection } from "./store.js";
 import { Sync } from "./sync.js";
@@ -23,7 +24,7 @@ import { Version } from "./version.js";
 const ERASE_WAIT_MS = 5000;
 
 export interface OfflineOptions extends SyncOptions {
-  /** By default, all documents that the user may read. It applies to all tabs, like {@link OfflineMirror.select}. */
+  /** By default, all documents that the user may read. Each mirror has a query of its own. */
   query?: OfflineQuery;
 }
 
@@ -53,12 +54,14 @@ export type DocumentStatus = "pending" | "refused" | "conflict" | "synced";
 export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   readonly #sync: Sync;
   readonly #uncommitted: Uncommitted;
+  readonly #selection: Selection;
   readonly #closing = new AbortController();
   /** Aborts with the reason why the mirror has ended. */
   readonly #ended: AbortSignal;
 
-  private constructor(sync: Sync) {
+  private constructor(sync: Sync, selection: Selection) {
     this.#sync = sync;
+    this.#selection = selection;
     this.#uncommitted = new Uncommitted(sync.store);
     this.#ended = AbortSignal.any([this.#closing.signal, sync.store.closed]);
   }
@@ -72,8 +75,10 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     const ownRoute = route.fork();
     ownRoute.token = headerValue("the token", checked.login.token);
 
-    const store = await Store.open(checked.login.userId, subject, options.query ?? {});
-    return new OfflineMirror(new Sync(store, ownRoute, checked));
+    const query = copyQuery(options.query ?? {});
+    const store = await Store.open(checked.login.userId, subject, query);
+    const selection = new Selection(store, query, options.trackConflicts !== false);
+    return new OfflineMirror(new Sync(store, ownRoute, checked, query), selection);
   }
 
   get state(): OfflineState {
@@ -92,11 +97,13 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
 
   /** Whether the store holds a complete result of the query, however old. */
   get isLoaded(): boolean {
-    return this.#store.positions.remote !== undefined;
+    this.#ended.throwIfAborted();
+    return this.#selection.isLoaded;
   }
 
   get query(): OfflineQuery {
-    return this.#store.header.query;
+    this.#ended.throwIfAborted();
+    return this.#selection.query;
   }
 
   /** Counts the documents. */
@@ -121,7 +128,7 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   /** Keys and values, in no particular order. */
   *[Symbol.iterator](): Generator<[string, T], void> {
     for (const row of this.#uncommitted.over(this.#store.rows.values())) {
-      const value = shownValue(row);
+      const value = shownValue(this.#selection.view(row));
       if (value) yield [row.key, value as T];
     }
   }
@@ -184,9 +191,14 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     }
   }
 
-  /** Changes the query in all tabs. The old documents stay until the new result is complete. */
-  async select(query: OfflineQuery): Promise<void> {
-    await this.#store.select(query);
+  /** Changes the query of this mirror. It shows the old documents until the new result is complete. */
+  async select(given: OfflineQuery): Promise<void> {
+    const store = this.#store;
+    const query = copyQuery(given);
+    this.#selection.select(query);
+    const posted = this.#sync.select(query);
+    store.observers.notify();
+    await posted;
   }
 
   /** Calls `listener` after any change except {@link close}. Returns the function that unsubscribes. */
@@ -219,7 +231,7 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
 
   #row(key: string): Row {
     this.#ended.throwIfAborted();
-    return this.#uncommitted.row(key) ?? { key };
+    return this.#selection.view(this.#uncommitted.row(key) ?? { key });
   }
 
   async #write(key: string, given: Edit, { base }: OfflineWriteOptions<T> = {}): Promise<void> {
@@ -231,6 +243,7 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     // This copy holds exactly what the server will get, whatever the caller does to the original.
     const edit = decodeJson(encodeJson(given), this.#sync.route.cluster.bigints) as Edit;
     const shown = this.#row(key);
+    this.#selection.noteWrite(this.#uncommitted.row(key) ?? { key });
     await this.#uncommitted.add(base ? Version.rowOf(base) : shown, { id: randomKey(), edit });
   }
 }

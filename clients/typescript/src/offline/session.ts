@@ -1,4 +1,4 @@
-/** What the downloads and the upload of the leading tab share. */
+/** What the download and the upload of one collection share. */
 
 import { KnotError } from "../error.js";
 import type { Route } from "../failover.js";
@@ -12,15 +12,15 @@ export interface SyncOptions extends ResultLimits, Pick<FeedOptions, "silenceMs"
   login: Login;
   /** A write stays in the outbox until this many other servers hold it. */
   replicas?: number;
-  /** With `false`, the mirror reports no conflicts, and saves a connection. */
+  /** With `false`, the mirror reports no conflicts, which saves the server a feed. */
   trackConflicts?: boolean;
 }
 
-/** A period in which the leading tab, the query and the browser's network stay the same. */
+/** A period in which the leading tab, its store and the browser's network stay the same. */
 export interface Session {
   readonly store: Store;
   readonly route: Route;
-  readonly options: SyncOptions;
+  readonly options: Pick<SyncOptions, "replicas">;
   /** Aborts when the session ends. */
   readonly signal: AbortSignal;
 }

@@ -13,10 +13,18 @@ import { randomKey } from "../collection.js";
 import { KnotError } from "../error.js";
 import type { Subject } from "../feed.js";
 import { Observers } from "../observers.js";
-import { Database, type FeedName, type Header, type OfflineQuery, rangeOf, storageError } from "./database.js";
-import { TABLES, type Transaction } from "./database.js";
+import {
+  Database,
+  type Header,
+  type OfflineQuery,
+  rangeOf,
+  storageError,
+  TABLES,
+  type Transaction,
+} from "./database.js";
 import { countRecords, diffRecords, joinRecords, type RecordChange } from "./records.js";
 import { isStoreFull, padding } from "./reserve.js";
+import { type Positions, positionsOfFirstQuery } from "./results.js";
 import { type Row, type Unsent, unsentOf } from "./row.js";
 
 /** A tab that is further behind reads all rows again. */
@@ -25,7 +33,6 @@ const LOGGED_REVISIONS = 128;
 const DEFERRAL_MAX_MS = 400;
 /** How long a transaction waits for its turn before the store reports that. */
 const BLOCKED_AFTER_MS = 3000;
-const FEEDS = ["remote", "conflicted"] as const;
 const RESERVE_KEY = 0;
 
 /** The stores of this tab. A logout closes them before it returns. */
@@ -37,9 +44,6 @@ export interface UpdateOptions {
 }
 
 export const DRAINING: UpdateOptions = { mayUseReserve: true };
-
-/** Where each feed resumes. They are no part of the header, so that a full store can delete them. */
-export type Positions = Readonly<Partial<Record<FeedName, string>>>;
 
 interface Update extends UpdateOptions {
   /** Its caller has been told that it has no effect, so it must not run again. */
@@ -105,17 +109,29 @@ export class Store {
     openStores.add(this);
   }
 
+  /** Creates the store if the database lacks it. */
   static async open(userId: string, subject: Subject, query: OfflineQuery): Promise<Store> {
     const store = new Store(userId, subject);
-    try {
-      await store.select(query);
-      return store;
-    } catch (error) {
-      // A full store keeps its earlier query, because it must open to send its outbox.
-      if (isStoreFull(error) && store.header.revision > 0) return store;
-      store.close(storageError(error));
-      throw error;
-    }
+    await store.#begin((staged) => {
+      if (staged.header.revision === 0) staged.header = { ...staged.header, query, id: randomKey() };
+    });
+    return store;
+  }
+
+  /** Opens a store unless the database lacks it, as it does after a logout. */
+  static async openExisting(userId: string, subject: Subject): Promise<Store | undefined> {
+    const store = new Store(userId, subject);
+    await store.#begin(() => undefined);
+    if (store.header.revision > 0) return store;
+    store.close(erased());
+    return undefined;
+  }
+
+  /** A store of this tab that is open and has read its rows. */
+  static find(userId: string, { path }: Subject): Store | undefined {
+    return [...openStores].find(
+      (store) => store.userId === userId && store.#path === path && store.header.revision > 0,
+    );
   }
 
   /** Aborts when the store closes, with a {@link KnotError} as its reason. */
@@ -145,7 +161,7 @@ export class Store {
     return [...this.#edited.values()];
   }
 
-  /** Resolves once the change is on disk. `change` can run twice. If it throws, it must not have touched the staged. */
+  /** Resolves once the change is on disk. `change` can run twice. If it throws, it must have changed nothing. */
   update(change: (staged: Staged) => void, options?: UpdateOptions): Promise<void> {
     return new Promise((resolve, reject) => {
       this.#updates.push({ ...options, change, resolve, reject });
@@ -175,17 +191,6 @@ export class Store {
     return this.update(() => undefined, DRAINING);
   }
 
-  /** Sets the query. The positions of the feeds are not valid for another one. */
-  select({ prefix, where }: OfflineQuery): Promise<void> {
-    // The caller may change its array of conditions later.
-    const query = structuredClone({ prefix, where });
-    return this.update((staged) => {
-      if (staged.header.revision > 0 && isSameQuery(query, staged.header.query)) return;
-      staged.header = { ...staged.header, query, ...(staged.header.revision === 0 && { id: randomKey() }) };
-      staged.positions = {};
-    }, DRAINING);
-  }
-
   close(reason: KnotError): void {
     if (this.closed.aborted) return;
     this.#closed.abort(reason);
@@ -194,6 +199,17 @@ export class Store {
     if (!this.#isCommitting) this.#release();
     this.observers.notify();
     this.observers.unsubscribeAll();
+  }
+
+  async #begin(change: (staged: Staged) => void): Promise<void> {
+    try {
+      await this.update(change, DRAINING);
+    } catch (error) {
+      // A full store must open to send its outbox.
+      if (isStoreFull(error) && this.#header.revision > 0) return;
+      this.close(storageError(error));
+      throw error;
+    }
   }
 
   /** A frozen tab still gets messages, so they share one refresh. If it fails, the next one reads the same. */
@@ -258,7 +274,9 @@ export class Store {
       ]);
       if (hasChanged) this.observers.notify();
 
-      const staged = new Staged(this.#rows, this.#header, this.#positions);
+      const isChecked = this.#header.checkedRevision === this.#header.revision;
+      const positions = isChecked ? this.#positions : positionsOfFirstQuery(this.#positions);
+      const staged = new Staged(this.#rows, this.#header, positions);
       for (const update of updates.filter(({ hasThrown }) => !hasThrown)) {
         try {
           update.change(staged);
@@ -271,16 +289,18 @@ export class Store {
       if (staged.changed.size === 0 && keepsHeader && staged.positions === this.#positions) return undefined;
 
       const records = staged.changedRecords();
-      const moved = FEEDS.filter((feed) => staged.positions[feed] !== this.#positions[feed]);
+      const names = Object.keys({ ...this.#positions, ...staged.positions });
+      const moved = names.filter((name) => staged.positions[name] !== this.#positions[name]);
       const hasPuts =
-        records.some(({ record }) => record) || moved.some((feed) => staged.positions[feed] !== undefined);
+        records.some(({ record }) => record) || moved.some((name) => staged.positions[name] !== undefined);
       // Other tabs notice such a commit by the number of records, so it must delete one.
       const skipsRevision = isFull && keepsHeader && !hasPuts && records.length > 0;
-      if (!skipsRevision) staged.header = { ...staged.header, revision: staged.header.revision + 1 };
+      const revision = staged.header.revision + 1;
+      if (!skipsRevision) staged.header = { ...staged.header, revision, checkedRevision: revision };
 
       await Promise.all([
         this.#writeRecords(transaction, records),
-        ...moved.map((feed) => this.#writePosition(transaction, feed, staged.positions[feed])),
+        ...moved.map((name) => this.#writePosition(transaction, name, staged.positions[name])),
         skipsRevision ? this.#clearLog(transaction) : this.#writeRevision(transaction, staged),
       ]);
       if (needsReserve && reserveKey === undefined) await reserve.put(padding(), RESERVE_KEY);
@@ -337,7 +357,7 @@ export class Store {
     }
 
     const positions = transaction.objectStore("positions");
-    const [remote, conflicted] = await Promise.all(FEEDS.map((feed) => positions.get([path, feed])));
+    const [keys, values] = await Promise.all([positions.getAllKeys(rangeOf(path)), positions.getAll(rangeOf(path))]);
 
     let rows: Row[];
     if (knownEntry) {
@@ -351,7 +371,7 @@ export class Store {
     }
 
     this.#header = header;
-    this.#positions = { remote, conflicted };
+    this.#positions = Object.fromEntries(keys.map(([, name], index) => [name, values[index]]));
     for (const row of rows) this.#remember(row);
     return true;
   }
@@ -369,9 +389,9 @@ export class Store {
     );
   }
 
-  async #writePosition(transaction: Transaction, feed: FeedName, position: string | undefined): Promise<void> {
+  async #writePosition(transaction: Transaction, name: string, position: string | undefined): Promise<void> {
     const table = transaction.objectStore("positions");
-    await (position === undefined ? table.delete([this.#path, feed]) : table.put(position, [this.#path, feed]));
+    await (position === undefined ? table.delete([this.#path, name]) : table.put(position, [this.#path, name]));
   }
 
   /** The log loses only its oldest entries, so a tab that finds the entry of its revision also finds all later ones. */
@@ -426,8 +446,12 @@ export async function erase(userId: string, discardsUnsent: boolean): Promise<Un
   return [];
 }
 
-export function isSameQuery(one: OfflineQuery, other: OfflineQuery): boolean {
-  return JSON.stringify(one) === JSON.stringify(other);
+/** The collections that the user's database holds. */
+export async function storedSubjects(userId: string): Promise<Subject[]> {
+  const database = new Database(userId);
+  const read = (transaction: Transaction) => transaction.objectStore("headers").getAll();
+  const headers = await database.transact(read).finally(() => database.close());
+  return headers.map(({ subject }) => subject);
 }
 
 async function readUnsent(transaction: Transaction): Promise<UnsentInCollection[]> {

@@ -1,35 +1,39 @@
 /**
- * Talks to the servers while this tab leads, and tells the other tabs how that goes.
+ * Connects one mirror with the leader of its *group*: the mirrors of one user in all tabs, for the collections of one
+ * zone or the global ones. The mirror tells the leader its wish, shows the leader's status, and leads when it is its turn.
  *
  * A leader whose login has expired resigns, because another tab may have a newer login.
  */
 
 import { KnotError } from "../error.js";
 import type { Route } from "../failover.js";
-import { backOff, pause } from "../pacing.js";
-import { Download, type FeedStatus } from "./download.js";
+import { pause } from "../pacing.js";
+import { resultLimits } from "../result.js";
+import type { OfflineQuery } from "./database.js";
+import { eraseDocuments } from "./erasure.js";
+import { type Announcement, Leader, type Status, toStatus } from "./leader.js";
 import { Leadership } from "./leadership.js";
-import { isStoreFull } from "./reserve.js";
-import { type Reason, shownBranch, toReason } from "./row.js";
-import { asKnotError, type Session, type SyncOptions } from "./session.js";
-import { DRAINING, type Staged, isSameQuery, type Store } from "./store.js";
-import { Upload } from "./upload.js";
+import { asKnotError, type SyncOptions } from "./session.js";
+import type { Store } from "./store.js";
+import type { FeedStatus } from "./subscription.js";
+import { postWish, wishText } from "./wishes.js";
 
 /** A lagging server can refuse a valid login, so a paused tab tries again. */
 const PAUSED_RETRY_MS = 30_000;
 
-/** The leader's status, as it travels between tabs. */
-interface Announcement {
-  state: FeedStatus["state"];
-  server: string;
-  reason?: Reason;
-}
+type Message = Announcement | "ask" | "new wish";
 
 export class Sync {
+  readonly #group: string;
   readonly #channel: BroadcastChannel;
-  #status: Announcement;
-  #error: KnotError | undefined;
   readonly #leadership: Leadership;
+  #leader: Leader | undefined;
+  #wish = { text: "", end: new AbortController() };
+  /** The last one that this mirror has made or received. */
+  #announcement: Announcement;
+  /** What the mirror shows of it. */
+  #status: Status & { server: string };
+  #error: KnotError | undefined;
   #isAnswerDue = false;
 
   /** Runs until the store closes. */
@@ -37,24 +41,20 @@ export class Sync {
     readonly store: Store,
     readonly route: Route,
     readonly options: SyncOptions,
+    query: OfflineQuery,
   ) {
+    this.#group = groupOf(store, options);
+    this.#announcement = { server: route.current, wishes: {}, others: { state: "stale" } };
     this.#status = { state: "stale", server: route.current };
-    this.#leadership = new Leadership(store);
-    this.#channel = new BroadcastChannel(`${store.name}/status`);
-    this.#channel.onmessage = ({ data }: MessageEvent<Announcement | "ask">) => {
-      if (this.#leadership.isLeading) {
-        if (data === "ask") this.#answerSoon();
-      } else if (data !== "ask") {
-        this.#leadership.handleAnswer();
-        this.#show(data);
-      }
-    };
+    this.#leadership = new Leadership(store, this.#group);
+    this.#channel = new BroadcastChannel(`${this.#group}/status`);
+    this.#channel.onmessage = ({ data }: MessageEvent<Message>) => this.#onMessage(data);
 
     void this.#leadership.watch(
-      () => this.#channel.postMessage("ask"),
+      () => this.#post("ask"),
       () => this.#onSilence(),
     );
-    void this.#run();
+    void this.#run(query);
   }
 
   get status(): FeedStatus & { server: string } {
@@ -63,26 +63,75 @@ export class Sync {
     return { state, server, error: this.#error };
   }
 
+  /** Replaces this mirror's wish. Resolves once a leader can see it. */
+  async select(query: OfflineQuery): Promise<void> {
+    const { replicas, trackConflicts = true } = this.options;
+    const wish = {
+      subject: this.store.header.subject,
+      query,
+      limits: resultLimits(this.options),
+      replicas,
+      trackConflicts,
+    };
+    const earlier = this.#wish;
+    this.#wish = { text: wishText(wish), end: new AbortController() };
+    this.#show(this.#announcement);
+
+    try {
+      await postWish(this.#group, wish, AbortSignal.any([this.store.closed, this.#wish.end.signal]));
+    } finally {
+      earlier.end.abort();
+    }
+    this.#leader?.handleNewWish();
+    this.#post("new wish");
+  }
+
+  #post(message: Message): void {
+    if (!this.store.closed.aborted) this.#channel.postMessage(message);
+  }
+
+  #onMessage(message: Message): void {
+    if (this.#leadership.isLeading) {
+      if (message === "ask") this.#answerSoon();
+      if (message === "new wish") this.#leader?.handleNewWish();
+    } else if (typeof message !== "string") {
+      this.#leadership.handleAnswer();
+      this.#onAnnouncement(message);
+    }
+  }
+
+  #onAnnouncement(announcement: Announcement): void {
+    this.#announcement = announcement;
+    if (this.#statusIn(announcement).state !== "live" || this.#status.state === "live") {
+      this.#show(announcement);
+      return;
+    }
+
+    // A mirror that is live must show what the leader has stored.
+    const show = () => this.#show(this.#announcement);
+    this.store.refresh().then(show, show);
+  }
+
   /** A frozen tab still gets messages, but its timers and requests stand still. */
   #answerSoon(): void {
     if (this.#isAnswerDue) return;
     this.#isAnswerDue = true;
     setTimeout(() => {
       this.#isAnswerDue = false;
-      if (this.#leadership.isLeading && !this.store.closed.aborted) this.#channel.postMessage(this.#status);
+      if (this.#leadership.isLeading) this.#post(this.#announcement);
     });
   }
 
   #onSilence(): void {
-    const { state, server } = this.#status;
-    if (state === "paused") return;
+    if (this.#status.state === "paused") return;
     const error = new KnotError("unavailable", "the tab that talks to the servers does not respond");
-    this.#show({ state: "stale", server, reason: toReason(error) });
+    this.#onAnnouncement({ server: this.#status.server, wishes: {}, others: toStatus("stale", error) });
   }
 
-  async #run(): Promise<void> {
+  async #run(query: OfflineQuery): Promise<void> {
     const signal = this.store.closed;
     try {
+      await this.select(query);
       while (!signal.aborted) {
         await this.#leadership.hold((deposed) => this.#lead(deposed));
         await pause(PAUSED_RETRY_MS, signal);
@@ -95,115 +144,71 @@ export class Sync {
 
   /** Returns when the login has expired, or the signal has aborted. */
   async #lead(deposed: AbortSignal): Promise<void> {
-    const { store, route } = this;
-    await store.refresh();
-    // The feed must come from a server that holds what earlier leaders have written.
-    const awaited = store.editedRows().map((row) => shownBranch(row)?.receipt?.causalToken ?? "");
-    for (const token of [...awaited, store.header.causalToken]) route.cluster.ledger.import(token);
-
     try {
-      while (!deposed.aborted) await this.#runSession(deposed);
+      while (!deposed.aborted) await this.#runLeader(deposed);
     } catch (error) {
       if (!(error instanceof KnotError) || error.kind !== "unauthenticated") throw error;
-      // Only this tab pauses. The next one takes the lock, and tries its own login.
-      this.#show({ state: "paused", server: route.current, reason: toReason(error) });
+      // If that fails, the next attempt repeats it.
+      if (error.body?.user_deleted) await eraseDocuments(this.options.login.userId, error).catch(() => undefined);
+      await this.store.refresh().catch(() => undefined);
+      // Only this mirror pauses. The next one takes the lock, and tries its own login.
+      this.#onAnnouncement({ server: this.route.current, wishes: {}, others: toStatus("paused", error) });
     }
   }
 
-  async #runSession(deposed: AbortSignal): Promise<void> {
-    const { store, options } = this;
+  async #runLeader(deposed: AbortSignal): Promise<void> {
     const ended = new AbortController();
     const signal = AbortSignal.any([deposed, ended.signal]);
-    const session = { store, options, signal, route: this.route.fork() };
 
     // Starting over spares the wait for a timeout, or for the next retry.
     const end = () => ended.abort();
     addEventListener("online", end, { signal });
     addEventListener("offline", end, { signal });
-    const { query } = store.header;
-    store.observers.until(() => !isSameQuery(query, store.header.query), signal).then(end, end);
 
+    const { zone } = this.store.header.subject;
+    const announce = (announcement: Announcement) => this.#announce(announcement);
+    const leader = new Leader({
+      ...this.options,
+      group: this.#group,
+      zone,
+      route: this.route.fork(),
+      signal,
+      announce,
+    });
+    this.#leader = leader;
     try {
-      if (this.#status.state !== "paused" || this.#error?.kind !== "unauthenticated") {
-        this.#announce(session, { state: "stale" });
-      }
-      await this.#checkUser(session);
-      if (!signal.aborted) await this.#transfer(session);
+      await leader.run();
     } finally {
+      if (this.#leader === leader) this.#leader = undefined;
       end();
     }
   }
 
-  /** Waits until a server confirms that the token belongs to the user of the store. */
-  async #checkUser(session: Session): Promise<void> {
-    const { route, signal } = session;
-    const request = { method: "GET", path: "/api/users/whoami", shape: { permissions: [] }, signal };
-    for (let retries = 0; !signal.aborted; retries++) {
-      try {
-        const { user } = (await route.json(request)).body as { user?: { user_id: string } | null };
-        if (user?.user_id !== this.options.login.userId) {
-          this.store.close(new KnotError("forbidden", "the token does not belong to the user of this mirror"));
-        }
-        return;
-      } catch (thrown) {
-        const error = asKnotError(thrown);
-        if (error.kind === "unauthenticated") throw error;
-        this.#announce(session, { state: "stale", error });
-        await backOff(retries, signal);
-      }
-    }
+  #announce(announcement: Announcement): void {
+    if (JSON.stringify(announcement) === JSON.stringify(this.#announcement)) return;
+    this.#post(announcement);
+    this.#onAnnouncement(announcement);
   }
 
-  async #transfer(session: Session): Promise<void> {
-    let feed: FeedStatus = { state: "stale" };
-    let uploadError: KnotError | undefined;
-    const announce = () => this.#announce(session, { state: feed.state, error: feed.error ?? uploadError });
-
-    const documents = new Download(session, "remote", (status) => {
-      feed = status;
-      announce();
-    });
-    const upload = new Upload(session, (error) => {
-      uploadError = error;
-      announce();
-    });
-    const conflicts = this.options.trackConflicts === false ? undefined : new Download(session, "conflicted");
-    await Promise.all([documents.run(), conflicts?.run() ?? this.#forgetConflicts(), upload.run()]);
+  #statusIn({ wishes, others }: Announcement): Status {
+    return wishes[this.#wish.text] ?? others;
   }
 
-  /** No feed would update the conflicts that a tab with other options has stored. */
-  async #forgetConflicts(): Promise<void> {
-    const change = (staged: Staged) => {
-      if (staged.positions.conflicted !== undefined) staged.positions = { ...staged.positions, conflicted: undefined };
-      for (const key of staged.committed.keys()) {
-        staged.update(key, (row) => (row.conflicted ? { ...row, conflicted: undefined } : row));
-      }
-    };
+  #show(announcement: Announcement): void {
+    const status = { ...this.#statusIn(announcement), server: announcement.server };
+    // A leader that has only begun may have the same expired login.
+    const mayStayPaused = this.#error?.kind === "unauthenticated" && status.state === "stale" && !status.reason;
+    if (mayStayPaused || JSON.stringify(status) === JSON.stringify(this.#status)) return;
 
-    try {
-      await this.store.update(change, DRAINING);
-    } catch (error) {
-      // A full store must still send its outbox. The next session tries again.
-      if (!isStoreFull(error)) throw error;
-    }
-  }
-
-  #announce({ route, signal }: Session, { state, error }: FeedStatus): void {
-    const status = { state, server: route.current, reason: error && toReason(error) };
-    if (signal.aborted || this.#isShown(status)) return;
-    this.#channel.postMessage(status);
-    this.#show(status);
-  }
-
-  #isShown(status: Announcement): boolean {
-    return JSON.stringify(status) === JSON.stringify(this.#status);
-  }
-
-  #show(status: Announcement): void {
-    if (this.#isShown(status)) return;
     const { reason } = status;
     this.#status = status;
     this.#error = reason && new KnotError(reason.kind, reason.message, reason);
     this.store.observers.notify();
   }
+}
+
+function groupOf({ name, userId, header }: Store, { login }: SyncOptions): string {
+  // Every session has all rights of its user, but an API token may be limited to its own collection.
+  const isSession = login.token.startsWith(`${userId}.`);
+  return isSession ? `knot/${userId} in ${header.subject.zone ?? "*"}` : name;
 }

@@ -18,8 +18,12 @@ export interface Fault {
   hangs?: boolean;
   /** What happens once the server has applied a write. */
   writes?: "lose-response" | "halve-response" | "kill-server";
+  /** Answers this path with 404, as an earlier release does. */
+  lacksRoute?: string;
   /** Ends each feed after this many events. */
   eventsPerFeed?: number;
+  /** Passes only this many events of each feed, and keeps it open. */
+  stallsAfterEvents?: number;
   answer?: { status: number; type?: string; body: string };
 }
 

@@ -5,7 +5,7 @@ import type { Edit, OfflineMirror, OfflineOptions } from "knot-client/offline";
 import type { BrowserContext, Page } from "playwright-core";
 import type { Doc, Fault } from "../scenarios/rig.js";
 import { DEADLINE_MS } from "./cluster.js";
-import { Proxy } from "./proxy.js";
+import { isWriting, Proxy } from "./proxy.js";
 import { origin } from "./site.js";
 
 /** What {@link Device.open} leaves in the page. */
@@ -61,7 +61,12 @@ export class Device {
 
   /** How many writes the browser has attempted. */
   get writes(): number {
-    return this.proxies.flatMap(({ seen }) => seen).filter(({ method }) => method !== "GET").length;
+    return this.proxies.flatMap(({ seen }) => seen).filter(isWriting).length;
+  }
+
+  /** Adds up a figure of all links. */
+  total(figure: "feedBytes" | "openFeeds"): number {
+    return this.proxies.reduce((sum, proxy) => sum + proxy[figure], 0);
   }
 
   async close(): Promise<void> {

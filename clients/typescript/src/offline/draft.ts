@@ -8,8 +8,8 @@
 import type { MergePatch } from "../collection.js";
 import { KnotError } from "../error.js";
 import { Observers } from "../observers.js";
-import { applyEdit, type Edit } from "./edits.js";
-import { rebase } from "./rebase.js";
+import { applyEdit } from "./edits.js";
+import { overwrite, rebase } from "./rebase.js";
 import { differsOnlyByOwnWrites } from "./row.js";
 import { isEqual } from "./values.js";
 import { Version } from "./version.js";
@@ -119,7 +119,8 @@ export class Draft<T extends object> {
     }
 
     const overwrites = differsOnlyByOwnWrites(Version.rowOf(this.#base), Version.rowOf(latest));
-    const moved = rebase(put(this.#edited), { from: this.#base.value, onto: latest.value, overwrites });
+    const put = { type: "put", value: this.#edited } as const;
+    const moved = rebase(put, { from: this.#base.value, onto: latest.value, overwrites });
     if (moved) {
       this.#startAt(latest, applyEdit(latest.value, moved) as T);
     } else {
@@ -135,14 +136,4 @@ export class Draft<T extends object> {
     if (givesUpBase && this.hasClash) this.#startAt(this.#latest, this.#shown);
     this.#observers.notify();
   }
-}
-
-function put(value: object): Edit {
-  return { type: "put", value };
-}
-
-/** Applies the differences between `from` and `value` to `onto`. They win each clash. */
-function overwrite<T extends object>(value: T, from: T | undefined, onto: T | undefined): T {
-  const moved = rebase(put(value), { from, onto, overwrites: true });
-  return moved ? (applyEdit(onto, moved) as T) : value;
 }

@@ -46,6 +46,15 @@ export function rebase(edit: Edit, { from, onto, overwrites = false }: Move): Ed
   return { type: "patch", operations: [...operationsBetween("", onto, value, mayRemove)] };
 }
 
+/**
+ * Applies the differences between `from` and `value` to `onto`. They win each clash. If an array cannot be merged, that
+ * of `value` replaces it as a whole.
+ */
+export function overwrite<T extends object>(value: T, from: T | undefined, onto: T | undefined): T {
+  const merged = new Merger({ overwrites: true, joinsEqualInsertions: true }).merge(from, value, onto);
+  return isObject(merged) ? (merged as T) : value;
+}
+
 /** Turns one value into another. With `mayRemove`, a changed element without an identifier counts as another one. */
 function* operationsBetween(path: string, old: unknown, next: unknown, mayRemove: boolean): Generator<PatchOperation> {
   if (isEqual(old, next)) return;
@@ -76,7 +85,7 @@ function* operationsBetween(path: string, old: unknown, next: unknown, mayRemove
 
 /** A three-way merge of what the edit has made of a value, `mine`, with the later version, `theirs`. */
 class Merger {
-  /** The result is then useless. */
+  /** The result then lacks a change of `theirs`. */
   hasClashed = false;
 
   constructor(readonly rules: { overwrites: boolean; joinsEqualInsertions: boolean }) {}
@@ -104,14 +113,14 @@ class Merger {
     return Object.fromEntries(fields);
   }
 
-  #mergeArrays(mine: Alignment, theirs: Alignment): unknown[] {
+  #mergeArrays(mine: Alignment, theirs: Alignment): readonly unknown[] {
     const pieces: (readonly unknown[])[] = [];
     for (let index = 0; index <= mine.before.length; index++) {
       // One side has moved an element that the other has changed too. Merging would duplicate or revive it, and letting
       // one array win would drop the other side's insertions.
       if (isMovedAndChanged(index, mine, theirs) || isMovedAndChanged(index, theirs, mine)) {
         this.hasClashed = true;
-        return [];
+        return mine.after;
       }
 
       const [myNew, theirNew] = [mine.insertedBefore(index), theirs.insertedBefore(index)];

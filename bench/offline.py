@@ -54,8 +54,8 @@ def main() -> None:
     parser.add_argument("--edits", type=int, default=1_000)
     parser.add_argument("--repetitions", type=int, default=3)
     options = parser.parse_args()
-    if not 0 < options.edits <= options.documents:
-        parser.error("--edits must be between 1 and --documents")
+    if not 3 <= options.edits <= options.documents:
+        parser.error("--edits must be between 3 and --documents")
 
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))

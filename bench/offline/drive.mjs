@@ -19,6 +19,7 @@ const WORKLOADS = {
   spread: `${edits} edits of as many documents`,
   contended: `${edits} edits of one changed document`,
   mixed: `${edits} edits of one changed document, of alternating kinds`,
+  counted: `${edits} edits of one changed document, half of them increments`,
 };
 
 const site = createServer((request, response) => {

@@ -37,10 +37,9 @@ class Knot {
     return [...this.mirror];
   }
 
-  edit(key, field, value, asPatch) {
-    if (asPatch) return this.mirror.patch(key, [{ op: "add", path: `/${field}`, value }]);
-
-    // A merge that removes a field does not combine with a patch.
+  edit(key, field, value, kind) {
+    if (kind === "patch") return this.mirror.patch(key, [{ op: "add", path: `/${field}`, value }]);
+    if (kind === "increment") return this.mirror.increment(key, `/${field}`, 1);
     return this.mirror.merge(key, { [field]: value, absent: null });
   }
 
@@ -133,11 +132,12 @@ const STEPS = {
   },
 
   async queue(system, { workload, edits }) {
-    const keyOf = (n) => `k${{ spread: n - 1, contended: 0, mixed: 1 }[workload]}`;
+    const keyOf = (n) => `k${{ spread: n - 1, contended: 0, mixed: 1, counted: 2 }[workload]}`;
+    const kindOf = (n) => (n % 2 === 0 && { mixed: "patch", counted: "increment" }[workload]) || "merge";
     await system.open(false);
     if (workload !== "spread") await system.editOnServer(keyOf(1), { done: true });
     return time(async () => {
-      for (let n = 1; n <= edits; n++) await system.edit(keyOf(n), workload, n, workload === "mixed" && n % 2 === 0);
+      for (let n = 1; n <= edits; n++) await system.edit(keyOf(n), workload, n, kindOf(n));
     });
   },
 

@@ -33,8 +33,8 @@ export function applyEdit(document: object | undefined, edit: Edit): object | un
   }
 }
 
-/** One edit that gives the same value as these two, if there is one. */
-export function combineEdits(first: Edit, second: Edit): Edit | undefined {
+/** One edit that has the effect of these two, if there is one. `valueBefore` computes the document that they edit. */
+export function combineEdits(first: Edit, second: Edit, valueBefore: () => object | undefined): Edit | undefined {
   if (first.type === "put" && second.type === "put") return second;
 
   if (first.type === "increment" && second.type === "increment" && first.pointer === second.pointer) {
@@ -47,25 +47,82 @@ export function combineEdits(first: Edit, second: Edit): Edit | undefined {
     return patch && isSmall(patch) ? { type: "merge", patch } : undefined;
   }
 
-  const earlier = asOperations(first);
-  const later = asOperations(second);
-  if (!earlier || !later) return undefined;
+  if ([first, second].some(({ type }) => type === "increment" || type === "delete")) return undefined;
+  if (first.type === "patch" && second.type === "patch") return combinePatches(first.operations, second.operations);
 
-  const operations = [...earlier, ...later];
+  // What a merge writes depends on the values that it finds.
+  const before = valueBefore();
+  const between = applyEdit(before, first);
+  if (first.type === "put" || second.type === "put") {
+    const other = first.type === "put" ? second : first;
+    const after = applyEdit(between, second);
+    const isCovered = after && other.type === "merge" && putCoversMerge(other.patch, { before, between, after });
+    return isCovered ? { type: "put", value: after } : undefined;
+  }
+
+  const earlier = asOperations(first, before);
+  const later = asOperations(second, between);
+  return earlier && later && combinePatches(earlier, later);
+}
+
+function combinePatches(first: readonly PatchOperation[], second: readonly PatchOperation[]): Edit | undefined {
+  const operations = [...first, ...second];
   // The server does not record the single operations of a patch that sets the whole document.
   const setsDocument = operations.some(({ path }) => path === "");
   return !setsDocument && isSmall(operations) ? { type: "patch", operations } : undefined;
 }
 
-/** The JSON Patch that writes the same as the edit in every document, if there is one. */
-function asOperations(edit: Edit): readonly PatchOperation[] | undefined {
+/** The JSON Patch that writes the same as the edit in this document, if there is one. */
+function asOperations(edit: Edit, document: object | undefined): readonly PatchOperation[] | undefined {
   if (edit.type === "patch") return edit.operations;
-  if (edit.type !== "merge") return undefined;
+  return edit.type === "merge" ? fieldOperations("", document as Fields, edit.patch as Fields) : undefined;
+}
 
-  // What a merge writes for an object, an array or null depends on the stored value.
-  const fields = Object.entries(edit.patch as Fields);
-  if (fields.some(([, value]) => typeof value === "object")) return undefined;
-  return fields.map(([name, value]) => ({ op: "add", path: pointerTo(name), value }));
+function fieldOperations(parent: string, stored: Fields, patch: Fields): PatchOperation[] | undefined {
+  const perField = Object.entries(patch).map(([name, value]) =>
+    valueOperations(parent + pointerTo(name), fieldOf(stored, name), value),
+  );
+  return perField.every((operations) => operations !== undefined) ? perField.flat() : undefined;
+}
+
+function valueOperations(path: string, stored: unknown, patch: unknown): PatchOperation[] | undefined {
+  if (patch === null) {
+    // A missing field can have a conflict, which the merge resolves. A patch must add the field to do that.
+    const removal = { op: "remove", path } as const;
+    return stored === undefined ? [{ op: "add", path, value: null }, removal] : [removal];
+  }
+
+  // A merge that names a whole object resolves its conflict without replacing it. No operation does that.
+  if (isObject(stored) && isObject(patch)) {
+    return isEqual(stored, patch) ? undefined : fieldOperations(path, stored, patch);
+  }
+  // Two merges that insert one value give one element, but two patches give two.
+  if (Array.isArray(stored) && Array.isArray(patch)) return undefined;
+  return [{ op: "add", path, value: merge(undefined, patch) }];
+}
+
+/** One place of a document, before, between and after two edits. */
+interface Steps {
+  before: unknown;
+  between: unknown;
+  after: unknown;
+}
+
+/**
+ * Whether a put of the result of a put and a merge, in either order, writes all that the merge names. A put skips equal
+ * values, and so would leave their conflicts. It also edits containers in place, where the two may have replaced them.
+ */
+function putCoversMerge(patch: unknown, { before, between, after }: Steps): boolean {
+  if (isObject(patch) && isObject(before) && isObject(between) && isObject(after)) {
+    if (isEqual(patch, before) || isEqual(patch, between)) return false;
+    return Object.entries(patch).every(([name, value]) => {
+      const steps = { before: fieldOf(before, name), between: fieldOf(between, name), after: fieldOf(after, name) };
+      return putCoversMerge(value, steps);
+    });
+  }
+
+  const staysContainer = [before, after].every((value) => isObject(value) || Array.isArray(value));
+  return !staysContainer && !isEqual(before, after);
 }
 
 function combineMerges(first: object, second: object): object | undefined {

@@ -42,7 +42,7 @@ export function rebase(edit: Edit, { from, onto, overwrites = false }: Move): Ed
 
   // A patch stays one. In a put, the server would take a removal beside an insertion for a replacement.
   if (edit.operations.some(({ op }) => op === "move")) return undefined;
-  const mayRemove = edit.operations.some(({ op }) => op === "remove");
+  const mayRemove = edit.operations.some(({ op, path }) => op === "remove" && /\/\d+$/.test(path));
   return { type: "patch", operations: [...operationsBetween("", onto, value, mayRemove)] };
 }
 

@@ -128,7 +128,7 @@ export function enqueue(row: Row, seen: Row, given: QueuedEdit): Row {
   const value = applyEdit(branch.value, next.edit);
 
   const last = row.isLastEditOpen ? branch.queue.at(-1) : undefined;
-  const combined = last && combineEdits(last.edit, next.edit);
+  const combined = last && combineEdits(last.edit, next.edit, () => valueBefore(branch, branch.queue.length - 1));
   const queue = combined ? [...branch.queue.slice(0, -1), { id: next.id, edit: combined }] : [...branch.queue, next];
   if (queue.length > EDITS_MAX) throw new KnotError("too-large", `the document has ${EDITS_MAX} unsent writes`);
 
@@ -251,7 +251,7 @@ function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): B
 function skipFirstResult({ baseValue, queue }: Branch): QueuedEdit[] | undefined {
   const [first, second, ...rest] = queue;
   if (!first || !second) return undefined;
-  const combined = combineEdits(first.edit, second.edit);
+  const combined = combineEdits(first.edit, second.edit, () => baseValue);
   if (combined) return [{ id: second.id, edit: combined }, ...rest];
   if (first.edit.type === "increment") return undefined;
 
@@ -266,6 +266,11 @@ function skipFirstResult({ baseValue, queue }: Branch): QueuedEdit[] | undefined
   const joined: QueuedEdit[] = [{ id: later.id, edit: { type: "put", value } }, ...queue.slice(1, position)];
   const isSame = isEqual(valueAfter(joined), valueAfter(queue.slice(0, position + 1)));
   return isSame ? [...joined, ...queue.slice(position + 1)] : undefined;
+}
+
+/** The value that the queued edit at this position edits. */
+function valueBefore({ baseValue, queue }: Branch, position: number): object | undefined {
+  return queue.slice(0, position).reduce((value, { edit }) => applyEdit(value, edit), baseValue);
 }
 
 function newBranch({ remote }: Row, id: string): Branch {

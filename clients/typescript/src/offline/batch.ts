@@ -10,11 +10,19 @@ import type { Edit } from "./edits.js";
 import type { Latest, QueuedEdit, Receipt } from "./row.js";
 import type { Session } from "./session.js";
 
+/** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
+export const BATCH_WRITES_MAX = 56;
+/** In characters, so that a batch stays below the 1 MiB that many proxies allow. A longer write travels alone. */
+const BATCH_LENGTH_MAX = 256 * 1024;
+/** How long a write waits for replicas. The later edits of its document wait as long. */
+const USUAL_WAIT_MS = 2000;
+/** Replaces that time while the replicas seem unreachable. */
+const BRIEF_WAIT_MS = 200;
 /** The next edit of the document waits for the read, and can do without it. */
 const READ_TIMEOUT_MS = 3000;
 const ANSWER: Shape = {
   status: "number",
-  result: optional({ etag: "string", base: optional("string") }),
+  result: optional({ etag: "string", base: optional("string"), held_by: optional("number") }),
   causal: optional("string"),
 };
 
@@ -24,11 +32,23 @@ export interface BatchWrite {
   readonly json: string;
 }
 
-export type Outcomes = Map<Pick<BatchWrite, "key" | "editId">, Receipt | KnotError>;
+/** A server has applied the write. */
+export interface Taken {
+  readonly receipt: Receipt;
+  /** As many other servers hold it as the option `replicas` asks for, or all that the cluster has. */
+  readonly isReplicated: boolean;
+}
+
+export type Outcomes = Map<BatchWrite, Taken | KnotError>;
+
+interface BatchResponse {
+  answers: BatchAnswer[];
+  replicas_max?: number;
+}
 
 interface BatchAnswer {
   status: number;
-  result?: { etag: string; base?: string };
+  result?: { etag: string; base?: string; held_by?: number };
   error?: unknown;
   causal?: string;
 }
@@ -37,35 +57,80 @@ export function encodeWrite(key: string, base: string, { id, edit }: QueuedEdit)
   return { key, editId: id, json: encodeJson({ key, kind: edit.type, ...bodyOf(edit), base, idempotency_key: id }) };
 }
 
-/** Fails if the request as a whole does. */
-export async function sendBatch(session: Session, route: Route, writes: BatchWrite[]): Promise<Outcomes> {
-  const { subject } = session.store.header;
-  const { replicas } = session.options;
-  const { server, headers, body } = await route.json({
-    method: "POST",
-    path: subject.path.replace(/documents(?=\/[^/]+$)/, "batch"),
-    query: { w: replicas },
-    headers: { "content-type": "application/json" },
-    body: `{"writes":[${writes.map(({ json }) => json).join()}]}`,
-    shape: { answers: [ANSWER] },
-    isRepeatable: true,
-    extraWaitMs: replicas === undefined ? 0 : REPLICAS_TIMEOUT_MS,
-    signal: session.signal,
-  });
+/** Whether a batch with these writes has room for another. */
+export function fitsBatch(writes: readonly BatchWrite[], next: BatchWrite): boolean {
+  const length = writes.reduce((sum, { json }) => sum + json.length, next.json.length);
+  return writes.length === 0 || (writes.length < BATCH_WRITES_MAX && length <= BATCH_LENGTH_MAX);
+}
 
-  const outcomes: Outcomes = new Map();
-  const tokens = new Map<string, string>();
-  for (const [index, write] of writes.entries()) {
-    const answer = (body as { answers: BatchAnswer[] }).answers[index];
-    if (!answer) throw new KnotError("decode", `${server} has not answered every write`, { server });
-    outcomes.set(write, outcomeOf(server, write, answer));
-    if (answer.causal && (answer.result || REFUSED_BY_STATE.includes(answer.status))) {
-      tokens.set(`${subject.path}/${segment("the key", write.key)}`, answer.causal);
-    }
+/** Sends the batches of a session, and learns how many replicas it can expect. */
+export class Batches {
+  /** How many other servers the cluster has for the collection. Release 0.1.3 does not tell. */
+  #replicasMax = Infinity;
+  /** A write has waited for replicas in vain, and no write has reached them since. */
+  #lacksReplicas = false;
+
+  constructor(readonly session: Session) {}
+
+  /** Fails if the request as a whole does. */
+  send(route: Route, writes: BatchWrite[]): Promise<Outcomes> {
+    return this.#request(route, writes, this.#lacksReplicas ? BRIEF_WAIT_MS : USUAL_WAIT_MS);
   }
 
-  route.cluster.ledger.recordParts(headers.get("knot-causal") ?? "", tokens);
-  return outcomes;
+  /** Like {@link send}, for writes that a server has taken. No edit waits for the response, so it may take long. */
+  repeat(route: Route, writes: BatchWrite[]): Promise<Outcomes> {
+    return this.#request(route, writes, REPLICAS_TIMEOUT_MS);
+  }
+
+  /** The option `replicas`, as far as the cluster can meet it. */
+  get #replicas(): number | undefined {
+    const { replicas } = this.session.options;
+    return replicas === undefined ? undefined : Math.min(replicas, this.#replicasMax);
+  }
+
+  async #request(route: Route, writes: BatchWrite[], waitMs: number): Promise<Outcomes> {
+    const { subject } = this.session.store.header;
+    const w = this.#replicas;
+    const { server, headers, body } = await route.json({
+      method: "POST",
+      path: subject.path.replace(/documents(?=\/[^/]+$)/, "batch"),
+      query: w === undefined ? {} : { timeout: waitMs, w },
+      headers: { "content-type": "application/json" },
+      body: `{"writes":[${writes.map(({ json }) => json).join()}]}`,
+      shape: { answers: [ANSWER], replicas_max: optional("number") },
+      isRepeatable: true,
+      extraWaitMs: w === undefined ? 0 : waitMs,
+      signal: this.session.signal,
+    });
+    const { answers, replicas_max = Infinity } = body as BatchResponse;
+    this.#replicasMax = replicas_max;
+
+    const outcomes: Outcomes = new Map();
+    const tokens = new Map<string, string>();
+    for (const [index, write] of writes.entries()) {
+      const answer = answers[index];
+      if (!answer) throw new KnotError("decode", `${server} has not answered every write`, { server });
+      outcomes.set(write, this.#outcomeOf(server, write, answer));
+      if (answer.causal && (answer.result || REFUSED_BY_STATE.includes(answer.status))) {
+        tokens.set(`${subject.path}/${segment("the key", write.key)}`, answer.causal);
+      }
+    }
+    route.cluster.ledger.recordParts(headers.get("knot-causal") ?? "", tokens);
+
+    const taken = [...outcomes.values()].filter((outcome): outcome is Taken => !(outcome instanceof KnotError));
+    if (taken.some(({ isReplicated }) => isReplicated)) this.#lacksReplicas = false;
+    else if (taken.length > 0 && waitMs > BRIEF_WAIT_MS) this.#lacksReplicas = true;
+    return outcomes;
+  }
+
+  #outcomeOf(server: string, { editId }: BatchWrite, answer: BatchAnswer): Taken | KnotError {
+    const { status, result, error, causal } = answer;
+    if (!result) return refusal(server, status, encodeJson(error ?? null));
+
+    // The status refers to the request's `w`, but the response may have shown that the cluster has another size.
+    const isReplicated = (result.held_by ?? 0) >= (this.#replicas ?? 0);
+    return { receipt: { editId, etag: result.etag, base: result.base, causalToken: causal }, isReplicated };
+  }
 }
 
 /** Reads a version that has all accepted writes of the document. Returns `undefined` if that fails or takes long. */
@@ -84,13 +149,6 @@ export async function readLatest(session: Session, key: string): Promise<Latest 
   } catch {
     return undefined;
   }
-}
-
-function outcomeOf(server: string, { editId }: BatchWrite, answer: BatchAnswer): Receipt | KnotError {
-  const { status, result, error, causal } = answer;
-  if (!result) return refusal(server, status, encodeJson(error ?? null));
-  if (status === 202) return new KnotError("unavailable", "too few servers hold the write");
-  return { editId, etag: result.etag, base: result.base, causalToken: causal };
 }
 
 function bodyOf(edit: Edit): { body?: object } {

@@ -24,6 +24,8 @@ export interface FinalOutcome {
 export interface NextEdit extends QueuedEdit {
   /** Missing if the server could not name it. */
   readonly base: string | undefined;
+  /** Writes can still combine with it, so it must not leave yet. */
+  readonly isOpen: boolean;
 }
 
 export class Outbox {
@@ -41,20 +43,25 @@ export class Outbox {
     return this.#error;
   }
 
-  /** The first edit of the document that has no outcome, if it may leave now. */
-  next(key: string): NextEdit | undefined {
+  /** The first edit of the document that has neither an outcome nor one of these receipts. */
+  next(key: string, unreplicated?: ReadonlyMap<string, Receipt>): NextEdit | undefined {
     const row = this.session.store.rows.get(key);
     if (!row?.branch) return undefined;
 
     const { queue } = row.branch;
     let { base } = row.branch;
     for (const queued of queue) {
-      const outcome = this.#unstored.get(key)?.get(queued.id)?.outcome;
-      if (!outcome) return row.isLastEditOpen && queued === queue.at(-1) ? undefined : { ...queued, base };
+      const outcome = this.#unstored.get(key)?.get(queued.id)?.outcome ?? unreplicated?.get(queued.id);
+      if (!outcome) return { ...queued, base, isOpen: row.isLastEditOpen === true && queued === queue.at(-1) };
       if (outcome instanceof KnotError) return undefined;
       base = outcome.base;
     }
     return undefined;
+  }
+
+  /** Lets the document's last edit leave before those ahead of it have left the store. */
+  seal(key: string): Promise<void> {
+    return this.session.store.update((staged) => staged.update(key, seal), DRAINING);
   }
 
   /** Resolves once the outcomes are on disk, or wait in memory. With `mayDefer`, they share the feed's next commit. */

@@ -161,16 +161,21 @@ export function isInvalidResult({ status, body }: Reason): boolean {
   return status === 422 && body?.field !== undefined;
 }
 
-/** A server has refused the first queued edit, and so the others have no base. */
+/**
+ * A server has refused a queued edit, and so the later ones have no base. While earlier edits wait for replicas, the
+ * edit stays in the queue.
+ */
 export function refuse(row: Row, editId: string, reason: Reason): Row {
+  const position = row.branch?.queue.findIndex(({ id }) => id === editId) ?? -1;
   const pending = pendingOf(row);
-  if (!row.branch || pending?.id !== editId) return row;
+  if (!row.branch || !pending || position < 0) return row;
 
-  const queue = isInvalidResult(reason) ? skipFirstResult(row.branch) : undefined;
+  const queue = isInvalidResult(reason) ? skipResult(row.branch, position) : undefined;
   if (queue) {
     const retried = { ...row, branch: { ...row.branch, queue } };
     return queue.length > 1 && queue.at(-1) === row.branch.queue.at(-1) ? retried : seal(retried);
   }
+  if (position > 0) return row;
 
   const refusal = { ...pending, reason, refusedAtMs: Date.now() };
   return { ...discard(row, editId), refused: [...(row.refused ?? []), refusal] };
@@ -244,11 +249,17 @@ function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): B
   return { ...moved, queue: [{ ...queued, edit }], value };
 }
 
+/** The queue after {@link skipFirstResult} for the edit at this position. */
+function skipResult(branch: Branch, position: number): QueuedEdit[] | undefined {
+  const rest = skipFirstResult({ baseValue: valueBefore(branch, position), queue: branch.queue.slice(position) });
+  return rest && [...branch.queue.slice(0, position), ...rest];
+}
+
 /**
  * Joins the first queued edit with a later one, so that the server does not see the value in between. The result has
  * the id of the later edit, which no tab has sent. Returns `undefined` if no edit can be joined.
  */
-function skipFirstResult({ baseValue, queue }: Branch): QueuedEdit[] | undefined {
+function skipFirstResult({ baseValue, queue }: Pick<Branch, "baseValue" | "queue">): QueuedEdit[] | undefined {
   const [first, second, ...rest] = queue;
   if (!first || !second) return undefined;
   const combined = combineEdits(first.edit, second.edit, () => baseValue);

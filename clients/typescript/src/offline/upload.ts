@@ -7,26 +7,38 @@
  *
  *     a queued edit --> main lane ---------------------------------------> accepted or refused
  *                           '-- the write alone fails --> retry lane ------^
+ *
+ * An accepted edit that too few servers hold stays in the outbox, but [does not hold up](./unreplicated.ts) the next.
  */
 
 import { isFromKnot, KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { backOff, pause } from "../pacing.js";
-import { type BatchWrite, encodeWrite, type Outcomes, readLatest, sendBatch } from "./batch.js";
-import { type FinalOutcome, Outbox } from "./outbox.js";
-import { isInvalidResult, mayMoveAfter } from "./row.js";
+import {
+  BATCH_WRITES_MAX,
+  Batches,
+  type BatchWrite,
+  encodeWrite,
+  fitsBatch,
+  type Outcomes,
+  readLatest,
+} from "./batch.js";
+import { type FinalOutcome, type NextEdit, Outbox } from "./outbox.js";
+import { isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
+import { Unreplicated } from "./unreplicated.js";
 
-/** A server runs 256 writes of a user at once. This leaves room for a second mirror, and for other calls. */
-const BATCH_WRITES_MAX = 56;
-/** In characters, so that a batch stays below the 1 MiB that many proxies allow. A longer write travels alone. */
-const BATCH_LENGTH_MAX = 256 * 1024;
 /** The server works on one batch while the browser handles the other. */
 const MAIN_REQUESTS = 2;
 /** A user who has emptied a required field usually types again within this time. */
 const CORRECTION_WAIT_MS = 3000;
 /** A user edits only a few documents at once. More writes in a batch are a backlog, which nobody watches. */
 const WATCHED_WRITES_MAX = 4;
+/**
+ * An edit stays open this long for each earlier one that waits for replicas. Sent edits no longer combine, so a steady
+ * typist would otherwise fill the document's queue within an hour. This way, it takes over five days.
+ */
+const OPEN_MS_PER_UNREPLICATED = 10;
 /** A retry would get the same answer. */
 const REFUSALS = ["invalid", "forbidden", "not-found", "deleted", "conflict", "unprocessable"];
 
@@ -46,6 +58,8 @@ class Lane {
 
 export class Upload {
   readonly #outbox: Outbox;
+  readonly #batches: Batches;
+  readonly #unreplicated: Unreplicated;
   readonly #main: Lane;
   readonly #retries: Lane;
   /** The documents with an edit under way, each with the number of times that it has failed alone. */
@@ -58,6 +72,12 @@ export class Upload {
     readonly onError: (error: KnotError | undefined) => void,
   ) {
     this.#outbox = new Outbox(session, () => this.#announce());
+    this.#batches = new Batches(session);
+    this.#unreplicated = new Unreplicated(session, this.#batches, {
+      onReplicated: (key, receipts) => this.#outbox.record(acceptances(key, receipts), false),
+      onErrorChange: () => this.#announce(),
+      onRepeated: () => this.#findEdits(),
+    });
     this.#main = new Lane(session.route, MAIN_REQUESTS);
     this.#retries = new Lane(session.route.fork(), 1);
   }
@@ -71,13 +91,35 @@ export class Upload {
   }
 
   #findEdits(): void {
-    const rows = this.session.store.editedRows().filter(({ key }) => !this.#active.has(key) && this.#outbox.next(key));
+    const rows = this.session.store.editedRows().filter(({ key }) => !this.#active.has(key) && this.#next(key));
     rows.sort((one, other) => (one.branch?.createdAtMs ?? 0) - (other.branch?.createdAtMs ?? 0));
     for (const { key } of rows) {
       this.#active.set(key, 0);
-      this.#main.keys.add(key);
+      if (this.#next(key)?.isOpen) void this.#seal(key);
+      else this.#main.keys.add(key);
     }
     this.#startBatches(this.#main);
+  }
+
+  #next(key: string): NextEdit | undefined {
+    const unreplicated = this.#unreplicated.receiptsOf(key);
+    const next = this.#outbox.next(key, unreplicated);
+    // Otherwise the outbox seals the edit, when it stores the outcome of the previous one.
+    return next?.isOpen && !unreplicated ? undefined : next;
+  }
+
+  async #seal(key: string): Promise<void> {
+    const { signal } = this.session;
+    await pause((this.#unreplicated.receiptsOf(key)?.size ?? 0) * OPEN_MS_PER_UNREPLICATED, signal);
+    if (signal.aborted) return;
+
+    try {
+      await this.#outbox.seal(key);
+      this.#finish(key);
+      this.#findEdits();
+    } catch (error) {
+      await this.#retry(key, asKnotError(error));
+    }
   }
 
   #startBatches(lane: Lane): void {
@@ -90,18 +132,18 @@ export class Upload {
   /** Removes the documents of the next batch from the lane. */
   #takeWrites(lane: Lane): BatchWrite[] {
     const writes: BatchWrite[] = [];
-    let length = 0;
     for (const key of lane.keys) {
-      const next = this.#outbox.next(key);
+      const next = this.#next(key);
       if (!next) {
         // The application has discarded the edits while they waited.
         this.#finish(key);
+      } else if (next.isOpen) {
+        void this.#seal(key);
       } else if (next.base === undefined) {
-        void this.#settle(new Map([[{ key, editId: next.id }, baseGone()]]));
+        void this.#record([{ key, editId: next.id, outcome: baseGone() }]);
       } else {
         const write = encodeWrite(key, next.base, next);
-        length += write.json.length;
-        if (writes.length >= lane.writesMax || (writes.length > 0 && length > BATCH_LENGTH_MAX)) break;
+        if (writes.length >= lane.writesMax || !fitsBatch(writes, write)) break;
         writes.push(write);
       }
       lane.keys.delete(key);
@@ -112,7 +154,7 @@ export class Upload {
   async #send(lane: Lane, writes: BatchWrite[]): Promise<void> {
     lane.freeRequests--;
     try {
-      void this.#settle(await sendBatch(this.session, lane.route, writes));
+      void this.#settle(await this.#batches.send(lane.route, writes));
       lane.failures = 0;
       lane.writesMax = Math.min(2 * lane.writesMax, BATCH_WRITES_MAX);
     } catch (error) {
@@ -143,14 +185,28 @@ export class Upload {
   /** Records the final outcomes, and retries the other writes. */
   async #settle(outcomes: Outcomes): Promise<void> {
     const finals: FinalOutcome[] = [];
-    for (const [{ key, editId }, outcome] of outcomes) {
-      const final = { key, editId, outcome };
-      if (outcome instanceof KnotError && !isRefusal(outcome)) void this.#retry(key, outcome);
-      else if (outcome instanceof KnotError && isInvalidResult(outcome)) void this.#recordUnlessCorrected(final);
-      else if (outcomes.size <= WATCHED_WRITES_MAX && this.#hidesOthers(final)) void this.#recordWithLatest(final);
-      else finals.push(final);
+    for (const [write, answer] of outcomes) {
+      const { key, editId } = write;
+      const final = { key, editId, outcome: answer instanceof KnotError ? answer : answer.receipt };
+      if (answer instanceof KnotError) {
+        if (!isRefusal(answer)) void this.#retry(key, answer);
+        else if (isInvalidResult(answer)) void this.#recordUnlessCorrected(final);
+        else finals.push(final);
+      } else if (!answer.isReplicated) {
+        this.#onUnreplicated(write, answer.receipt);
+      } else if (outcomes.size <= WATCHED_WRITES_MAX && this.#hidesOthers(final)) {
+        void this.#recordWithLatest(final);
+      } else {
+        finals.push(final);
+      }
     }
     await this.#record(finals);
+  }
+
+  #onUnreplicated(write: BatchWrite, receipt: Receipt): void {
+    // The receipts of the earlier edits may have been forgotten during the request.
+    if (this.#next(write.key)?.id === write.editId) this.#unreplicated.add(write, receipt);
+    this.#finish(write.key);
   }
 
   /** Whether others have changed the document, and further writes keep the mirror from showing that. */
@@ -179,9 +235,24 @@ export class Upload {
   async #record(finals: readonly FinalOutcome[]): Promise<void> {
     // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
     const mayDefer = this.#main.keys.size > 0;
-    await this.#outbox.record(finals, mayDefer);
-    for (const { key } of finals) this.#finish(key);
+    await this.#outbox.record(
+      finals.flatMap((final) => this.#withEarlier(final)),
+      mayDefer,
+    );
+
+    for (const { key, editId, outcome } of finals) {
+      if (!(outcome instanceof KnotError)) this.#unreplicated.forget(key);
+      // A refusal counts only once no earlier edit waits for replicas.
+      if (outcome instanceof KnotError && this.#next(key)?.id === editId) void this.#retry(key, outcome);
+      else this.#finish(key);
+    }
     this.#findEdits();
+  }
+
+  /** The servers that hold an edit also hold the earlier ones of its document. */
+  #withEarlier(final: FinalOutcome): FinalOutcome[] {
+    const earlier = final.outcome instanceof KnotError ? undefined : this.#unreplicated.receiptsOf(final.key);
+    return [...acceptances(final.key, [...(earlier?.values() ?? [])]), final];
   }
 
   async #retry(key: string, error: KnotError): Promise<void> {
@@ -208,8 +279,12 @@ export class Upload {
   }
 
   #announce(latest?: KnotError): void {
-    this.onError(latest ?? this.#errors.values().next().value ?? this.#outbox.error);
+    this.onError(latest ?? this.#errors.values().next().value ?? this.#outbox.error ?? this.#unreplicated.error);
   }
+}
+
+function acceptances(key: string, receipts: readonly Receipt[]): FinalOutcome[] {
+  return receipts.map((receipt) => ({ key, editId: receipt.editId, outcome: receipt }));
 }
 
 /** The error of a proxy or a captive portal says nothing about the write, unless it is about its size. */

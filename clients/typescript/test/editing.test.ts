@@ -160,6 +160,34 @@ check("a draft shows the changes of others, and saves only its own", async ({ do
   assert.deepEqual(await page.evaluate(() => mirror.conflicts("a").map(({ pointer }) => pointer)), ["/title"]);
 });
 
+check("a clash in one array of a draft overwrites nothing else", async ({ docs, device }) => {
+  const [x, y, z] = [{ id: "x" }, { id: "y" }, { id: "z" }];
+  await docs.put("a", { owner: "nobody", items: [x, y, z] });
+  const page = await device.open(ann);
+  await synced(page);
+  const items = [y, z, x];
+  await page.evaluate((items) => {
+    globalThis.draft = mirror.draft("a");
+    draft.merge({ items });
+  }, items);
+  await docs.merge("a", { owner: "bob", items: [{ ...x, done: true }, y, z] });
+  await shows(page, "owner", "bob");
+
+  // The pending write makes the first save fail.
+  device.disconnect();
+  const story = await page.evaluate(async () => {
+    await mirror.merge("a", { n: 1 });
+    const shown = [draft.value, draft.hasClash];
+    const kind = await draft.save().catch((error: unknown) => (error as KnotError).kind);
+    await draft.save();
+    return [...shown, kind];
+  });
+  const a = { owner: "bob", items, n: 1 };
+  assert.deepEqual(story, [a, true, "precondition-failed"]);
+  await device.connect();
+  assert.deepEqual(await synced(page), { a });
+});
+
 check("two users who type in different lines see each other, and keep both", async ({ docs, addDevice }) => {
   await docs.put("a", { text: ["", "-", ""] }, EVERYWHERE);
   const pages = [await (await addDevice()).open(ann), await (await addDevice()).open(ann)];

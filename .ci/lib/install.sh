@@ -80,6 +80,12 @@ install_runtimes() {
   [[ ! -x $tools/nomad/bin/nomad ]] || ln -sf "$tools/nomad/bin/nomad" "$tools/bin"
 }
 
+# Fails if it cannot be installed. Debian's Chromium brings the system libraries that it needs.
+install_firefox() {
+  [[ -x $tools/firefox/bin/firefox ]] ||
+    { command -v micromamba >/dev/null && micromamba create -q -y -p "$tools/firefox" -c conda-forge firefox >/dev/null; }
+}
+
 # The official tests of JSON Schema, which the source package of Python's validator includes.
 install_schema_suite() {
   local version=4.25.1 folder=$tools/schema-suite

@@ -1,27 +1,18 @@
-/** Code as applications write it: it awaits few writes, keeps forms open, and runs in tabs that the browser freezes. */
+/** Code as applications write it: it awaits few writes, and keeps forms open. `tabs.test.ts` adds frozen tabs. */
 
 import assert from "node:assert/strict";
 import { Client, type KnotError } from "knot-client";
 import type { Draft, Edit, Version } from "knot-client/offline";
 import type { Page } from "playwright-core";
 import { type Doc, EVERYWHERE } from "./scenarios/rig.js";
-import { stored } from "./support/databases.js";
-import { type Device, synced, write } from "./support/device.js";
-import { ann, check, logIn, openOffline, picker, SEEDS, servers, shown } from "./support/offline.js";
+import { synced } from "./support/device.js";
+import { ann, check, openOffline, picker, SEEDS, servers, shown } from "./support/offline.js";
 
 declare global {
   var draft: Draft<Doc>;
   var version: Version<Doc>;
   /** The connections that the page has opened to IndexedDB. */
   var connections: IDBDatabase[];
-}
-
-interface Tab {
-  name: string;
-  device: Device;
-  page: Page;
-  /** Set while the tab is frozen. */
-  resume?: () => Promise<unknown>;
 }
 
 /** Waits until the page shows this value of a field of the document `a`. */
@@ -31,13 +22,6 @@ function shows(page: Page, name: string, value: unknown): Promise<void> {
     ({ name, json }) => mirror.until(() => JSON.stringify(mirror.get("a")?.[name]) === json),
     wanted,
   );
-}
-
-/** Returns the function that resumes the tab. */
-async function freeze(page: Page): Promise<() => Promise<unknown>> {
-  const tools = await page.context().newCDPSession(page);
-  await tools.send("Page.setWebLifecycleState", { state: "frozen" });
-  return () => tools.send("Page.setWebLifecycleState", { state: "active" });
 }
 
 check("a write shows before its call returns, and the next builds on it", async ({ docs, device }) => {
@@ -244,29 +228,6 @@ check("a delete needs no new connection", async ({ docs, device }) => {
   assert.equal(feeds(), before);
 });
 
-check("a frozen tab delays neither a write, nor a logout, nor the next login", async ({ docs, device }) => {
-  await docs.put("a", { secret: 1 });
-  const login = await logIn("ann");
-  const leader = await device.open(login, undefined, { trackConflicts: false });
-  await synced(leader);
-  const page = await device.open(login, undefined, { trackConflicts: false });
-  const resume = await freeze(leader);
-
-  await page.evaluate(() => mirror.merge("a", { n: 1 }));
-  assert.deepEqual(await synced(page), { a: { secret: 1, n: 1 } });
-  const causalToken = await page.evaluate(async (id) => {
-    await offline.logout(knot, id);
-    return knot.causalToken();
-  }, ann.userId);
-  await assert.rejects(new Client({ servers: servers.urls, token: login.token, causalToken }).shares());
-  assert.doesNotMatch(await stored(page), /secret/);
-
-  // The frozen tab does not join the store of the next login.
-  await synced(await device.open(ann, page));
-  await resume();
-  assert.equal(await write(leader, "b", { type: "put", value: {} }), "closed");
-});
-
 check("a lost connection to the store is opened again", async ({ docs, device }) => {
   await docs.put("a", { n: 0 });
   await device.context.addInitScript(`globalThis.connections = [];
@@ -369,77 +330,4 @@ for (const seed of SEEDS) {
       assert.deepEqual(outcome(`mirror${round}`), outcome(`server${round}`), story);
     }
   });
-
-  // The checker knows only what each page showed and what its user meant. Each tab owns a field, and removes an element
-  // by the index at which its page showed it.
-  check(`seed ${seed}: writes that nobody awaits change what their page showed`, async ({ docs, addDevice }) => {
-    const pick = picker(seed);
-    await docs.put("a", { list: [], sum: 0 }, EVERYWHERE);
-    const devices = [await addDevice(), await addDevice(servers.urls.toReversed())];
-    const tabs: Tab[] = [];
-    for (const [index, device] of [...devices, ...devices].entries()) {
-      const page = await device.open(ann, undefined, { trackConflicts: false });
-      await synced(page);
-      tabs.push({ name: `tab${index}`, device, page });
-    }
-
-    const meant = { elements: new Set<number>(), sum: 0, fields: {} as Doc };
-    const settle = async (tab: Tab) => {
-      await tab.resume?.();
-      tab.resume = undefined;
-      assert.deepEqual(await tab.page.evaluate("Promise.all(globalThis.writes ?? []).then(() => [])"), []);
-    };
-    for (let step = 1; step <= 80; step++) {
-      const tab = pick(...tabs);
-      const { name, device, page } = tab;
-      await tab.resume?.();
-      tab.resume = undefined;
-
-      const kinds = Array.from({ length: pick(1, 2, 4) }, () => pick("insert", "insert", "remove", "count", "put"));
-      const removed = await page.evaluate(burst, { name, step, kinds });
-      for (const [offset, kind] of kinds.entries()) {
-        if (kind === "insert") meant.elements.add(10 * step + offset);
-        if (kind === "count") meant.sum += step;
-        if (kind === "put") meant.fields[name] = step;
-      }
-      for (const element of removed) meant.elements.delete(element);
-
-      const event = pick("freeze", "reload", "offline", "online", "online", "none", "none", "none", "none", "none");
-      if (event === "freeze") tab.resume = await freeze(page);
-      if (event === "offline") device.disconnect();
-      if (event === "online") for (const proxy of device.proxies) proxy.fault = {};
-      if (event === "reload") {
-        await settle(tab);
-        await device.open(ann, page, { trackConflicts: false });
-      }
-    }
-
-    for (const tab of tabs) await settle(tab);
-    for (const device of devices) await device.connect();
-    for (const { page } of tabs) await synced(page);
-    await servers.revive([0, 1, 2]);
-    const { list, ...rest } = (await docs.get("a"))?.value ?? {};
-    assert.deepEqual((list as number[]).toSorted(), [...meant.elements].sort());
-    assert.deepEqual(rest, { ...meant.fields, sum: meant.sum });
-    for (const { page } of tabs) assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
-  });
-}
-
-/** Runs in the page. Makes several writes in one turn of the event loop, and returns the elements that they remove. */
-function burst({ name, step, kinds }: { name: string; step: number; kinds: string[] }): number[] {
-  const writes = ((globalThis as { writes?: Promise<void>[] }).writes ??= []);
-  const removed = [];
-  for (const [offset, kind] of kinds.entries()) {
-    const list = mirror.get("a")?.list as number[];
-    const index = step % Math.max(list.length, 1);
-    if (kind === "insert")
-      writes.push(mirror.patch("a", [{ op: "add", path: `/list/${index}`, value: 10 * step + offset }]));
-    if (kind === "count") writes.push(mirror.increment("a", "/sum", step));
-    if (kind === "put") writes.push(mirror.put("a", { ...mirror.get("a"), [name]: step }));
-    if (kind === "remove" && list.length > 0) {
-      removed.push(...list.slice(index, index + 1));
-      writes.push(mirror.patch("a", [{ op: "remove", path: `/list/${index}` }]));
-    }
-  }
-  return removed;
 }

@@ -216,7 +216,7 @@ for (const seed of SEEDS) {
       await servers.revive([0, 1, 2]);
       const lists = new Client({ servers: servers.urls, token: ann.token }).collection<Doc>(device.collection);
       for (const { page, query } of tabs) {
-        const expected = (await lists.page(query)).data.map(({ key, value }) => [key, value?.n]).join();
+        const expected = (await lists.page(query)).data.map(({ key, value }) => [key, value.n]).join();
         const isShown = (expected: string) =>
           [...mirror]
             .map(([key, { n }]) => [key, n])

@@ -2,7 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
-import { type Browser, type BrowserContext, chromium, type LaunchOptions } from "playwright-core";
+import { type Browser, type BrowserContext, chromium } from "playwright-core";
 import { DEADLINE_MS } from "./cluster.js";
 
 /** In order of preference. */
@@ -17,7 +17,7 @@ export function launchWithProfile(folder: string): Promise<BrowserContext> {
   return chromium.launchPersistentContext(folder, launchOptions());
 }
 
-function launchOptions(): LaunchOptions {
+export function launchOptions(): { executablePath: string; args: string[]; timeout: number } {
   const folders = (process.env.PATH ?? "").split(delimiter);
   const executablePath = BROWSERS.flatMap((name) => folders.map((folder) => join(folder, name))).find(existsSync);
   if (executablePath === undefined) throw new Error(`none of ${BROWSERS.join(", ")} is in PATH`);

@@ -77,19 +77,21 @@ export function importDatabases(page: Page, databases: Database[]): Promise<void
   }, JSON.stringify(databases));
 }
 
-/** All records of all IndexedDB databases as text, read without the client. */
 export function stored(page: Page): Promise<string> {
-  return page.evaluate(async () => {
-    const result = <T>(request: IDBRequest<T>) =>
-      new Promise<T>((resolve) => (request.onsuccess = () => resolve(request.result)));
-    const records = [];
-    for (const { name = "" } of await indexedDB.databases()) {
-      const database = await result(indexedDB.open(name));
-      for (const table of database.objectStoreNames) {
-        records.push(await result(database.transaction(table).objectStore(table).getAll()));
-      }
-      database.close();
+  return page.evaluate(readStored);
+}
+
+/** Runs in the page. All records of all IndexedDB databases as text, read without the client. */
+export async function readStored(): Promise<string> {
+  const result = <T>(request: IDBRequest<T>) =>
+    new Promise<T>((resolve) => (request.onsuccess = () => resolve(request.result)));
+  const records = [];
+  for (const { name = "" } of await indexedDB.databases()) {
+    const database = await result(indexedDB.open(name));
+    for (const table of database.objectStoreNames) {
+      records.push(await result(database.transaction(table).objectStore(table).getAll()));
     }
-    return JSON.stringify(records);
-  });
+    database.close();
+  }
+  return JSON.stringify(records);
 }

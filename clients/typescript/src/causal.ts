@@ -146,12 +146,8 @@ export class Ledger {
     this.#forgetOldest();
   }
 
-  /** Remembers the tokens of a batch's writes by their paths. The batch's own is recorded, but covers only the last. */
-  recordParts(batchToken: string, parts: ReadonlyMap<string, string>): void {
-    const issuer = this.#writes.filter(({ token }) => token === batchToken).at(-1)?.origin?.issuer;
-    // The application has just dropped its tokens.
-    if (!issuer) return;
-
+  /** Remembers the tokens of a batch's writes by their paths. The batch's own token covers only the last ones. */
+  recordParts(issuer: Holder, parts: ReadonlyMap<string, string>): void {
     for (const [path, token] of parts) {
       if (TOKEN.test(token)) this.#writes.push({ number: ++this.#last, token, origin: { issuer, path }, isPart: true });
     }

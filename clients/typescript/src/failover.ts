@@ -298,7 +298,7 @@ class Call {
     const { ledger } = this.cluster;
     const token = headers.get("knot-causal");
     if (ok) ledger.confirm(holder, dependency);
-    if (token !== null && (ok || REFUSED_BY_STATE.includes(status))) {
+    if (token !== null && !this.request.skipsToken && (ok || REFUSED_BY_STATE.includes(status))) {
       ledger.record(holder, this.request.path, dependency, token);
     }
   }

@@ -19,6 +19,8 @@ export interface ApiRequest {
   readonly isRead?: boolean;
   /** Sending this write twice does no harm. */
   readonly isRepeatable?: boolean;
+  /** The caller decides whether later calls depend on this write, and records its causal token itself. */
+  readonly skipsToken?: boolean;
   /** How long the server may wait on purpose. */
   readonly extraWaitMs?: number;
   /** Another path that the server must serve first. */

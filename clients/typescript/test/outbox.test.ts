@@ -93,7 +93,6 @@ check("the edits that only a lost server has taken reach another, and count once
 
   await servers.kill(0);
   await servers.revive([1, 2]);
-  await page.evaluate(() => mirror.until(() => mirror.error?.kind === "behind").then(() => knot.dropCausalToken()));
   assert.deepEqual(await synced(page), { a: { n: 11, list: ["x"] } });
 
   await servers.revive([0, 1, 2]);

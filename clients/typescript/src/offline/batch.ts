@@ -90,15 +90,19 @@ export class Batches {
 
   async #request(route: Route, writes: BatchWrite[], waitMs: number): Promise<Outcomes> {
     const { subject } = this.session.store.header;
+    const { ledger } = route.cluster;
+    const path = subject.path.replace(/documents(?=\/[^/]+$)/, "batch");
+    const dependency = ledger.dependency(path);
     const w = this.#replicas;
     const { server, headers, body } = await route.json({
       method: "POST",
-      path: subject.path.replace(/documents(?=\/[^/]+$)/, "batch"),
+      path,
       query: w === undefined ? {} : { timeout: waitMs, w },
       headers: { "content-type": "application/json" },
       body: `{"writes":[${writes.map(({ json }) => json).join()}]}`,
       shape: { answers: [ANSWER], replicas_max: optional("number") },
       isRepeatable: true,
+      skipsToken: true,
       extraWaitMs: w === undefined ? 0 : waitMs,
       signal: this.session.signal,
     });
@@ -110,14 +114,19 @@ export class Batches {
     for (const [index, write] of writes.entries()) {
       const answer = answers[index];
       if (!answer) throw new KnotError("decode", `${server} has not answered every write`, { server });
-      outcomes.set(write, this.#outcomeOf(server, write, answer));
-      if (answer.causal && (answer.result || REFUSED_BY_STATE.includes(answer.status))) {
-        tokens.set(`${subject.path}/${segment("the key", write.key)}`, answer.causal);
-      }
+      const outcome = this.#outcomeOf(server, write, answer);
+      outcomes.set(write, outcome);
+      const isFinal = outcome instanceof KnotError ? REFUSED_BY_STATE.includes(answer.status) : outcome.isReplicated;
+      if (answer.causal && isFinal) tokens.set(`${subject.path}/${segment("the key", write.key)}`, answer.causal);
     }
-    route.cluster.ledger.recordParts(headers.get("knot-causal") ?? "", tokens);
 
+    // No call may depend on a write that stays in the outbox. If its server is lost, another must be able to take it.
     const taken = [...outcomes.values()].filter((outcome): outcome is Taken => !(outcome instanceof KnotError));
+    if (taken.every(({ isReplicated }) => isReplicated)) {
+      ledger.record(ledger.holder(server), path, dependency, headers.get("knot-causal") ?? "");
+    }
+    ledger.recordParts(ledger.holder(server), tokens);
+
     if (taken.some(({ isReplicated }) => isReplicated)) this.#lacksReplicas = false;
     else if (taken.length > 0 && waitMs > BRIEF_WAIT_MS) this.#lacksReplicas = true;
     return outcomes;

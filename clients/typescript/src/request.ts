@@ -29,7 +29,7 @@ export interface ApiRequest {
 }
 
 /** The path and the query. */
-export function target({ path, query = {} }: ApiRequest): string {
+export function target({ path, query = {} }: Pick<ApiRequest, "path" | "query">): string {
   const pairs = Object.entries(query).flatMap(([name, given]) => {
     const values = given ?? [];
     // Unlike `map`, this visits the holes of an array.

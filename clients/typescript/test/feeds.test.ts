@@ -80,6 +80,10 @@ check("a forbidden collection or a malformed query stops no other mirror", async
   const page = await device.open(ann, undefined, { query: { where: "what" } });
   await page.evaluate(() => mirror.until(() => mirror.error?.kind === "invalid"));
   const state = await page.evaluate(async (login) => {
+    const query = { where: [undefined as unknown as string] };
+    const broken = await offline.OfflineMirror.open(knot.collection("todos"), { login, query });
+    await broken.until(() => broken.error?.kind === "invalid");
+
     const other = await offline.OfflineMirror.open(knot.collection("private"), { login });
     await other.until(() => other.state === "paused");
     return other.error?.kind;

@@ -11,7 +11,7 @@ import type { Route } from "../failover.js";
 import { decodeStep, type FeedQuery, Follower, incomplete, isIncomplete, type Step, type Subject } from "../feed.js";
 import { encodeJson } from "../json.js";
 import { backOff, pause } from "../pacing.js";
-import type { ApiRequest } from "../request.js";
+import { type ApiRequest, target } from "../request.js";
 import { parseResponse } from "../shape.js";
 import { asKnotError } from "./session.js";
 
@@ -86,7 +86,7 @@ export class Connection {
       this.#isRestartDue = false;
       try {
         this.#feeds = (await Promise.all([...this.groups].map((group) => group.connect()))).flat();
-        await (this.#feeds.length > 0 ? this.#follow(signal) : pause(Infinity, signal));
+        await this.#follow(signal);
       } catch (error) {
         if (!signal.aborted) await this.#onFailure(asKnotError(error), current);
       } finally {
@@ -116,10 +116,8 @@ export class Connection {
   }
 
   async #follow(signal: AbortSignal): Promise<void> {
-    const feeds = this.#feeds.slice(0, FEEDS_MAX);
-    for (const feed of this.#feeds.slice(FEEDS_MAX)) {
-      feed.handleFailure(new KnotError("unavailable", `the open mirrors need more than ${FEEDS_MAX} feeds`));
-    }
+    const feeds = admit(this.#feeds);
+    if (feeds.length === 0) return pause(Infinity, signal);
 
     const listed = listStored(feeds, this.#storedLengthMax);
     let stream: EventStream;
@@ -134,13 +132,8 @@ export class Connection {
   }
 
   async #open(feeds: ConnectedFeed[], listed: string[][], signal: AbortSignal): Promise<EventStream> {
-    const requested = feeds.map(({ subject, query: { where, ...query }, stored }, index) => ({
-      query: {
-        ...query,
-        where: typeof where === "string" ? [where] : where,
-        collection: subject.collection,
-        values: true,
-      },
+    const requested = feeds.map(({ subject, query, stored }, index) => ({
+      query: { ...encodeQuery(query), collection: subject.collection, values: true },
       resume_only: query.since !== undefined,
       stored: listed[index]?.map((key) => ({ key, etag: stored.get(key)?.etag })),
     }));
@@ -243,6 +236,27 @@ interface StreamData {
   status: number;
   error: unknown;
   flags: string;
+}
+
+/** Fails the feeds for which a server would refuse the whole request, and returns the others. */
+function admit(feeds: readonly ConnectedFeed[]): ConnectedFeed[] {
+  const admitted = [];
+  for (const feed of feeds) {
+    try {
+      if (admitted.length === FEEDS_MAX) throw new KnotError("unavailable", `the mirrors need over ${FEEDS_MAX} feeds`);
+      encodeQuery(feed.query);
+      admitted.push(feed);
+    } catch (error) {
+      feed.handleFailure(asKnotError(error));
+    }
+  }
+  return admitted;
+}
+
+/** Converts and checks the parameters as a URL would, because plain JavaScript can pass any value. */
+function encodeQuery({ prefix, where, conflicts, since }: FeedQuery): object {
+  const parameters = new URLSearchParams(target({ path: "", query: { prefix, where } }));
+  return { prefix: parameters.get("prefix") ?? "", where: parameters.getAll("where"), conflicts, since };
 }
 
 /** For each feed, the keys of the stored versions that fit into a request. */

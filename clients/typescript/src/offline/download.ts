@@ -13,12 +13,13 @@ import { Observers } from "../observers.js";
 import { pause } from "../pacing.js";
 import type { ConnectedFeed, Connection, FeedGroup } from "./connection.js";
 import type { FeedName } from "./database.js";
-import { eraseResults, removeFromAllResults } from "./erasure.js";
+import { eraseResults } from "./erasure.js";
+import { drains, makeRoom } from "./full-store.js";
 import type { Portion, Reader } from "./reader.js";
-import { isSamePositions, StoredResult } from "./results.js";
-import { awaitedReceipt, catchUp, hasQueuedEdits, type Row, shownBranch } from "./row.js";
+import { StoredResult } from "./results.js";
+import { awaitedReceipt, catchUp, dropMergedBranch, hasQueuedEdits, type Row, shownBranch } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
-import { DRAINING, type Staged, type UpdateOptions } from "./store.js";
+import { DRAINING, type Staged } from "./store.js";
 import { type FeedStatus, losesResult, Subscription } from "./subscription.js";
 import type { Wish } from "./wishes.js";
 
@@ -29,6 +30,8 @@ const LONG_OUTBOX_DOCUMENTS = 100;
 const GATHER_MS = 200;
 /** Several queries report one write within this time. A common commit keeps its document from vanishing in between. */
 const SAME_WRITE_MS = 20;
+/** The feeds of a connection take turns, so a value that one has read waits for far fewer events of the others. */
+const SEQUENCES_MAX = 200_000;
 /** How long a merged branch stays, for the tabs that have not heard of the merge. */
 const MERGED_KEPT_MS = 10_000;
 /** How long a result stays after its last mirror has closed, so that a tab that reloads finds it again. */
@@ -49,7 +52,7 @@ export class Download implements FeedGroup {
   /** The etags with which edited documents have left a result. Their rows have no version that could tell. */
   readonly #departures = new Map<string, string>();
   /** With several queries: the last update of each document that a feed of this connection has reported. */
-  readonly #sequences = new Map<string, number>();
+  #sequences = new Map<string, number>();
   #isSaving = false;
   /** Notified after each commit. */
   readonly #saved = new Observers();
@@ -178,7 +181,12 @@ export class Download implements FeedGroup {
     if (sequence === undefined || !event || !("key" in event) || !this.#hasSeveralQueries()) return false;
     const name = `${result.feed}/${event.key}`;
     if (sequence < (this.#sequences.get(name) ?? 0)) return true;
+
+    this.#sequences.delete(name);
     this.#sequences.set(name, sequence);
+    if (this.#sequences.size > SEQUENCES_MAX) {
+      this.#sequences = new Map([...this.#sequences].slice(SEQUENCES_MAX / 2));
+    }
     return false;
   }
 
@@ -224,6 +232,7 @@ export class Download implements FeedGroup {
 
   /** Commits the next changes of each feed, together with its position. */
   async #save(): Promise<void> {
+    const { store } = this.session;
     const parts = this.#all().flatMap((subscription): Part[] => {
       const reader = subscription.readerWithNews;
       return reader ? [{ subscription, reader, portion: reader.nextPortion() }] : [];
@@ -235,8 +244,13 @@ export class Download implements FeedGroup {
       this.#stage(staged, current);
     };
     try {
-      for (const { subscription, reader } of parts) if (subscription.isStoreFull) await this.#makeRoom(reader);
-      await this.session.store.flush(change, { mayUseReserve: parts.every((part) => this.#mayUseReserve(part)) });
+      for (const { reader } of parts.filter(({ subscription }) => subscription.isStoreFull)) {
+        await this.#erase(this.#unwanted());
+        await makeRoom(store, reader, this.#coveredIds);
+      }
+      await store.flush(change, {
+        mayUseReserve: parts.every(({ reader, portion }) => drains(store, reader, portion)),
+      });
     } catch (error) {
       for (const { subscription } of parts.filter(isOpen)) void this.#onFailure(subscription, asKnotError(error));
       this.connection.restartSoon();
@@ -280,56 +294,6 @@ export class Download implements FeedGroup {
     for (const { key } of this.session.store.editedRows()) {
       staged.update(key, (row) => expireMergedBranch(catchUp(row, coveredIds), mayBeRevoked));
     }
-  }
-
-  /**
-   * Stores the parts of a result that a full store should not wait for. Erasing lost documents needs no space. A sent
-   * document replaces its branch, so it needs only its own space for a moment, if it has a commit to itself.
-   */
-  async #makeRoom(reader: Reader): Promise<void> {
-    const { store } = this.session;
-    await this.#erase(this.#unwanted());
-    if (reader.since === undefined) {
-      const lost = [...reader.changes].flatMap(([key, { document }]) => (document ? [] : [key]));
-      await this.#savePart(reader, lost, DRAINING);
-    }
-    if (reader.result.feed !== "remote") return;
-
-    for (const row of store.editedRows()) {
-      if (row.branch && !hasQueuedEdits(row)) await this.#savePart(reader, [row.key], DRAINING);
-    }
-    // Chromium counts what a failed commit has written, so a small commit should fail before the large one does.
-    for (const { key } of store.editedRows().filter(hasQueuedEdits)) await this.#savePart(reader, [key]);
-  }
-
-  /** Afterwards the stored documents are the result at no position, so the feed starts over. */
-  #savePart(reader: Reader, keys: string[], options?: UpdateOptions): Promise<void> {
-    const { result } = reader;
-    return this.session.store.update((staged) => {
-      const hasPosition = !isSamePositions(result.positionsIn(staged.positions), {});
-      if (hasPosition && !reader.isCurrent(staged)) return;
-
-      for (const key of keys) {
-        const change = reader.changes.get(key);
-        if (change?.document) reader.stage(staged, key, change);
-        else if (change) removeFromAllResults(staged, result, key);
-        if (result.feed === "remote") staged.update(key, (row) => dropMergedBranch(catchUp(row, this.#coveredIds)));
-      }
-      if (!keys.some((key) => staged.changed.has(key))) return;
-      staged.positions = result.setPositions(staged.positions, {});
-      staged.clearsLog ||= keys.some((key) => !staged.changed.get(key)?.[result.feed]);
-    }, options);
-  }
-
-  /** A feed may always remove documents from a full store. Once the outbox is empty, it may finish its writes too. */
-  #mayUseReserve({ reader, portion }: Part): boolean {
-    const { store } = this.session;
-    const isOutboxEmpty = !store.editedRows().some(hasQueuedEdits);
-    return [...portion.changes].every(([key, { document }]) => {
-      const row = store.rows.get(key);
-      if (!document || document.etag === row?.[reader.result.feed]?.etag) return true;
-      return isOutboxEmpty && row?.branch !== undefined;
-    });
   }
 
   /** Acts on those of the accepted writes that have waited in vain for their etags. */
@@ -399,10 +363,6 @@ export class Download implements FeedGroup {
 
 function isOpen({ subscription, reader }: Part): boolean {
   return subscription.reader === reader;
-}
-
-function dropMergedBranch(row: Row): Row {
-  return row.branch?.mergedAtMs === undefined ? row : { ...row, branch: undefined };
 }
 
 function expireMergedBranch(row: Row, mayBeRevoked: boolean): Row {

@@ -19,7 +19,7 @@
 import { randomKey } from "../collection.js";
 import type { Reported } from "../result.js";
 import type { FeedName, Header, OfflineQuery } from "./database.js";
-import type { Row } from "./row.js";
+import type { Row, StoredDocument } from "./row.js";
 
 export const FEEDS = ["remote", "conflicted"] as const;
 const FIRST_QUERY = "";
@@ -33,10 +33,6 @@ export type Positions = Readonly<Partial<Record<string, string>>>;
 export interface ResultPositions {
   readonly complete?: string;
   readonly snapshot?: string;
-}
-
-interface StoredDocument extends Reported<object> {
-  queries?: readonly string[];
 }
 
 /** The documents that one feed reports for one query. */

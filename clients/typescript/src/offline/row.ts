@@ -23,15 +23,20 @@ const EDITS_MAX = 10_000;
 
 export interface Row {
   readonly key: string;
-  /** From the feed of all documents. */
-  readonly remote?: Reported<object>;
-  /** From the feed of the documents with conflicts. */
-  readonly conflicted?: Reported<object>;
+  /** From the feeds of documents. */
+  readonly remote?: StoredDocument;
+  /** From the feeds of the documents with conflicts. */
+  readonly conflicted?: StoredDocument;
   readonly branch?: Branch;
   /** No tab has sent the branch's last edit, so the next write may combine with it. Never true of the first edit. */
   readonly isLastEditOpen?: boolean;
   /** Oldest first. */
   readonly refused?: readonly Refusal[];
+}
+
+export interface StoredDocument extends Reported<object> {
+  /** The ids of the queries whose [results](./results.ts) have it. Missing if that is only the store's first query. */
+  queries?: readonly string[];
 }
 
 export interface Branch {
@@ -202,6 +207,10 @@ export function catchUp(row: Row, coveredIds?: ReadonlySet<string>): Row {
   if (!row.branch || !receipt) return row;
   if (receipt.etag !== row.remote?.etag && !coveredIds?.has(receipt.editId)) return row;
   return { ...row, branch: { ...row.branch, mergedAtMs: Date.now() } };
+}
+
+export function dropMergedBranch(row: Row): Row {
+  return row.branch?.mergedAtMs === undefined ? row : { ...row, branch: undefined };
 }
 
 function rootOf(row: Row): string {

@@ -14,6 +14,7 @@ interface Results {
 
 export class Selection {
   #current: Results;
+  #firstQuery: OfflineQuery | undefined;
   /** Shown until the current result is complete. */
   #previous: Results | undefined;
   /** The documents outside the result that this mirror has written. It shows them while they are pending. */
@@ -34,7 +35,7 @@ export class Selection {
   }
 
   get isLoaded(): boolean {
-    return this.#current.remote.positionsIn(this.store.positions).complete !== undefined;
+    return this.#shown() === this.#current && this.#isComplete();
   }
 
   select(query: OfflineQuery): void {
@@ -63,11 +64,23 @@ export class Selection {
   }
 
   #shown(): Results {
-    if (this.#previous && this.isLoaded) {
+    // A tab of release 0.1.3 can replace the store's first query, on which the ids of results depend.
+    if (this.#firstQuery !== this.store.header.query) {
+      this.#firstQuery = this.store.header.query;
+      const current = this.#resultsOf(this.query);
+      if (current.remote.name !== this.#current.remote.name) this.#views = new WeakMap();
+      this.#current = current;
+    }
+
+    if (this.#previous && this.#isComplete()) {
       this.#previous = undefined;
       this.#views = new WeakMap();
     }
     return this.#previous ?? this.#current;
+  }
+
+  #isComplete(): boolean {
+    return this.#current.remote.positionsIn(this.store.positions).complete !== undefined;
   }
 
   /** Whether the document is known not to match. Only a server can tell that of a new one and a condition. */

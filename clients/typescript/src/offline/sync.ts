@@ -35,6 +35,7 @@ export class Sync {
   #status: Status & { server: string };
   #error: KnotError | undefined;
   #isAnswerDue = false;
+  #isRefreshing = false;
 
   /** Runs until the store closes. */
   constructor(
@@ -108,7 +109,12 @@ export class Sync {
     }
 
     // A mirror that is live must show what the leader has stored.
-    const show = () => this.#show(this.#announcement);
+    if (this.#isRefreshing) return;
+    this.#isRefreshing = true;
+    const show = () => {
+      this.#isRefreshing = false;
+      this.#show(this.#announcement);
+    };
     this.store.refresh().then(show, show);
   }
 
@@ -210,5 +216,5 @@ export class Sync {
 function groupOf({ name, userId, header }: Store, { login }: SyncOptions): string {
   // Every session has all rights of its user, but an API token may be limited to its own collection.
   const isSession = login.token.startsWith(`${userId}.`);
-  return isSession ? `knot/${userId} in ${header.subject.zone ?? "*"}` : name;
+  return isSession ? `knot/${userId} in ${header.subject.zone ?? "*"}` : `${name} alone`;
 }

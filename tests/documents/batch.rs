@@ -18,6 +18,15 @@ fn puts(count: usize) -> Vec<Value> {
     (0..count).map(|number| put(&number.to_string())).collect()
 }
 
+fn start_chain() -> Value {
+    json!({"key": "k", "kind": "put", "body": {"n": 1}, "base": "none", "idempotency_key": "start"})
+}
+
+fn next_increment(idempotency_key: &str) -> Value {
+    let body = json!({"pointer": "/n", "by": 1});
+    json!({"key": "k", "kind": "increment", "body": body, "base": "previous", "idempotency_key": idempotency_key})
+}
+
 #[track_caller]
 fn send(client: &Client, path: &str, writes: &[Value]) -> Value {
     client.post(path, &json!({"writes": writes})).expect(200).json()["answers"].take()
@@ -51,6 +60,55 @@ fn a_single_request_repeats_a_write_of_any_kind() {
         base = first["base"].as_str().unwrap().to_owned();
     }
     client.get(DOC).expect(410);
+}
+
+#[test]
+fn a_chain_edits_its_own_version_in_order_and_counts_once() {
+    let server = standalone();
+    let client = server.client();
+    let base = client.put(DOC, &json!({"list": ["a", "b"]})).expect(201).json()["etag"].take();
+    client.put(DOC, &json!({"list": ["x", "a", "b"]})).expect(200);
+
+    let remove_first = json!([{"op": "remove", "path": "/list/0"}]);
+    let append = json!([{"op": "add", "path": "/list/1", "value": "c"}]);
+    let chain = [
+        json!({"key": "k", "kind": "patch", "body": remove_first, "base": base, "idempotency_key": "remove"}),
+        next_increment("first"),
+        json!({"key": "k", "kind": "patch", "body": append, "base": "previous", "idempotency_key": "append"}),
+        next_increment("second"),
+    ];
+    for writes in [&chain[..2], &chain, &chain] {
+        assert_eq!(statuses(&send(&client, BATCH, writes)), vec![200; writes.len()]);
+    }
+    assert_eq!(client.get(DOC).expect(200).json(), json!({"list": ["x", "b", "c"], "n": 2}));
+}
+
+#[test]
+fn a_chain_ends_at_its_first_failure() {
+    let server = standalone();
+    let client = server.client();
+    client.put("/api/collections/todos/schema", &json!({"properties": {"n": {"maximum": 2}}})).expect(200);
+
+    let reset = json!({"key": "k", "kind": "merge", "body": {"n": 0}, "base": "previous"});
+    let writes = [start_chain(), next_increment("1"), next_increment("2"), reset.clone(), put("other"), reset];
+    assert_eq!(statuses(&send(&client, BATCH, &writes)), [201, 200, 422, 424, 201, 400]);
+
+    // Only a write with a base gives one.
+    assert_eq!(statuses(&send(&client, BATCH, &[put("k"), next_increment("3")])), [200, 424]);
+}
+
+#[test]
+fn the_writes_of_a_chain_share_the_replicas_of_the_last() {
+    let [a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    let mut chain = vec![start_chain(), next_increment("1")];
+    let answers = send(&a.client(), "/api/batch/todos?w=1", &chain);
+    assert_eq!(statuses(&answers), [201, 200]);
+    assert_eq!(answers[0]["result"]["held_by"], 1);
+    assert_eq!(b.client().get(DOC).expect(200).json(), json!({"n": 2}));
+
+    b.kill();
+    chain.push(next_increment("2"));
+    assert_eq!(statuses(&send(&a.client(), "/api/batch/todos?w=1&timeout=1", &chain)), [202; 3]);
 }
 
 #[test]

@@ -23,12 +23,12 @@ pub struct BatchQuery {
     pub timeout: Option<u64>,
 }
 
-/// Independent writes of one collection.
+/// Writes of one collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct BatchRequest<W = BatchWrite> {
-    /// The server runs them concurrently, in no particular order.
+    /// The server runs them concurrently, in no particular order, unless a write has the base `previous`.
     #[schemars(length(max = WRITES_MAX))]
     pub writes: Vec<W>,
 }
@@ -45,7 +45,7 @@ pub struct BatchWrite<B = Value> {
     /// The body of that request. A delete has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body: Option<B>,
-    /// Its header Knot-Base.
+    /// Its header Knot-Base. `previous` stands for the `base` in the answer to the write before, which has the same key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base: Option<String>,
     /// Its header Idempotency-Key.

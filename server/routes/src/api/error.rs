@@ -45,6 +45,8 @@ pub enum ApiError {
     UserDeleted,
     /// A feed that may only resume would need a full snapshot.
     CannotResume,
+    /// In a batch, the write before one with the base `previous` has failed, or has given no base.
+    PreviousWriteFailed,
     Forbidden(Needs),
     /// The request is outside the token's scopes.
     TokenLimited,
@@ -251,6 +253,11 @@ impl ApiError {
             Self::CannotResume => {
                 parts(StatusCode::GONE, "the feed cannot resume at this position", "ask again without `since`")
             }
+            Self::PreviousWriteFailed => parts(
+                StatusCode::FAILED_DEPENDENCY,
+                "the previous write has failed, or its answer has no `base`",
+                "look at the answer to the previous write",
+            ),
             Self::Forbidden(needs) => parts(
                 StatusCode::FORBIDDEN,
                 "permission denied",

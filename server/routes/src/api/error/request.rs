@@ -33,6 +33,8 @@ pub enum RequestError {
     MethodOverride,
     /// A form lacks its `was` field.
     NoBaseline,
+    /// In a batch, a write with the base `previous` follows no write of its document.
+    NoPreviousWrite,
     BadPath(&'static str),
     /// An invalid `?at=` version.
     BadAt(&'static str),
@@ -61,6 +63,11 @@ pub(super) fn describe(error: &RequestError) -> ErrorParts {
         RequestError::Import(Problem { error, hint }) => {
             return ErrorParts { status: StatusCode::BAD_REQUEST, message: error.clone(), hint: hint.clone() };
         }
+        RequestError::NoPreviousWrite => (
+            StatusCode::BAD_REQUEST,
+            "the base `previous` needs a write with the same key just before it".to_owned(),
+            "put the writes of one document next to each other, and give the first an etag or `none` as its base",
+        ),
         RequestError::UriTooLong => (
             StatusCode::URI_TOO_LONG,
             format!("the path and query exceed {URI_BYTES_MAX} bytes"),

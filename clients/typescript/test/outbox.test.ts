@@ -118,6 +118,64 @@ check("merges combine with patches and with puts", async ({ docs, device }) => {
   assert.deepEqual(await synced(page), { a: { list: [1, 2, 3], user }, b: { list: [], user, old: 1, n: 3 } });
 });
 
+/** Appends `rounds` numbers to the list of `a`, and increments its counter after each, so that no edits combine. */
+async function appendAndCount(page: Page, rounds: number): Promise<number[]> {
+  const numbers = Array.from({ length: rounds }, (_, n) => n);
+  await page.evaluate(async (numbers) => {
+    const writes = numbers.flatMap((value) => [
+      mirror.patch("a", [{ op: "add", path: "/list/-", value }]),
+      mirror.increment("a", "/n", 1),
+    ]);
+    await Promise.all(writes);
+  }, numbers);
+  assert.deepEqual(await editCounts(page), [2 * rounds]);
+  return numbers;
+}
+
+check("edits that do not combine share requests, and count once after a lost response", async ({ docs, device }) => {
+  await docs.put("a", { n: 0, list: [] }, EVERYWHERE);
+  const page = await openOffline(device);
+  const list = await appendAndCount(page, 60);
+  await docs.merge("a", { theirs: 1 }, EVERYWHERE);
+
+  await device.connect(...device.proxies.map(() => ({ writes: "lose-response" as const })));
+  await arrives(docs, "n", 28);
+  const attempts = device.writes;
+  await device.connect();
+  assert.deepEqual(await synced(page), { a: { n: 60, list, theirs: 1 } });
+  assert.ok(device.writes - attempts < 20);
+});
+
+check("an edit that is refused amid others takes only the later ones with it", async ({ docs, device }) => {
+  await docs.setSchema({ properties: { n: { maximum: 3 } } });
+  await docs.put("a", { n: 0, list: [] }, EVERYWHERE);
+  await servers.revive([0, 1, 2]);
+  const page = await openOffline(device);
+  await appendAndCount(page, 6);
+
+  await device.connect();
+  assert.deepEqual(await synced(page), { a: { n: 3, list: [0, 1, 2, 3] } });
+  assert.deepEqual(await editCounts(page), [5]);
+});
+
+check("a server that lacks the base `previous` gets one edit at a time", async ({ docs, addDevice }) => {
+  await docs.put("a", { n: 0, list: [] }, EVERYWHERE);
+  const device = await addDevice(servers.urls.slice(0, 1));
+  const page = await openOffline(device);
+  const list = await appendAndCount(page, 3);
+
+  // Release 0.1.3 takes that word for an invalid etag.
+  const sizes: number[] = [];
+  await page.route("**/api/batch/*", async (route) => {
+    const postData = route.request().postData()?.replaceAll('"previous"', '"invalid"') ?? "";
+    sizes.push((JSON.parse(postData) as { writes: unknown[] }).writes.length);
+    await route.continue({ postData });
+  });
+  await device.connect();
+  assert.deepEqual(await synced(page), { a: { n: 3, list } });
+  assert.deepEqual(sizes.slice(-5), [1, 1, 1, 1, 1]);
+});
+
 for (const seed of SEEDS) {
   // The checker is the server, which gets each edit by itself, with its base, for a second document.
   check(`seed ${seed}: combined edits merge as the single ones do`, async ({ docs, device }) => {

@@ -1,4 +1,8 @@
-/** One request to the batch route, which answers each of its writes separately. */
+/**
+ * One request to the batch route, which answers each of its writes separately.
+ *
+ * Successive edits of one document form a *chain*: the first names its base, and the others have the base `previous`.
+ */
 
 import { bareEtag, REPLICAS_TIMEOUT_MS } from "../collection.js";
 import { KnotError, refusal } from "../error.js";
@@ -20,6 +24,8 @@ const USUAL_WAIT_MS = 2000;
 const BRIEF_WAIT_MS = 200;
 /** The next edit of the document waits for the read, and can do without it. */
 const READ_TIMEOUT_MS = 3000;
+/** As a base, it stands for the version that the write before it in the batch produces. */
+export const PREVIOUS = "previous";
 const ANSWER: Shape = {
   status: "number",
   result: optional({ etag: "string", base: optional("string"), held_by: optional("number") }),
@@ -29,16 +35,21 @@ const ANSWER: Shape = {
 export interface BatchWrite {
   readonly key: string;
   readonly editId: string;
+  readonly base: string;
+  /** An object with all fields but the base. */
   readonly json: string;
 }
 
 /** A server has applied the write. */
 export interface Taken {
   readonly receipt: Receipt;
+  /** Of the writes before it in its chain, in order. */
+  readonly earlier: readonly Receipt[];
   /** As many other servers hold it as the option `replicas` asks for, or all that the cluster has. */
   readonly isReplicated: boolean;
 }
 
+/** For each document, the last write of its chain that the server has taken, or else the first with its error. */
 export type Outcomes = Map<BatchWrite, Taken | KnotError>;
 
 interface BatchResponse {
@@ -53,8 +64,18 @@ interface BatchAnswer {
   causal?: string;
 }
 
+/** A chain, as far as the server has taken it. */
+interface AnsweredChain {
+  /** The last write that the server has taken, with its own base, or else the first. */
+  write: BatchWrite;
+  answer: BatchAnswer;
+  readonly earlier: Receipt[];
+  /** Of the write after `write`, which has failed. The upload sends it again, at the start of a chain. */
+  nextStatus?: number;
+}
+
 export function encodeWrite(key: string, base: string, { id, edit }: QueuedEdit): BatchWrite {
-  return { key, editId: id, json: encodeJson({ key, kind: edit.type, ...bodyOf(edit), base, idempotency_key: id }) };
+  return { key, editId: id, base, json: encodeJson({ key, kind: edit.type, ...bodyOf(edit), idempotency_key: id }) };
 }
 
 /** Whether a batch with these writes has room for another. */
@@ -63,14 +84,21 @@ export function fitsBatch(writes: readonly BatchWrite[], next: BatchWrite): bool
   return writes.length === 0 || (writes.length < BATCH_WRITES_MAX && length <= BATCH_LENGTH_MAX);
 }
 
-/** Sends the batches of a session, and learns how many replicas it can expect. */
+/** Sends the batches of a session, and learns what it can expect of the servers. */
 export class Batches {
   /** How many other servers the cluster has for the collection. Release 0.1.3 does not tell. */
   #replicasMax = Infinity;
   /** A write has waited for replicas in vain, and no write has reached them since. */
   #lacksReplicas = false;
+  /** The server in use, if it does not know the base `previous`, as release 0.1.3 does not. */
+  #serverWithoutChains: string | undefined;
 
   constructor(readonly session: Session) {}
+
+  /** Whether a batch should have more than one edit of a document. */
+  get takesChains(): boolean {
+    return this.#serverWithoutChains === undefined;
+  }
 
   /** Fails if the request as a whole does. */
   send(route: Route, writes: BatchWrite[]): Promise<Outcomes> {
@@ -99,7 +127,7 @@ export class Batches {
       path,
       query: w === undefined ? {} : { timeout: waitMs, w },
       headers: { "content-type": "application/json" },
-      body: `{"writes":[${writes.map(({ json }) => json).join()}]}`,
+      body: `{"writes":[${writes.map(withBase).join()}]}`,
       shape: { answers: [ANSWER], replicas_max: optional("number") },
       isRepeatable: true,
       skipsToken: true,
@@ -109,12 +137,15 @@ export class Batches {
     const { answers, replicas_max = Infinity } = body as BatchResponse;
     this.#replicasMax = replicas_max;
 
+    const chains = joinChains(server, writes, answers);
+    if (chains.some(({ nextStatus }) => nextStatus === 400)) this.#serverWithoutChains = server;
+    else if (server !== this.#serverWithoutChains) this.#serverWithoutChains = undefined;
+
     const outcomes: Outcomes = new Map();
     const tokens = new Map<string, string>();
-    for (const [index, write] of writes.entries()) {
-      const answer = answers[index];
-      if (!answer) throw new KnotError("decode", `${server} has not answered every write`, { server });
-      const outcome = this.#outcomeOf(server, write, answer);
+    for (const chain of chains) {
+      const { write, answer } = chain;
+      const outcome = this.#outcomeOf(server, chain);
       outcomes.set(write, outcome);
       const isFinal = outcome instanceof KnotError ? REFUSED_BY_STATE.includes(answer.status) : outcome.isReplicated;
       if (answer.causal && isFinal) tokens.set(`${subject.path}/${segment("the key", write.key)}`, answer.causal);
@@ -132,13 +163,14 @@ export class Batches {
     return outcomes;
   }
 
-  #outcomeOf(server: string, { editId }: BatchWrite, answer: BatchAnswer): Taken | KnotError {
-    const { status, result, error, causal } = answer;
-    if (!result) return refusal(server, status, encodeJson(error ?? null));
+  #outcomeOf(server: string, chain: AnsweredChain): Taken | KnotError {
+    const { status, result, error } = chain.answer;
+    const receipt = receiptOf(chain);
+    if (!result || !receipt) return refusal(server, status, encodeJson(error ?? null));
 
     // The status refers to the request's `w`, but the response may have shown that the cluster has another size.
     const isReplicated = (result.held_by ?? 0) >= (this.#replicas ?? 0);
-    return { receipt: { editId, etag: result.etag, base: result.base, causalToken: causal }, isReplicated };
+    return { receipt, earlier: chain.earlier, isReplicated };
   }
 }
 
@@ -158,6 +190,40 @@ export async function readLatest(session: Session, key: string): Promise<Latest 
   } catch {
     return undefined;
   }
+}
+
+function joinChains(server: string, writes: readonly BatchWrite[], answers: readonly BatchAnswer[]): AnsweredChain[] {
+  const chains: AnsweredChain[] = [];
+  for (const [index, write] of writes.entries()) {
+    const answer = answers[index];
+    if (!answer) throw new KnotError("decode", `${server} has not answered every write`, { server });
+
+    const chain = write.base === PREVIOUS ? chains.at(-1) : undefined;
+    if (chain) extendChain(chain, write, answer);
+    else chains.push({ write, answer, earlier: [] });
+  }
+  return chains;
+}
+
+function extendChain(chain: AnsweredChain, write: BatchWrite, answer: BatchAnswer): void {
+  const previous = receiptOf(chain);
+  if (previous?.base === undefined || chain.nextStatus !== undefined) return;
+  if (!answer.result) {
+    chain.nextStatus = answer.status;
+    return;
+  }
+
+  chain.earlier.push(previous);
+  chain.write = { ...write, base: previous.base };
+  chain.answer = answer;
+}
+
+function receiptOf({ write, answer: { result, causal } }: AnsweredChain): Receipt | undefined {
+  return result && { editId: write.editId, etag: result.etag, base: result.base, causalToken: causal };
+}
+
+function withBase({ base, json }: BatchWrite): string {
+  return `{"base":${JSON.stringify(base)},${json.slice(1)}`;
 }
 
 function bodyOf(edit: Edit): { body?: object } {

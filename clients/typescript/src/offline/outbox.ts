@@ -59,6 +59,13 @@ export class Outbox {
     return undefined;
   }
 
+  /** The edits of the document that follow this one, as far as they may leave. */
+  after(key: string, editId: string): readonly QueuedEdit[] {
+    const row = this.session.store.rows.get(key);
+    const queue = row?.branch?.queue ?? [];
+    return queue.slice(queue.findIndex(({ id }) => id === editId) + 1, row?.isLastEditOpen ? -1 : undefined);
+  }
+
   /** Lets the document's last edit leave before those ahead of it have left the store. */
   seal(key: string): Promise<void> {
     return this.session.store.update((staged) => staged.update(key, seal), DRAINING);

@@ -266,7 +266,7 @@ function skipResult(branch: Branch, position: number): QueuedEdit[] | undefined 
 
 /**
  * Joins the first queued edit with a later one, so that the server does not see the value in between. The result has
- * the id of the later edit, which no tab has sent. Returns `undefined` if no edit can be joined.
+ * the id of the later edit, which the server has not run. Returns `undefined` if no edit can be joined.
  */
 function skipFirstResult({ baseValue, queue }: Pick<Branch, "baseValue" | "queue">): QueuedEdit[] | undefined {
   const [first, second, ...rest] = queue;

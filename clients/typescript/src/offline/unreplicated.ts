@@ -10,7 +10,7 @@
 
 import { KnotError } from "../error.js";
 import { backOff } from "../pacing.js";
-import { type Batches, type BatchWrite, fitsBatch } from "./batch.js";
+import { type Batches, type BatchWrite, fitsBatch, type Taken } from "./batch.js";
 import type { Receipt } from "./row.js";
 import type { Session } from "./session.js";
 
@@ -49,10 +49,11 @@ export class Unreplicated {
     return this.#documents.get(key)?.receipts;
   }
 
-  /** Each earlier edit of the document must have a receipt, here or in the outbox. */
-  add(write: BatchWrite, receipt: Receipt): void {
-    const receipts = this.#documents.get(write.key)?.receipts ?? new Map<string, Receipt>();
-    this.#documents.set(write.key, { receipts: receipts.set(write.editId, receipt), last: write });
+  /** Adds a chain that ends with `last`. Each edit before the chain must have a receipt, here or in the outbox. */
+  add(last: BatchWrite, { earlier, receipt }: Taken): void {
+    const receipts = this.#documents.get(last.key)?.receipts ?? new Map<string, Receipt>();
+    for (const each of [...earlier, receipt]) receipts.set(each.editId, each);
+    this.#documents.set(last.key, { receipts, last });
     this.listener.onErrorChange();
     if (!this.#isRepeating) void this.#repeatAll();
   }

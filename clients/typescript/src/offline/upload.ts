@@ -1,6 +1,6 @@
 /**
- * Sends the outbox in batches. A batch has one edit of each of its documents, and the next edit of a document leaves
- * only after the outcome of the previous one.
+ * Sends the outbox in batches. A batch has a [chain](./batch.ts) of edits for each of its documents, and the next chain
+ * of a document leaves only after the outcome of the previous one.
  *
  * A batch takes as long as its slowest write, which can wait seconds for its base. So documents wait in two *lanes*,
  * each with requests of its own:
@@ -21,10 +21,12 @@ import {
   encodeWrite,
   fitsBatch,
   type Outcomes,
+  PREVIOUS,
   readLatest,
+  type Taken,
 } from "./batch.js";
 import { type FinalOutcome, type NextEdit, Outbox } from "./outbox.js";
-import { isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
+import { accept, isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 import { Unreplicated } from "./unreplicated.js";
 
@@ -42,6 +44,11 @@ const OPEN_MS_PER_UNREPLICATED = 10;
 /** A retry would get the same answer. */
 const REFUSALS = ["invalid", "forbidden", "not-found", "deleted", "conflict", "unprocessable"];
 
+interface FinalChain extends FinalOutcome {
+  /** Of the edits before this one in its chain. */
+  readonly earlier?: readonly Receipt[];
+}
+
 /** Documents that wait for a batch. */
 class Lane {
   readonly keys = new Set<string>();
@@ -54,6 +61,10 @@ class Lane {
     readonly route: Route,
     public freeRequests: number,
   ) {}
+
+  hasRoom(writes: readonly BatchWrite[], next: BatchWrite): boolean {
+    return writes.length < this.writesMax && fitsBatch(writes, next);
+  }
 }
 
 export class Upload {
@@ -143,12 +154,22 @@ export class Upload {
         void this.#record([{ key, editId: next.id, outcome: baseGone() }]);
       } else {
         const write = encodeWrite(key, next.base, next);
-        if (writes.length >= lane.writesMax || !fitsBatch(writes, write)) break;
+        if (!lane.hasRoom(writes, write)) break;
         writes.push(write);
+        if (this.#batches.takesChains) this.#addChain(lane, writes, write);
       }
       lane.keys.delete(key);
     }
     return writes;
+  }
+
+  /** Adds the edits that follow `first`, as far as the batch has room. */
+  #addChain(lane: Lane, writes: BatchWrite[], first: BatchWrite): void {
+    for (const queued of this.#outbox.after(first.key, first.editId)) {
+      const write = encodeWrite(first.key, PREVIOUS, queued);
+      if (!lane.hasRoom(writes, write)) return;
+      writes.push(write);
+    }
   }
 
   async #send(lane: Lane, writes: BatchWrite[]): Promise<void> {
@@ -170,7 +191,8 @@ export class Upload {
     const lacksRoute = error.status === 404;
     const mayFitInParts = error.status === 413 && writes.length > 1;
     if (isRefusal(error) && !lacksRoute && !mayFitInParts) {
-      return this.#settle(new Map(writes.map((write) => [write, error])));
+      const firsts = writes.filter(({ base }) => base !== PREVIOUS);
+      return this.#settle(new Map(firsts.map((write) => [write, error])));
     }
 
     // The server runs an earlier release, but the next one may not.
@@ -184,42 +206,45 @@ export class Upload {
 
   /** Records the final outcomes, and retries the other writes. */
   async #settle(outcomes: Outcomes): Promise<void> {
-    const finals: FinalOutcome[] = [];
+    const finals: FinalChain[] = [];
     for (const [write, answer] of outcomes) {
       const { key, editId } = write;
-      const final = { key, editId, outcome: answer instanceof KnotError ? answer : answer.receipt };
       if (answer instanceof KnotError) {
+        const refused = { key, editId, outcome: answer };
         if (!isRefusal(answer)) void this.#retry(key, answer);
-        else if (isInvalidResult(answer)) void this.#recordUnlessCorrected(final);
-        else finals.push(final);
-      } else if (!answer.isReplicated) {
-        this.#onUnreplicated(write, answer.receipt);
-      } else if (outcomes.size <= WATCHED_WRITES_MAX && this.#hidesOthers(final)) {
-        void this.#recordWithLatest(final);
-      } else {
-        finals.push(final);
+        else if (isInvalidResult(answer)) void this.#recordUnlessCorrected(refused);
+        else finals.push(refused);
+        continue;
       }
+
+      const accepted = { key, editId, outcome: answer.receipt, earlier: answer.earlier };
+      const isWatched = outcomes.size <= WATCHED_WRITES_MAX;
+      if (!answer.isReplicated) this.#onUnreplicated(write, answer);
+      else if (isWatched && this.#hidesOthers(key, answer)) void this.#recordWithLatest(accepted);
+      else finals.push(accepted);
     }
     await this.#record(finals);
   }
 
-  #onUnreplicated(write: BatchWrite, receipt: Receipt): void {
-    // The receipts of the earlier edits may have been forgotten during the request.
-    if (this.#next(write.key)?.id === write.editId) this.#unreplicated.add(write, receipt);
+  #onUnreplicated(write: BatchWrite, taken: Taken): void {
+    // The receipts of the edits before the chain may have been forgotten during the request.
+    const first = taken.earlier[0] ?? taken.receipt;
+    if (this.#next(write.key)?.id === first.editId) this.#unreplicated.add(write, taken);
     this.#finish(write.key);
   }
 
   /** Whether others have changed the document, and further writes keep the mirror from showing that. */
-  #hidesOthers({ key, editId, outcome }: FinalOutcome): boolean {
-    if (outcome instanceof KnotError || outcome.etag === outcome.base) return false;
+  #hidesOthers(key: string, { earlier, receipt }: Taken): boolean {
+    if (receipt.etag === receipt.base) return false;
 
     // After a single write, the feed shows the changes. If the branch has had several, the next may be on its way.
-    const row = this.session.store.rows.get(key) ?? { key };
+    let row = this.session.store.rows.get(key) ?? { key };
+    for (const each of earlier) row = accept(row, each);
     const hasSeveralEdits = row.branch?.receipt !== undefined || row.isLastEditOpen === true;
-    return hasSeveralEdits && mayMoveAfter(row, editId);
+    return hasSeveralEdits && mayMoveAfter(row, receipt.editId);
   }
 
-  async #recordWithLatest(final: FinalOutcome): Promise<void> {
+  async #recordWithLatest(final: FinalChain): Promise<void> {
     await this.#record([{ ...final, latest: await readLatest(this.session, final.key) }]);
   }
 
@@ -232,7 +257,7 @@ export class Upload {
     await this.#record([final]);
   }
 
-  async #record(finals: readonly FinalOutcome[]): Promise<void> {
+  async #record(finals: readonly FinalChain[]): Promise<void> {
     // The feed is about to change the same rows. A receipt that is lost meanwhile costs only a retry.
     const mayDefer = this.#main.keys.size > 0;
     await this.#outbox.record(
@@ -250,9 +275,10 @@ export class Upload {
   }
 
   /** The servers that hold an edit also hold the earlier ones of its document. */
-  #withEarlier(final: FinalOutcome): FinalOutcome[] {
-    const earlier = final.outcome instanceof KnotError ? undefined : this.#unreplicated.receiptsOf(final.key);
-    return [...acceptances(final.key, [...(earlier?.values() ?? [])]), final];
+  #withEarlier({ earlier = [], ...final }: FinalChain): FinalOutcome[] {
+    if (final.outcome instanceof KnotError) return [final];
+    const unreplicated = this.#unreplicated.receiptsOf(final.key)?.values() ?? [];
+    return [...acceptances(final.key, [...unreplicated, ...earlier]), final];
   }
 
   async #retry(key: string, error: KnotError): Promise<void> {

@@ -171,10 +171,16 @@ fn is_rival_of_retry(history: &History, removal: &Write, state: &DocumentState, 
 /// element back, and its conflict lists the attempt that neither write had seen.
 fn is_revived_retry(history: &History, removal: &Write, state: &DocumentState, mark: u32) -> bool {
     let is_retry = |write: &Write| write.step.action == Verb::Append && !write.is_refused() && history.is_retry(write);
-    let is_put = |write: &Write| write.step.action == Verb::Put && !write.is_refused();
-    state.in_conflicts.contains(&mark)
-        && history.writes_to(&removal.step).any(is_put)
-        && history.writes_to(&removal.step).any(|write| write.step.mark == mark && is_retry(write))
+    let attempts = || history.writes_to(&removal.step).filter(|write| write.step.mark == mark);
+    if !state.in_conflicts.contains(&mark) || !attempts().any(is_retry) {
+        return false;
+    }
+
+    // A PUT that was answered before the first attempt has not met the element.
+    let may_follow =
+        |put: &Write| attempts().any(|attempt| put.reply.as_ref().is_none_or(|reply| reply.at >= attempt.sent));
+    let mut puts = history.writes_to(&removal.step).filter(|write| write.step.action == Verb::Put);
+    puts.any(|put| !put.is_refused() && may_follow(put))
 }
 
 /// Compares the list with `conflicts=true` with the final read of each board.

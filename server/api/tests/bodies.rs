@@ -54,6 +54,7 @@ fn the_schema_keeps_its_published_form() {
         "hint": {"type": "string"},
         "quota": {"type": "string"},
         "urls": {"type": "array", "items": {"type": "string"}},
+        "user_deleted": {"type": "boolean", "default": false},
     });
     assert_eq!((&schema["properties"], &schema["required"]), (&properties, &json!(["error", "hint"])));
 }

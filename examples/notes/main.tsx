@@ -2,7 +2,7 @@
 
 import { Client } from "knot-client";
 import { fromLines, type Lines, logout, OfflineMirror, toLines } from "knot-client/offline";
-import { useDocument, useDraft, useQuery, useSyncState } from "knot-client/react";
+import { textRef, useDocument, useDraft, useQuery, useSyncState } from "knot-client/react";
 import { type ReactNode, StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
 
@@ -85,7 +85,8 @@ function Title({ notes, id }: NoteProps): ReactNode {
 function Text({ notes, id }: NoteProps): ReactNode {
   const { value, merge } = useDocument(notes, id);
   const write = (text: string) => void merge({ text: toLines(text) });
-  return <textarea aria-label="Text" value={fromLines(value?.text)} onChange={({ target }) => write(target.value)} />;
+  const text = textRef(fromLines(value?.text));
+  return <textarea aria-label="Text" ref={text} onInput={({ currentTarget }) => write(currentTarget.value)} />;
 }
 
 /** Lets the page load without a connection. */

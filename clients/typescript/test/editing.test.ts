@@ -52,6 +52,64 @@ check("a write shows before its call returns, and the next builds on it", async 
   assert.deepEqual(await synced(other), expected);
 });
 
+check("a mirror that opens, and a logout, see the writes that are still on their way", async ({ device }) => {
+  const page = await openOffline(device);
+  const seen = await page.evaluate(
+    async ({ collection, login }) => {
+      void mirror.put("a", { n: 1 });
+      await Promise.resolve();
+      void mirror.put("a", { n: 2 });
+      mirror.close();
+      const next = await offline.OfflineMirror.open(knot.collection(collection), { login });
+      const shown = next.get("a");
+
+      void next.put("b", {});
+      return [shown, (await offline.logout(knot, login.userId)).map(({ key }) => key)];
+    },
+    { collection: device.collection, login: ann },
+  );
+  assert.deepEqual(seen, [{ n: 2 }, ["a", "b"]]);
+});
+
+check("a dialog just after a write blocks no other tab", async ({ device }) => {
+  const asking = await openOffline(device);
+  const other = await device.open(ann);
+  const opened = asking.waitForEvent("dialog");
+  const answered = asking.evaluate(() => {
+    void mirror.put("a", {});
+    alert("Saved");
+  });
+
+  const dialog = await opened;
+  await other.evaluate(() => mirror.put("b", {}));
+  await Promise.all([dialog.accept(), answered]);
+  await device.connect();
+  assert.deepEqual(await synced(asking), { a: {}, b: {} });
+});
+
+check("a field keeps its caret beside the same characters", async ({ device }) => {
+  const page = await device.open(ann);
+  const cases = [
+    ["a\nb|c\nd", "new\na\nb|c\nd!"],
+    ["a\nb\nc|d", "c|d"],
+    ["one |two", "my one |two"],
+    ["one| two", "one| two three"],
+    ["x\none t|wo\ny", "x!\nx\n1 t|wo\ny\nz"],
+    ["a\ngo|ne\nb", "a\n|b"],
+    ["a\ngo|ne", "a|"],
+  ];
+  const results = await page.evaluate((cases) => {
+    const field = document.body.appendChild(document.createElement("textarea"));
+    return cases.map(([before = "", after = ""]) => {
+      field.value = before.replace("|", "");
+      field.setSelectionRange(before.indexOf("|"), before.indexOf("|"));
+      offline.showText(field, after.replace("|", ""));
+      return [before, `${field.value.slice(0, field.selectionStart)}|${field.value.slice(field.selectionEnd)}`];
+    });
+  }, cases);
+  assert.deepEqual(results, cases);
+});
+
 check("a write that cannot be stored is taken back, with those built on it", async ({ docs, device }) => {
   await docs.put("a", { n: 0 });
   const page = await openOffline(device);

@@ -64,12 +64,21 @@ test("two users edit a note, and one reloads it offline", { timeout: DEADLINE_MS
   };
   const [ann, bob] = [await logIn("ann"), await logIn("bob")];
 
-  // A controlled input keeps its caret, so text can go into the middle.
+  // The field keeps its caret, so text can go into the middle.
   await ann.getByText("Add").click();
   await ann.getByLabel("Text").pressSequentially("one\n()");
   await ann.keyboard.press("ArrowLeft");
   await ann.keyboard.type("two");
   await hasValue(bob, "textarea", "one\n(two)");
+
+  // It also stays in its place when Bob changes another line.
+  await bob.getByLabel("Text").press("Control+Home");
+  await bob.keyboard.type("x");
+  await hasValue(ann, "textarea", "xone\n(two)");
+  await ann.keyboard.type("y");
+  await hasValue(bob, "textarea", "xone\n(twoy)");
+  for (const page of [ann, bob]) await page.keyboard.press("Backspace");
+  for (const page of [ann, bob]) await hasValue(page, "textarea", "one\n(two)");
 
   // Ann's form stays open while Bob types.
   await ann.getByLabel("Title").fill("Plan");

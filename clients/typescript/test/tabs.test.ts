@@ -148,6 +148,14 @@ for (const { name, options, freeze } of KINDS) {
       },
     );
 
+    test("frozen tabs keep no connections", { timeout: DEADLINE_MS }, async (t) => {
+      await checkFrozenConnections(await addProfile(t, `c-${name}-connections`, servers.urls.slice(0, 1)));
+    });
+
+    test("a write counts once, wherever its page unloads", { timeout: DEADLINE_MS }, async (t) => {
+      await checkUnloading(await addProfile(t, `c-${name}-unloading`));
+    });
+
     for (const seed of SEEDS) {
       test(
         `seed ${seed}: writes that nobody awaits change what their page showed`,
@@ -192,6 +200,56 @@ async function checkFrozenLeader(profile: Profile): Promise<void> {
   );
 }
 
+async function checkFrozenConnections(profile: Profile): Promise<void> {
+  const leader = await profile.openTab(ann);
+  const { page } = await profile.openTab(ann);
+  await leader.freeze();
+
+  await page.evaluate(() => mirror.put("a", {}));
+  await page.evaluate(untilSynced);
+  assert.equal(profile.proxies[0]?.openFeeds, 1);
+  await leader.resume();
+}
+
+async function checkUnloading(profile: Profile): Promise<void> {
+  await admin.collection(profile.collection).put("a", { n: 0, list: [] }, EVERYWHERE);
+  const tab = await profile.openTab(ann);
+  const delaysMs = [-1, 0, 1, 2, 4, 8];
+  for (const [round, delayMs] of delaysMs.entries()) {
+    const reloaded = tab.page.waitForNavigation();
+    await tab.page.evaluate(writeAndReload, round, delayMs);
+    await reloaded;
+    await tab.load(ann);
+    assert.equal(await tab.page.evaluate(() => mirror.get("a")?.n), 2 * (round + 1));
+  }
+
+  // Another tab commits what this one writes while it leaves.
+  const { page } = await profile.openTab(ann);
+  await tab.page.evaluate(() => addEventListener("pagehide", () => void mirror.merge("a", { left: true })));
+  await tab.page.goto(`${origin}/?elsewhere`);
+  await page.evaluate(() => mirror.until(() => mirror.get("a")?.left === true));
+  const expected = { n: 2 * delaysMs.length, list: [...delaysMs.keys()], left: true };
+  assert.deepEqual(await page.evaluate(untilSynced), { a: expected });
+
+  // A logout without an open mirror finds such a write too.
+  await page.evaluate(() => addEventListener("pagehide", () => void mirror.put("b", {})));
+  await page.reload();
+  const unsent = await page.evaluate(async ({ userId }) => {
+    const [{ Client }, { logout }] = await Promise.all([import("knot-client"), import("knot-client/offline")]);
+    return logout(new Client({ servers: [location.origin] }), userId);
+  }, ann);
+  assert.deepEqual([unsent.map(({ key }) => key), await page.evaluate(() => localStorage.length)], [["b"], 0]);
+}
+
+/** Runs in the page. With a delay, the page unloads at another point of the commit. */
+function writeAndReload(round: number, delayMs: number): void {
+  void mirror.increment("a", "/n", 1);
+  void mirror.patch("a", [{ op: "add", path: "/list/-", value: round }]);
+  addEventListener("pagehide", () => void mirror.increment("a", "/n", 1));
+  if (delayMs < 0) location.reload();
+  else setTimeout(() => location.reload(), delayMs);
+}
+
 /**
  * The checker knows only what each page showed and what its user meant. Each tab owns a field, and removes an element by
  * the index at which its page showed it.
@@ -223,7 +281,6 @@ async function checkUnawaitedWrites(seed: string, collection: string, profiles: 
     if (event === "offline") tab.profile.disconnect();
     if (event === "online") tab.profile.setFaults();
     if (event === "reload") {
-      await tab.awaitWrites();
       await tab.load(ann);
     }
   }

@@ -34,6 +34,8 @@ export interface Header {
   readonly query: OfflineQuery;
   /** Of the latest accepted writes. */
   readonly causalToken: string;
+  /** For the [journals](./journal.ts): the last committed write of each mirror that has written lately. */
+  readonly writers?: readonly { writer: string; number: number }[];
 }
 
 /** Each key, except that of the reserve, begins with the collection's path. */
@@ -65,13 +67,10 @@ export class Database {
 
   /** The first transaction connects. */
   constructor(userId: string, events: DatabaseEvents = {}) {
-    // All users with the id `undefined` would share one database.
-    if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
-    this.name = `knot/${userId}`;
+    this.name = databaseName(userId);
     this.#events = events;
 
-    // A worker has no document.
-    const page = (globalThis as { document?: EventTarget }).document;
+    const page = pageEvents();
     const { signal } = this.#closed;
     page?.addEventListener("freeze", () => this.#onFreeze(), { signal });
     page?.addEventListener("resume", () => this.#onResume(), { signal });
@@ -150,6 +149,17 @@ export class Database {
     this.#isFrozen = false;
     this.#resumed.notify();
   }
+}
+
+export function databaseName(userId: string): string {
+  // All users with the id `undefined` would share one database.
+  if (typeof userId !== "string" || userId === "") throw new KnotError("invalid", "the user's id is missing");
+  return `knot/${userId}`;
+}
+
+/** The source of the events `freeze` and `resume`. A worker has none. */
+export function pageEvents(): EventTarget | undefined {
+  return (globalThis as { document?: EventTarget }).document;
 }
 
 /** The keys that begin with these elements. IndexedDB sorts numbers and strings before arrays. */

@@ -1,6 +1,7 @@
 /** Removes documents that the user may no longer read, or that no mirror wants. All of it works in a full store. */
 
 import type { KnotError } from "../error.js";
+import { recover } from "./journal.js";
 import { isStoreFull } from "./reserve.js";
 import { FEEDS, StoredResult } from "./results.js";
 import { hasQueuedEdits, refuse, type Row, toReason } from "./row.js";
@@ -45,6 +46,7 @@ export async function eraseDocuments(userId: string, reason: KnotError): Promise
     const store = await Store.openExisting(userId, subject);
     if (!store) continue;
     try {
+      await recover(store).catch(() => undefined);
       await store.update(removeAllButOutbox, DRAINING);
       // If the store is full, the writes stay pending.
       await store.update((staged) => refuseAll(store, staged, reason), DRAINING).catch(() => undefined);

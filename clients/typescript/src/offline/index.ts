@@ -7,9 +7,10 @@
  * `sync.ts` connects a mirror with the leader, and `connection.ts` carries the feeds of all downloads. `results.ts` says
  * which queries have a document, and `selection.ts` hides the others from a mirror.
  *
- * `uncommitted.ts` shows a tab's writes until they are stored. `row.ts` has the state of one document, and `records.ts`
- * its stored form. `edits.ts` computes the effect of a write, and `rebase.ts` moves it onto a later version. Those last
- * four do no I/O.
+ * `uncommitted.ts` shows a tab's writes until they are stored, and `journal.ts` keeps them if the page unloads first.
+ *
+ * `row.ts` has the state of one document, and `records.ts` its stored form. `edits.ts` computes the effect of a write,
+ * and `rebase.ts` moves it onto a later version. These four do no I/O.
  *
  * @module
  */
@@ -17,7 +18,7 @@
 export type { OfflineQuery } from "./database.js";
 export type { Draft } from "./draft.js";
 export type { Edit } from "./edits.js";
-export { fromLines, type Lines, toLines } from "./lines.js";
+export { fromLines, type Lines, showText, toLines } from "./lines.js";
 export { logout, OfflineMirror } from "./mirror.js";
 export type { DocumentStatus, OfflineOptions, OfflineState, OfflineWriteOptions } from "./mirror.js";
 export type { Reason, Unsent } from "./row.js";

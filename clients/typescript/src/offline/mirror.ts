@@ -11,13 +11,14 @@ import { resultLimits } from "../result.js";
 import type { OfflineQuery } from "./database.js";
 import { Draft } from "./draft.js";
 import type { Edit } from "./edits.js";
+import { eraseJournals, recover, recoverAll } from "./journal.js";
 import { isStoreFull } from "./reserve.js";
 import { discard, discardBranch, type Row, shownBranch, shownValue, type Unsent, unsentOf } from "./row.js";
 import { copyQuery, Selection } from "./selection.js";
 import type { SyncOptions } from "./session.js";
 import { DRAINING, erase, Store, type UnsentInCollection } from "./store.js";
 import { Sync } from "./sync.js";
-import { Uncommitted } from "./uncommitted.js";
+import { Uncommitted, untilCommitted } from "./uncommitted.js";
 import { Version } from "./version.js";
 
 /** How long a logout waits for the store before it ends the session all the same. */
@@ -62,7 +63,7 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
   private constructor(sync: Sync, selection: Selection) {
     this.#sync = sync;
     this.#selection = selection;
-    this.#uncommitted = new Uncommitted(sync.store);
+    this.#uncommitted = new Uncommitted(sync.store, sync.route.cluster.bigints);
     this.#ended = AbortSignal.any([this.#closing.signal, sync.store.closed]);
   }
 
@@ -76,7 +77,11 @@ export class OfflineMirror<T extends object> implements Iterable<[string, T]> {
     ownRoute.token = headerValue("the token", checked.login.token);
 
     const query = copyQuery(options.query ?? {});
+    await untilCommitted(checked.login.userId);
     const store = await Store.open(checked.login.userId, subject, query);
+    // A full store must open all the same.
+    await recover(store).catch(() => undefined);
+
     const selection = new Selection(store, query, options.trackConflicts !== false);
     return new OfflineMirror(new Sync(store, ownRoute, checked, query), selection);
   }
@@ -259,10 +264,20 @@ export async function logout(
   { discardUnsent = false, signal }: CallOptions & { discardUnsent?: boolean } = {},
 ): Promise<UnsentInCollection[]> {
   const answered = new AbortController();
-  const erased = erase(userId, discardUnsent);
+  const erased = eraseUser(userId, discardUnsent);
   const outcome = await Promise.race([erased.catch(() => undefined), pause(ERASE_WAIT_MS, answered.signal)]);
   answered.abort();
 
   if (!outcome?.length) await client.logout({ signal });
   return erased;
+}
+
+/** The writes that are still on their way to the store count as unsent too. */
+async function eraseUser(userId: string, discardsUnsent: boolean): Promise<UnsentInCollection[]> {
+  await untilCommitted(userId);
+  if (!discardsUnsent) await recoverAll(userId);
+
+  const unsent = await erase(userId, discardsUnsent);
+  if (unsent.length === 0) eraseJournals(userId);
+  return unsent;
 }

@@ -140,6 +140,20 @@ export function enqueue(row: Row, seen: Row, given: QueuedEdit): Row {
   return { ...row, branch: { ...branch, queue, value, mergedAtMs: undefined }, isLastEditOpen: queue.length > 1 };
 }
 
+/** The parts of a row that {@link enqueue} needs of `seen`. Of the queue, it only asks whether that is empty. */
+export function versionOnly(seen: Row): Row {
+  const branch = shownBranch(seen);
+  if (!branch) return { key: seen.key, remote: seen.remote };
+  return { key: seen.key, branch: { ...branch, queue: branch.queue.slice(-1) } };
+}
+
+/** Lists a write that {@link enqueue} has rejected. */
+export function refuseAtOnce(row: Row, seen: Row, { id, edit }: QueuedEdit, reason: Reason): Row {
+  const value = tryEdit(shownValue(seen), edit);
+  const refusal = { id, key: row.key, value, edits: [edit], reason, refusedAtMs: Date.now() };
+  return { ...row, refused: [...(row.refused ?? []), refusal] };
+}
+
 /** Stops writes from combining with the last edit, so that it may be sent. */
 export function seal(row: Row): Row {
   return row.isLastEditOpen ? { ...row, isLastEditOpen: false } : row;

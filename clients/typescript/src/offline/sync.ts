@@ -9,7 +9,7 @@ import { KnotError } from "../error.js";
 import type { Route } from "../failover.js";
 import { pause } from "../pacing.js";
 import { resultLimits } from "../result.js";
-import type { OfflineQuery } from "./database.js";
+import { type OfflineQuery, pageEvents } from "./database.js";
 import { eraseDocuments } from "./erasure.js";
 import { type Announcement, Leader, type Status, toStatus } from "./leader.js";
 import { Leadership } from "./leadership.js";
@@ -170,6 +170,8 @@ export class Sync {
     const end = () => ended.abort();
     addEventListener("online", end, { signal });
     addEventListener("offline", end, { signal });
+    // A frozen tab could not close its connection once it is deposed, and six such connections would block all tabs.
+    pageEvents()?.addEventListener("freeze", end, { signal });
 
     const { zone } = this.store.header.subject;
     const announce = (announcement: Announcement) => this.#announce(announcement);

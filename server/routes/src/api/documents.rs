@@ -54,7 +54,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .takes_last_event_id()
             .query::<ChangesQuery>()
             .gives_as::<String>("text/event-stream"),
-        op::post(feeds::PATH, TAG, "Stream several change feeds on one connection", READS, feeds::feeds)
+        op::post(feeds::PATH, "Feeds", "Stream several change feeds on one connection", READS, feeds::feeds)
             .only_reads()
             .takes::<FeedsRequest>()
             .gives_as::<String>("text/event-stream"),

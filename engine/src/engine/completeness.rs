@@ -156,7 +156,13 @@ impl<D: Document> Engine<D> {
     #[inline(never)]
     pub fn completeness(&self, scope: &Scope, now: Instant) -> Completeness {
         let scope = &self.scopes[scope_index(scope)];
-        let gaps = self.gaps(scope, now);
+        let mut gaps = self.gaps(scope, now);
+        if let Some(restored) = self.followed_server() {
+            // This node waits for the cluster of that server. The live members know no more of it than this node.
+            gaps.retain(|gap| gap.is_certain || gap.missing > 0 || !self.membership.is_alive(&gap.member));
+            gaps.push(Gap::unconfirmed(restored));
+        }
+
         let is_held = |member: Member| member.status == Status::Alive && self.holds_last_report(&member, scope);
         let holds_last_reports = self.expected_peers_of(scope).all(is_held);
 
@@ -282,8 +288,7 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn is_joining(&self) -> bool {
         // A restored server that has not met its cluster cannot introduce another to it.
-        let lacks_cluster = self.counting.follows_restored(&self.membership, self.replica.is_established());
-        lacks_cluster || self.joining.is_joining(&self.membership, &self.replica)
+        self.followed_server().is_some() || self.joining.is_joining(&self.membership, &self.replica)
     }
 
     /// The sequence number at which this run's first sync ended, or 0 if it needed none.
@@ -366,6 +371,10 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    fn followed_server(&self) -> Option<NodeId> {
+        self.counting.followed_server(&self.membership, self.replica.is_established())
+    }
+
     /// A zone whose servers may lack the writes that a member took before it moved to another zone.
     fn zone_left_behind(&self, member: &NodeId) -> Option<String> {
         let present = &self.membership.expected_record(member)?.zone;
@@ -392,14 +401,24 @@ impl<D: Document> Engine<D> {
     fn gaps_to(&self, member: &NodeId, now: Instant) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for scope in &self.scopes {
-            let mut in_scope = self.counting.gaps_to_ended_runs(self.peers(), scope);
-            in_scope.retain(|gap| gap.member == *member);
+            let ended = self.counting.gaps_to_ended_runs(self.peers(), scope);
+            let (mut in_scope, others): (Vec<_>, Vec<_>) = ended.into_iter().partition(|gap| gap.member == *member);
             if in_scope.is_empty() {
                 in_scope.extend(self.gaps(scope, now).into_iter().filter(|gap| gap.member == *member));
+            }
+            if others.iter().any(|gap| self.may_be_last_holder(member, scope, gap)) {
+                in_scope.push(Gap::unconfirmed(*member));
             }
             gaps.append(&mut in_scope);
         }
         gaps
+    }
+
+    /// Whether a member that is down may hold missing writes of another, which is retired or has come back without them.
+    fn may_be_last_holder(&self, member: &NodeId, scope: &Scope, gap: &Gap) -> bool {
+        let absent = |node| self.membership.expected_record(node).filter(|_| !self.membership.is_alive(node));
+        let is_absent_holder = absent(member).is_some_and(|record| scope.is_held_in(&record.zone));
+        gap.missing > 0 && is_absent_holder && absent(&gap.member).is_none()
     }
 
     const fn peers(&self) -> Peers<'_> {

@@ -20,7 +20,8 @@
 //! 2. A asks C for its table. It has now heard of 5 writes and holds none of them, so it is behind.
 //! 3. When B returns, it offers the numbers 1 to 5 with its root. A repairs, reaches that root, and is complete.
 //!
-//! If B never returns, an operator retires it. That *gives up* the writes that no node holds.
+//! If B never returns, an operator retires it. That *gives up* the writes that no node holds, once A and any other
+//! server of the zone is live.
 //!
 //! [`exchange`] and [`zone_writes`] have the messages, [`gaps`] the comparison, and [`stored`] the beginning of a run.
 
@@ -88,8 +89,6 @@ pub(super) enum InEvent<'a> {
     },
     /// An earlier release has mentioned these runs.
     Mentioned(&'a [Statement]),
-    /// A peer has reported its latest write to its zone.
-    ZoneWrite(WriteNumber),
     /// The number of this node's changes that have become durable, for each scope.
     Written([u64; 2]),
     /// The same for the changes of other nodes.
@@ -251,10 +250,6 @@ impl Counting {
                 }
             }
 
-            InEvent::ZoneWrite(write) => {
-                let is_lacked = self.table.hear(cx.membership, ZONE_SCOPE, write, now);
-                self.table.pending.review |= is_lacked;
-            }
             InEvent::Written(counts) => {
                 // The first write may be the only sign that the zone has data, so it does not wait for a review.
                 let is_first = self.table.own().count(ZONE_SCOPE) == 0;
@@ -388,11 +383,6 @@ impl Counting {
         [0, 1].map(|scope| self.is_counting().then(|| next(scope)))
     }
 
-    pub(super) fn last_zone_write(&self) -> Option<WriteNumber> {
-        let last = WriteNumber { run: self.table.own_tag(), number: self.table.own().count(ZONE_SCOPE) };
-        if last.is_valid() { Some(last) } else { None }
-    }
-
     pub(super) fn awaits(&self, ticket: Ticket) -> bool {
         self.deliveries.contains_key(&ticket)
     }
@@ -406,9 +396,9 @@ impl Counting {
         [0, ZONE_SCOPE].map(|scope| self.give_up_runs(peers, scope, |_| true))
     }
 
-    /// Whether a new node knows its cluster only through a restored server, which has not met that cluster either.
-    pub(super) fn follows_restored(&self, membership: &Membership, is_established: bool) -> bool {
-        self.exchange.contact().followed_server(membership, is_established).is_some()
+    /// The restored server through which alone a new node knows its cluster. That server has not met it either.
+    pub(super) fn followed_server(&self, membership: &Membership, is_established: bool) -> Option<NodeId> {
+        self.exchange.contact().followed_server(membership, is_established)
     }
 
     const fn is_counting(&self) -> bool {
@@ -580,6 +570,7 @@ impl Counting {
 
         self.tell_zone_writes(cx, repair, now);
         self.zone_writes.check(cx, repair, &self.table, &mut self.exchange, now);
+        self.zone_writes.deposit(cx, repair, &self.table, &mut self.exchange, now);
         self.schedule_zone_check();
 
         self.proofs.sync(cx, repair, &self.table, now);

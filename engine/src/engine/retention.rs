@@ -72,7 +72,6 @@ use crate::membership::Membership;
 use crate::replication::{ActorRange, DocKey, Replica, Report, RoundList, Sum, Synced};
 use crate::retention::Retention;
 use crate::time::{Instant, schedule_by, take_due};
-use crate::wire::counts::WriteNumber;
 use crate::wire::history::HistoryMessage;
 use crate::wire::report::{ScopeReport, SenderFlags};
 use crate::wire::{Frame, Root};
@@ -179,8 +178,6 @@ pub(super) struct Retainer {
     handover: Handover,
     witnesses: Witnesses,
     outlook: Outlook,
-    /// Reports carry it to the other zones.
-    last_zone_write: Option<WriteNumber>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -324,10 +321,6 @@ impl Retainer {
         let request = self.handover.fetch_request(taken_changes);
         let confirms = move |peer: &PeerState| request.is_some() && peer.has_fetched == request;
         self.peers.iter().filter(move |((of, _), peer)| of == scope && confirms(peer)).map(|((_, node), _)| *node)
-    }
-
-    pub(super) const fn set_last_zone_write(&mut self, write: Option<WriteNumber>) {
-        self.last_zone_write = write;
     }
 
     pub(super) const fn gives_up_zone(&self) -> bool {
@@ -860,10 +853,6 @@ impl Retainer {
                 branch: self.trees.take_branch(cx, scope, (peer, session)),
                 ..common.clone()
             };
-            // Pushes and roots tell the peers of the same zone.
-            if is_global && !cx.shares(peer, &cx.scopes[ZONE_SCOPE]) {
-                report.last_zone_write = self.last_zone_write;
-            }
             // The peer's own report shows that it takes part in rounds.
             if !rounds.is_empty() && self.peers.contains_key(&(scope.clone(), peer)) {
                 report.rounds.clone_from(&rounds);

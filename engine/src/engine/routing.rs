@@ -194,9 +194,6 @@ impl<D: Document> Engine<D> {
                 self.run_counting(counting::InEvent::Message { peer, via: Via::Stream, message }, now);
             }
             Incoming::Report(scope, report) => {
-                if let Some(write) = report.last_zone_write {
-                    self.run_counting(counting::InEvent::ZoneWrite(write), now);
-                }
                 self.run_retention(retention::InEvent::Report { peer, session, scope, report }, now);
             }
             Incoming::History(scope, HistoryMessage::Progress(progress)) => {
@@ -392,7 +389,6 @@ impl<D: Document> Engine<D> {
         self.run_push(push::InEvent::Durable { authored, edits, numbers }, now);
         if counts != [0; 2] {
             self.run_counting(counting::InEvent::Written(counts), now);
-            self.retainer.set_last_zone_write(self.counting.last_zone_write());
         }
     }
 

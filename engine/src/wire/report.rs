@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::counts::WriteNumber;
 use super::history::{Branch, are_valid_rounds};
 use super::{BadFrame, decode_growing_body, encode_frame};
 use crate::documents::Scope;
@@ -27,8 +26,6 @@ pub(crate) struct ScopeReport {
     pub(crate) asks_to_fetch: Option<u64>,
     /// The sender holds all that the receiver held at its request with this number.
     pub(crate) has_fetched: Option<u64>,
-    /// The sender's latest write to its zone. Only a global report to another zone has it, because no push goes there.
-    pub(crate) last_zone_write: Option<WriteNumber>,
 }
 
 /// What a report says about its sender.
@@ -56,9 +53,7 @@ impl ScopeReport {
     }
 
     fn is_valid(&self) -> bool {
-        are_valid_rounds(&self.rounds)
-            && self.branch.is_none_or(|branch| branch.is_valid())
-            && self.last_zone_write.is_none_or(|write| write.is_valid())
+        are_valid_rounds(&self.rounds) && self.branch.is_none_or(|branch| branch.is_valid())
     }
 }
 

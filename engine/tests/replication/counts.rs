@@ -122,6 +122,10 @@ fn a_restored_server_that_has_not_met_its_cluster_informs_no_new_one() {
     cluster.run(DETECTION_MS);
     assert!([2, 3].iter().all(|node| !answers(&cluster, *node).contains(&"complete")));
     assert!([2, 3].iter().all(|node| cluster.nodes[*node].engine.is_joining()));
+    for scope in [Scope::Global, zone()] {
+        let unconfirmed: Vec<_> = cluster.nodes[2].engine.completeness(&scope, cluster.now).unconfirmed().collect();
+        assert_eq!(unconfirmed, [cluster.nodes[1].engine.me().record.node]);
+    }
 
     // A restart does not make it forget that.
     cluster.restart(2);
@@ -247,6 +251,7 @@ fn a_crash_just_after_writes_have_arrived_leaves_no_server_behind() {
     for _ in 0..2 {
         cluster.restart(0);
         cluster.run_watching(DETECTION_MS, &mut |cluster| assert_eq!(answers(cluster, 0)[0], "unknown"));
+        assert_eq!(missing(&cluster, 0, &Scope::Global), []);
     }
     cluster.heal();
     cluster.run(5_000);
@@ -302,6 +307,35 @@ fn an_older_copy_of_a_disk_is_behind_until_an_operator_gives_the_later_writes_up
     cluster.run(5_000);
     assert_eq!([0, 1].map(|node| answers(&cluster, node)), [["complete"; 2]; 2]);
     assert_eq!(give_up(&mut cluster, 1), 0);
+}
+
+#[test]
+fn a_copy_from_before_the_last_start_lacks_only_the_later_writes() {
+    for lost in [0, 3] {
+        let mut cluster = cluster(3);
+        write(&mut cluster, 1, &zone(), 0..20);
+        stop(&mut cluster, 1, &[]);
+        let older = cluster.nodes[1].disk.clone();
+        cluster.heal();
+        cluster.restart(1);
+        cluster.run(5_000);
+        stop(&mut cluster, 0, &[]);
+        write(&mut cluster, 1, &zone(), 20..20 + lost);
+        stop(&mut cluster, 1, &[0]);
+
+        let expected = if lost == 0 { Vec::new() } else { vec![(1, lost as u64)] };
+        cluster.start(1, older);
+        cluster.partition(&[0]);
+        cluster.run(DETECTION_MS);
+        assert_eq!(missing(&cluster, 1, &zone()), expected);
+
+        // New writes with the numbers of the lost ones do not hide those.
+        write(&mut cluster, 1, &zone(), 30..40);
+        cluster.restart(1);
+        cluster.partition(&[0]);
+        cluster.run(DETECTION_MS);
+        assert_eq!(missing(&cluster, 1, &zone()), expected);
+    }
 }
 
 #[test]
@@ -382,4 +416,58 @@ fn a_base_can_be_gone_while_a_member_is_stopped_but_not_while_it_has_failed() {
         cluster.run(100);
         assert_eq!(cluster.nodes[0].engine.is_current_as_of(&Scope::Global, asked_at, cluster.now), is_graceful);
     }
+}
+
+#[test]
+fn another_zone_knows_the_counts_of_a_zone_whose_servers_all_crash() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 0, &zone(), 0..1);
+    cluster.run(5_000);
+    let copy = cluster.nodes[0].disk.clone();
+    for keys in [1..6, 6..13] {
+        write(&mut cluster, 1, &zone(), keys);
+        cluster.run(5_000);
+    }
+    cluster.run(30_000);
+
+    // The other zone watches each of them fail, and so seals both runs.
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    cluster.split(&[&[0], &[1]]);
+    cluster.run(DETECTION_MS);
+
+    cluster.start(0, copy);
+    cluster.partition(&[1]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 12)]);
+}
+
+#[test]
+fn the_writes_of_a_retired_member_stay_missing_while_a_stopped_one_may_hold_them() {
+    let mut cluster = cluster(2);
+    cluster.abroad.insert(3);
+    for node in [2, 3] {
+        cluster.start(node, Disk::new());
+    }
+    cluster.run(10_000);
+
+    stop(&mut cluster, 0, &[]);
+    write(&mut cluster, 1, &zone(), 0..12);
+    cluster.run(5_000);
+    stop(&mut cluster, 1, &[0]);
+    stop(&mut cluster, 2, &[0, 1]);
+    cluster.restart(0);
+    cluster.split(&[&[1], &[2]]);
+    cluster.run(DETECTION_MS);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 12)]);
+
+    let [author, holder] = [1, 2].map(|node| cluster.nodes[node].engine.me().record.node);
+    cluster.nodes[0].engine.force_leave(&author, false, cluster.now).unwrap();
+    cluster.run(5_000);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 12)]);
+    assert!(cluster.nodes[0].engine.may_lack_last_writes(&holder, cluster.now));
+
+    cluster.nodes[0].engine.force_leave(&holder, false, cluster.now).unwrap();
+    cluster.run(5_000);
+    assert_eq!(missing(&cluster, 0, &zone()), []);
 }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | a write | the number on its push; if that is lost, a later push or a [root that differs](Exchange::check_root) |
 //! | a write whose author it does not reach | a peer's root; or a server of another zone, which the author tells |
-//! | a write to another zone | the author's next report, or at once if a server of that zone is absent |
+//! | a write to another zone | the author: at once if a server of that zone is absent, and else [within 30 s](super::zone_writes) |
 //! | a start, a seal or a refutation | a flood: each node passes an entry with such news on to its peers |
 //!
 //! A node with a gap asks its peers about those members until it is closed, so no message needs a retry of its own.

@@ -59,7 +59,7 @@ impl Gap {
         Self { member: run.statement.node, is_certain: missing > 0, missing, oldest }
     }
 
-    const fn unconfirmed(member: NodeId) -> Self {
+    pub(in crate::engine) const fn unconfirmed(member: NodeId) -> Self {
         Self { member, is_certain: false, missing: 0, oldest: None }
     }
 }
@@ -213,8 +213,8 @@ impl<'a> Survey<'a> {
         let unnumbered = self.table.unnumbered(scope);
         let mut lacked = self.table.lacking_any(scope);
         let (Some(only), None) = (lacked.next(), lacked.next()) else { return };
-        for gap in gaps.iter_mut().filter(|gap| gap.member == only.statement.node && gap.missing > unnumbered) {
-            gap.missing -= unnumbered;
+        for gap in gaps.iter_mut().filter(|gap| gap.member == only.statement.node) {
+            gap.missing = gap.missing.saturating_sub(unnumbered);
         }
     }
 

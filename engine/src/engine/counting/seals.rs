@@ -4,7 +4,7 @@
 //! |---|---|
 //! | is an earlier one of this node | This node seals it, unless lost commits may have held more of its writes. |
 //! | has fallen silent while this node was in contact | This node seals it, unless it may be partitioned itself. |
-//! | belongs to a retired member | Its count drops to the most that any node holds. |
+//! | belongs to a retired member | This node seals it. Its count drops to the most that any node holds, once every node can say. |
 //! | belongs to a zone that this node has left and abandoned | The same. |
 
 use std::collections::BTreeSet;
@@ -100,7 +100,9 @@ impl<D: Document> Sealer<'_, '_, D> {
         for run in self.table.others() {
             let is_retired = is_retired(cx.membership, &run.statement);
             for scope in (0..2).filter(|scope| run.statement.counts[*scope].given_up == 0) {
-                if is_retired || (scope == ZONE_SCOPE && is_abandoned(cx, run, self.abandoned)) {
+                if (is_retired && !self.may_be_with_absent_member(run, scope))
+                    || (scope == ZONE_SCOPE && is_abandoned(cx, run, self.abandoned))
+                {
                     unwanted.push((run.statement.run, scope));
                 }
             }
@@ -108,6 +110,19 @@ impl<D: Document> Sealer<'_, '_, D> {
         for (tag, scope) in unwanted {
             self.table.give_up(tag, scope);
         }
+    }
+
+    /// Whether a member that is down may hold writes of the run that this node lacks. Giving those up would let an
+    /// operator remove their last holder without a warning.
+    fn may_be_with_absent_member(&self, run: &Run, scope: usize) -> bool {
+        // Nothing tells whether an uncounted run has written.
+        if run.is_uncounted() || !run.lacks_any(scope) {
+            return false;
+        }
+
+        let membership = self.cx.membership;
+        let replicates = |record: &Record| scope != ZONE_SCOPE || ZoneHash::new(&record.zone) == run.statement.zone;
+        membership.expected_peers().any(|record| replicates(record) && !membership.is_alive(&record.node))
     }
 
     /// Makes sure that the table has the run of a member's record, which is no longer live.
@@ -161,10 +176,13 @@ impl<D: Document> Sealer<'_, '_, D> {
             // A start that a full disk has not recorded leaves its incarnation to the next run.
             if node == own.node && incarnation <= own.incarnation && !has_lost_commits {
                 seals.push((tag, Seal::Final));
-            } else if !survey.is_running(run, 0)
+                continue;
+            }
+
+            let has_fallen_silent = !survey.is_running(run, 0)
                 && self.has_watched(run)
-                && *has_quorum.get_or_insert_with(|| self.has_quorum())
-            {
+                && *has_quorum.get_or_insert_with(|| self.has_quorum());
+            if has_fallen_silent || is_retired(self.cx.membership, &run.statement) {
                 seals.push((tag, Seal::Silent));
             }
         }

@@ -173,9 +173,8 @@ impl Table {
         self.note(statement.run, news);
     }
 
-    /// Raises the count of a run to one of its writes. Returns whether this node lacks that write, or knows no such
-    /// run.
-    pub(super) fn hear(&mut self, membership: &Membership, scope: usize, write: WriteNumber, now: Instant) -> bool {
+    /// Raises the count of a run to one of its writes.
+    pub(super) fn hear(&mut self, membership: &Membership, scope: usize, write: WriteNumber, now: Instant) {
         if self.get(write.run).is_none() {
             let mut first_runs =
                 membership.expected_peers().filter(|it| it.incarnation.starts == FIRST_INCARNATION.starts);
@@ -184,15 +183,14 @@ impl Table {
             }
         }
 
-        let Some(run) = self.runs.get_mut(&write.run).filter(|_| write.run != self.own) else { return true };
+        let Some(run) = self.runs.get_mut(&write.run).filter(|_| write.run != self.own) else { return };
         if run.count(scope) >= write.number {
-            return false;
+            return;
         }
         run.hear(scope, write.number, membership.wall(now), now);
 
         self.note_latest(write.run);
         self.pending.save = true;
-        self.replicates(&self.runs[&write.run].statement, scope)
     }
 
     /// Notes that a push with the writes from `first` to the number `last` is durable.

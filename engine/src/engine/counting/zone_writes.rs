@@ -1,7 +1,8 @@
-//! Tells other zones of this node's writes to its zone, if a server of the zone may have missed them.
+//! Tells other zones of this node's writes to its zone.
 //!
 //! No server of another zone has a root that would show those writes. But if all servers with them go down, only the
-//! other zones can tell a server that it is behind.
+//! other zones can tell a server that it is behind. They hear at once if a server of the zone may have missed a write.
+//! Otherwise they hear only now and then, for the sake of a server that returns with an empty or older disk.
 
 use std::time::Duration;
 
@@ -13,13 +14,15 @@ use crate::engine::context::{Context, ZONE_SCOPE};
 use crate::engine::repair::Repair;
 use crate::identity::NodeId;
 use crate::membership::Via;
-use crate::time::Instant;
+use crate::time::{Instant, schedule_by, take_due};
 use crate::wire::counts::{Counts, Entry, Spread, ZoneHash};
 
 /// Other zones hear of this node's writes to its zone no more often.
 const DELAY: Duration = Duration::from_secs(1);
 /// The pause between two attempts doubles up to this.
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// While the whole zone confirms its writes, other zones hear their count no more often. That keeps a write cheap.
+const DEPOSIT_INTERVAL: Duration = Duration::from_secs(30);
 /// A count reaches a zone through so many servers of other zones.
 const MESSENGERS: usize = 2;
 
@@ -28,6 +31,9 @@ pub(super) struct ZoneWrites {
     /// The members have changed since this node last flooded its count.
     have_members_changed: bool,
     unconfirmed: Option<Unconfirmed>,
+    /// Set if this node has written since it last left its count with other zones.
+    deposit_at: Option<Instant>,
+    deposited_at: Option<Instant>,
 }
 
 /// This node's writes to its zone that some neighbour there has not yet shown to hold.
@@ -55,11 +61,36 @@ impl ZoneWrites {
         let writes = self.unconfirmed.get_or_insert(Unconfirmed::new(now));
         writes.last_at = now;
         writes.due_at = writes.due_at.min(now + DELAY);
+
+        let allowed_at = self.deposited_at.map_or(now, |at| at + DEPOSIT_INTERVAL);
+        schedule_by(&mut self.deposit_at, allowed_at.max(now + DELAY));
     }
 
-    /// When to call [`ZoneWrites::check`].
+    /// When to call [`ZoneWrites::check`] and [`ZoneWrites::deposit`].
     pub(super) fn due_at(&self) -> Option<Instant> {
-        self.unconfirmed.map(|writes| writes.due_at)
+        self.unconfirmed.map(|writes| writes.due_at).into_iter().chain(self.deposit_at).min()
+    }
+
+    /// Leaves this node's count with servers of other zones, if that is due. They spread it once the run is sealed.
+    ///
+    /// A lost message needs no retry, because a peer asks for the table in each new session.
+    pub(super) fn deposit(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        repair: &Repair,
+        table: &Table,
+        exchange: &mut Exchange,
+        now: Instant,
+    ) {
+        if !take_due(&mut self.deposit_at, now) || table.own().count(ZONE_SCOPE) <= exchange.told_zone_writes() {
+            return;
+        }
+
+        self.deposited_at = Some(now);
+        let message = Counts { entries: vec![without_held(table.own(), now)], ..Counts::default() };
+        for (peer, via) in messengers(cx, repair, table, exchange) {
+            exchange.send_via(cx, peer, via, &message);
+        }
     }
 
     /// How far to send this node's count, if an absent server may lack writes after the `told` ones.
@@ -112,9 +143,7 @@ impl ZoneWrites {
 
         let message =
             Counts { entries: vec![without_held(table.own(), now)], spread: Spread::ToZone, ..Counts::default() };
-        let mut messengers = exchange.audience(cx, repair, table);
-        messengers.retain(|(peer, _)| cx.membership.is_alive(peer) && !cx.shares(*peer, zone));
-        for (peer, via) in messengers.into_iter().take(MESSENGERS) {
+        for (peer, via) in messengers(cx, repair, table, exchange) {
             if pause.is_some() {
                 exchange.send_past_backlog(cx, peer, via, &message);
             } else {
@@ -149,4 +178,17 @@ pub(super) fn pass_to_zone(
             Via::Stream => exchange.send_via(cx, peer, via, &message),
         }
     }
+}
+
+/// Some live servers of other zones, and the way to each.
+fn messengers(
+    cx: &Context<'_, impl Document>,
+    repair: &Repair,
+    table: &Table,
+    exchange: &Exchange,
+) -> Vec<(NodeId, Via)> {
+    let mut messengers = exchange.audience(cx, repair, table);
+    messengers.retain(|(peer, _)| cx.membership.is_alive(peer) && !cx.shares(*peer, &cx.scopes[ZONE_SCOPE]));
+    messengers.truncate(MESSENGERS);
+    messengers
 }

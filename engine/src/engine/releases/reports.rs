@@ -113,8 +113,7 @@ pub(in crate::engine) fn decode(
     // Claims name no member. The sender's first report can precede its record.
     list.retain(|(node, round)| *round > 0 || *node == peer || cx.membership.expected_record(node).is_some());
     let flags = SenderFlags { has_never_fetched, has_doubts, lacks_zone };
-    let report =
-        ScopeReport { root, purged, rounds: list, branch, flags, asks_to_fetch, has_fetched, last_zone_write: None };
+    let report = ScopeReport { root, purged, rounds: list, branch, flags, asks_to_fetch, has_fetched };
     Translated { report, runs }
 }
 

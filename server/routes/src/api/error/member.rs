@@ -63,8 +63,8 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
         ),
         MemberError::StillFetching => parts(
             StatusCode::CONFLICT,
-            "this server is still fetching missing writes from a peer",
-            "retry when that has ended; `knot status` shows the progress",
+            "a live peer has missing writes, which may still arrive",
+            "retry later; if the count in `knot status` does not fall, run `knot netcheck`",
         ),
         MemberError::OnlyReplica => parts(
             StatusCode::CONFLICT,

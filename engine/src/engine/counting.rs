@@ -177,7 +177,6 @@ pub(super) struct Counting {
 struct Reviewed {
     /// A fingerprint of the members.
     members: (u64, u64, usize),
-    was_mixed: bool,
     had_lost_commits: [bool; 2],
     /// The runs of which this node lacked writes that were due.
     lacked: BTreeSet<RunTag>,
@@ -582,9 +581,9 @@ impl Counting {
         let outlook = Outlook {
             holds_own: gaps.each_ref().map(|gaps| is_informed && gaps.iter().all(is_of_peer)),
             lacks_zone: (!is_informed && !gaps[0].is_empty())
-                || gaps[ZONE_SCOPE].iter().any(|gap| gap.is_certain || (gap.missing > 0 && !self.seen.was_mixed))
+                || gaps[ZONE_SCOPE].iter().any(|gap| gap.is_certain || (gap.missing > 0 && !self.table.was_mixed))
                 || !self.gaps_to_ended_runs(cx.peers(repair), &cx.scopes[ZONE_SCOPE]).is_empty(),
-            absent: if self.seen.was_mixed { self.survey(cx.peers(repair)).absent_members() } else { Vec::new() },
+            absent: if self.table.was_mixed { self.survey(cx.peers(repair)).absent_members() } else { Vec::new() },
         };
         self.seen.is_outlook_new |= self.seen.outlook != outlook;
         self.seen.outlook = outlook;
@@ -605,7 +604,7 @@ impl Counting {
 
         // The writes of the members that have told no counts stay after the last of those is upgraded or retired.
         let is_mixed = self.survey(cx.peers(repair)).is_mixed();
-        let was_mixed = std::mem::replace(&mut self.seen.was_mixed, is_mixed);
+        let was_mixed = std::mem::replace(&mut self.table.was_mixed, is_mixed);
         if was_mixed && !is_mixed {
             self.table.upgraded_at = Some(now);
         }

@@ -23,6 +23,7 @@ const SILENT_PROBES: u32 = 4;
 pub(super) struct Contact {
     /// Whether this node exchanges counts at all. That needs a retention, and a wire version that has them.
     is_counting: bool,
+    probe_interval: Duration,
     silence_max: Duration,
     last_heard: Option<Instant>,
     /// When the present contact began.
@@ -47,6 +48,7 @@ impl Contact {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             is_counting: false,
+            probe_interval: config.probe_interval,
             silence_max: SILENCE_MIN.max(config.probe_interval * SILENT_PROBES),
             last_heard: None,
             since: Instant::ZERO,
@@ -90,6 +92,13 @@ impl Contact {
 
     pub(super) fn lasts(&self, now: Instant) -> bool {
         self.last_heard.is_some_and(|heard| now.since(heard) <= self.silence_max)
+    }
+
+    /// The longest silence of one member whose link works. Each of so many `peers` is probed once in a round, and the
+    /// rounds differ in their order.
+    pub(super) fn member_silence_max(&self, peers: usize) -> Duration {
+        let probes = u32::try_from(2 * peers).unwrap_or(u32::MAX);
+        self.silence_max.max(self.probe_interval.saturating_mul(probes))
     }
 
     /// Whether this node has been in contact from that time until it last heard a member.

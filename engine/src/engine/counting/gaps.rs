@@ -82,17 +82,20 @@ impl<'a> Survey<'a> {
         let mut gaps: Vec<Gap> = runs.filter_map(|run| self.gap_to_run(run, index, now)).collect();
 
         // At the upgrade of the last earlier release, each member counts the data that it has as one write.
-        let is_just_upgraded = self.table.upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
+        let is_mixed = self.is_mixed();
+        let upgraded_at = if self.table.was_mixed && !is_mixed { Some(now) } else { self.table.upgraded_at };
+        let is_just_upgraded = upgraded_at.is_some_and(|at| now.since(at) < PROVED_AFTER_UPGRADE);
         let may_lack_only_proof = !gaps.is_empty() && self.may_lack_only_proof(scope, now);
         for gap in gaps.iter_mut().filter(|gap| gap.missing > 0) {
             gap.is_certain = !(may_lack_only_proof || (is_just_upgraded && self.is_live(gap.member)));
         }
         self.discount_unnumbered(&mut gaps, index);
 
-        let is_mixed = self.is_mixed();
         let would_hear_news = self.would_hear_news(now);
+        let silence_max = self.contact.member_silence_max(membership.known() - 1);
         for record in membership.expected_peers().filter(|record| scope.is_held_in(&record.zone)) {
-            let lags = is_mixed && !self.has_ended(record) && self.lags_behind_neighbour(record.node, scope, now);
+            let lags =
+                is_mixed && !self.has_ended(record) && self.lags_behind_neighbour(record, scope, silence_max, now);
             if !would_hear_news || lags || !self.has_current_counts(record, now) {
                 gaps.push(Gap::unconfirmed(record.node));
             }
@@ -270,9 +273,16 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether a live neighbour may have writes that no run counts.
-    fn lags_behind_neighbour(&self, peer: NodeId, scope: &Scope, now: Instant) -> bool {
+    fn lags_behind_neighbour(&self, record: &Record, scope: &Scope, silence_max: Duration, now: Instant) -> bool {
+        let peer = record.node;
         if !self.is_live(peer) || !self.peers.membership.is_neighbour(&peer) {
             return false;
+        }
+
+        // Other members keep it alive if only the link to this node has failed, but they bring none of its roots.
+        let last_seen = self.peers.membership.member(&peer).and_then(|member| member.last_seen);
+        if !self.counts(record) && last_seen.is_none_or(|at| now.since(at) > silence_max) {
+            return true;
         }
 
         let repair = self.peers.repair;

@@ -31,6 +31,8 @@ pub(super) struct Table {
     unnumbered: [i64; 2],
     /// For each scope: the changes of others that this node has stored in its present run.
     received: [u64; 2],
+    /// Some member told no counts at the last review.
+    pub(super) was_mixed: bool,
     /// When the last member that told no counts was upgraded or retired.
     pub(super) upgraded_at: Option<Instant>,
     pub(super) pending: Pending,
@@ -56,6 +58,7 @@ impl Table {
             latest: [run; 2],
             unnumbered: [0; 2],
             received: [0; 2],
+            was_mixed: false,
             upgraded_at: None,
             pending: Pending::default(),
         }

@@ -1,7 +1,7 @@
 // Shared notes that work offline. docs/develop/react.md explains how to run them.
 
 import { Client } from "knot-client";
-import { fromLines, type Lines, logout, OfflineMirror, toLines } from "knot-client/offline";
+import { editLines, type Lines, logout, OfflineMirror, textOf } from "knot-client/offline";
 import { textRef, useDocument, useDraft, useQuery, useSyncState } from "knot-client/react";
 import { type ReactNode, StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
@@ -45,17 +45,20 @@ function LoginForm(): ReactNode {
 }
 
 function Notes({ notes, userId }: { notes: OfflineMirror<Note>; userId: string }): ReactNode {
-  const { state, error, pending } = useSyncState(notes);
+  const { state, error, pending, refused } = useSyncState(notes);
   const all = useQuery(notes);
   if (state === "ended" || error?.kind === "unauthenticated") return <LoginForm />;
 
   const add = () => void notes.put(`${Date.now()}-${crypto.randomUUID()}`, { title: "New note", text: [] });
   const logOut = async () => {
-    if ((await logout(knot, userId)).length > 0) alert("Some changes are not sent yet.");
+    const unsent = await logout(knot, userId);
+    if (unsent.length > 0 && confirm("Discard your unsent changes?"))
+      await logout(knot, userId, { discardUnsent: true });
   };
   return (
     <>
       <p role="status">{`${state}, ${pending} unsent`}</p>
+      {refused > 0 && <Refused notes={notes} />}
       <button onClick={add}>Add</button>
       <button onClick={() => void logOut()}>Log out</button>
       {all.map(([id]) => (
@@ -66,6 +69,17 @@ function Notes({ notes, userId }: { notes: OfflineMirror<Note>; userId: string }
       ))}
     </>
   );
+}
+
+/** The writes that a server has refused, such as for a schema. The notes appear without them. */
+function Refused({ notes }: { notes: OfflineMirror<Note> }): ReactNode {
+  const refusals = notes.unsent().filter(({ reason }) => reason);
+  return refusals.map(({ id, value, reason }) => (
+    <p key={id} role="alert">
+      {`A change of "${value?.title ?? ""}" was refused: ${reason?.message ?? ""} `}
+      <button onClick={() => void notes.discard(id)}>Discard it</button>
+    </p>
+  ));
 }
 
 /** A form: the title changes only when the user saves it. */
@@ -84,8 +98,8 @@ function Title({ notes, id }: NoteProps): ReactNode {
 /** Each key is a write, and others see it while the user types. */
 function Text({ notes, id }: NoteProps): ReactNode {
   const { value, merge } = useDocument(notes, id);
-  const write = (text: string) => void merge({ text: toLines(text) });
-  const text = textRef(fromLines(value?.text));
+  const write = (text: string) => void merge({ text: editLines(value?.text, text) });
+  const text = textRef(textOf(value?.text));
   return <textarea aria-label="Text" ref={text} onInput={({ currentTarget }) => write(currentTarget.value)} />;
 }
 

@@ -8,7 +8,7 @@
 import { useMemo, useSyncExternalStore } from "react";
 import type { Conflict, MergePatch, PatchOperation } from "./collection.js";
 import type { KnotError } from "./error.js";
-import { showText } from "./offline/lines.js";
+import { showText } from "./offline/caret.js";
 import type { DocumentStatus, OfflineMirror, OfflineState } from "./offline/mirror.js";
 
 const NO_CONFLICTS: readonly Conflict[] = [];

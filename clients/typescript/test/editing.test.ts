@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { Client, type KnotError } from "knot-client";
-import type { Draft, Edit, Version } from "knot-client/offline";
+import { type Draft, type Edit, editLines, type Lines, textOf, type Version } from "knot-client/offline";
 import type { Page } from "playwright-core";
 import { type Doc, EVERYWHERE } from "./scenarios/rig.js";
-import { synced } from "./support/device.js";
+import { synced, write } from "./support/device.js";
 import { ann, check, openOffline, picker, SEEDS, servers, shown } from "./support/offline.js";
 
 declare global {
@@ -178,7 +178,7 @@ check("a draft shows the changes of others, and saves only its own", async ({ do
   await synced(page);
   await page.evaluate(() => {
     globalThis.draft = mirror.draft("a");
-    draft.merge({ title: "mine", text: offline.toLines("one\ntwo\nthree!\nfour") });
+    draft.merge({ title: "mine", text: ["one", "two", "three!", "four"] });
   });
   const state = () => page.evaluate(() => ({ ...draft.value, isDirty: draft.isDirty, hasClash: draft.hasClash }));
 
@@ -251,6 +251,56 @@ check("two users who type in different lines see each other, and keep both", asy
   const [first, last] = await Promise.all(pages.map((page, index) => page.evaluate(type, 2 * index)));
   for (const page of pages) await shows(page, "text", [first, "-", last]);
   assert.equal(await docs.count({ conflicts: true }), 0);
+});
+
+check("edits of neighbouring lines keep their order, and only those of one line clash", async ({ docs, device }) => {
+  // The text, what Ann types offline, what Bob types meanwhile, and the result.
+  const cases: [string, string[], string[], string][] = [
+    ["0\nA\nB", ["0\nA\nBx", "0\nA\nBxx\nB2"], ["0\nA\nA2\nB"], "0\nA\nA2\nBxx\nB2"],
+    ["0\nA\nB\nC", ["0\nAx\nB\nC", "0\nAxx\nA2\nB\nC"], ["0\nA\nC", "0\nA\nC!"], "0\nAxx\nA2\nC!"],
+    ["A\nlong line", ["A\nlong\n line"], ["A!\nA2\nlong line"], "A!\nA2\nlong\n line"],
+    ["A\nB\nC", ["AB\nC"], ["A\nB\nC!"], "AB\nC!"],
+    ["A\nline", ["A\nnew\nline!"], ["A\nline?"], "a conflict"],
+  ];
+  const type = (lines: Lines | undefined, texts: string[]) => texts.reduce(editLines, lines ?? []);
+  const starts = cases.map(([text]) => editLines(undefined, text));
+  for (const [index, text] of starts.entries()) await docs.put(`k${index}`, { text }, EVERYWHERE);
+
+  const page = await openOffline(device);
+  for (const [index, [, anns, bobs]] of cases.entries()) {
+    await write(page, `k${index}`, { type: "merge", patch: { text: type(starts[index], anns) } });
+    await docs.merge(`k${index}`, { text: type(starts[index], bobs) }, EVERYWHERE);
+  }
+  await device.connect();
+  const merged = await synced(page);
+
+  await page.evaluate((key) => mirror.until(() => mirror.status(key) === "conflict"), `k${cases.length - 1}`);
+  for (const [index, [, , , expected]] of cases.entries()) {
+    const hasConflict = await page.evaluate((key) => mirror.status(key) === "conflict", `k${index}`);
+    assert.equal(hasConflict ? "a conflict" : textOf(merged[`k${index}`]?.text as Lines), expected);
+  }
+});
+
+check("a typist whose edits do not combine sees the changes of others", async ({ docs, device }) => {
+  await docs.put("a", { keys: 0 }, EVERYWHERE);
+  const page = await device.open(ann);
+  await synced(page);
+
+  // Each request waits until two more edits are queued.
+  let keys = 0;
+  const type = () =>
+    page.evaluate((n) => Promise.all([mirror.merge("a", { n }), mirror.increment("a", "/keys", 1)]), ++keys);
+  let isTyping = true;
+  await page.route("**/api/batch/*", async (route) => {
+    if (isTyping) await type();
+    await route.continue();
+  });
+  await type();
+  await docs.merge("a", { theirs: 1 });
+  await shows(page, "theirs", 1);
+
+  isTyping = false;
+  assert.deepEqual(await synced(page), { a: { keys, n: keys, theirs: 1 } });
 });
 
 check("a valid result is not refused for a step on the way", async ({ docs, device }) => {

@@ -10,7 +10,7 @@ import { KnotError } from "../error.js";
 import type { FeedQuery, Subject } from "../feed.js";
 import { type DBSchema, type IDBPDatabase, type IDBPTransaction, openDB } from "../idb/index.js";
 import { Observers } from "../observers.js";
-import type { Row } from "./row.js";
+import type { RowRecord } from "./records.js";
 
 export const TABLES = ["headers", "positions", "rows", "log", "reserve"] as const;
 /** The names of the errors with which browsers report a lost connection. */
@@ -42,7 +42,7 @@ export interface Header {
 interface Schema extends DBSchema {
   headers: { key: string; value: Header };
   positions: { key: [path: string, name: string]; value: string };
-  rows: { key: [path: string, key: string, name: string]; value: Row };
+  rows: { key: [path: string, key: string, name: string]; value: RowRecord };
   log: { key: [string, number]; value: string[] };
   reserve: { key: number; value: ArrayBuffer };
 }

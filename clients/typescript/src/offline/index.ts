@@ -15,10 +15,11 @@
  * @module
  */
 
+export { showText } from "./caret.js";
 export type { OfflineQuery } from "./database.js";
 export type { Draft } from "./draft.js";
 export type { Edit } from "./edits.js";
-export { fromLines, type Lines, showText, toLines } from "./lines.js";
+export { editLines, type Line, type Lines, textOf } from "./lines.js";
 export { logout, OfflineMirror } from "./mirror.js";
 export type { DocumentStatus, OfflineOptions, OfflineState, OfflineWriteOptions } from "./mirror.js";
 export type { Reason, Unsent } from "./row.js";

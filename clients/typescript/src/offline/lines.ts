@@ -1,67 +1,68 @@
 /** Text that several users can edit at once. */
 
+import { randomKey } from "../collection.js";
 import { Alignment } from "./alignment.js";
+
+/** An id need only differ from the others of its text. */
+const ID_LENGTH = 12;
+
+export interface Line {
+  /** Stays the same while the line is edited. Without it, a merge would have to guess which line that is. */
+  readonly id: string;
+  readonly text: string;
+}
 
 /**
  * A text as the array of its lines. knot replaces a string as a whole, but merges an array element by element. Two
  * users who edit different lines therefore keep both edits, and two edits of one line are a conflict.
  */
-export type Lines = readonly string[];
+export type Lines = readonly Line[];
 
-export function toLines(text: string): Lines {
-  return text.split("\n");
+/** The lines after a user has changed their text to `text`. For a new text, `lines` is `undefined`. */
+export function editLines(lines: Lines | undefined, text: string): Lines {
+  const before = lines ?? [];
+  const texts = text.split("\n");
+  const alignment = new Alignment(
+    before.map((line) => line.text),
+    texts,
+  );
+
+  const pieces: Lines[] = [];
+  let [oldStart, newStart] = [0, 0];
+  for (const [index, line] of before.entries()) {
+    const place = alignment.placeOf(index);
+    if (place === undefined) continue;
+    pieces.push(replaceLines(before.slice(oldStart, index), texts.slice(newStart, place)), [line]);
+    [oldStart, newStart] = [index + 1, place + 1];
+  }
+  pieces.push(replaceLines(before.slice(oldStart), texts.slice(newStart)));
+  return pieces.flat();
 }
 
-/** The inverse of {@link toLines}. A missing field is an empty text. */
-export function fromLines(lines: Lines | undefined): string {
-  return lines?.join("\n") ?? "";
+/** A missing field is an empty text. */
+export function textOf(lines: Lines | undefined): string {
+  return lines?.map(({ text }) => text).join("\n") ?? "";
 }
 
 /**
- * Sets the text of a field, and keeps its caret and selection beside the same characters. Assigning to `value` would
- * move them to the end, so another user's edit would send the rest of a typed sentence there.
+ * Passes the ids of changed lines on. If their numbers differ, it pairs them from the end that fits better. A line that
+ * is split lives on in its first part.
  */
-export function showText(field: HTMLInputElement | HTMLTextAreaElement, text: string): void {
-  const { value: before, selectionStart, selectionEnd, selectionDirection, scrollTop } = field;
-  if (before === text) return;
-  field.value = text;
-
-  // Some types of input have no selection.
-  if (selectionStart === null || selectionEnd === null) return;
-  const lines = new Alignment(toLines(before), toLines(field.value));
-  const follow = (offset: number) => followOffset(offset, before, field.value, lines);
-  field.setSelectionRange(follow(selectionStart), follow(selectionEnd), selectionDirection ?? undefined);
-  field.scrollTop = scrollTop;
+function replaceLines(lines: Lines, texts: readonly string[]): Lines {
+  const likenessAt = (shift: number) =>
+    texts.reduce((sum, text, index) => sum + likeness(lines[index + shift]?.text ?? "", text), 0);
+  const surplus = lines.length - texts.length;
+  const isSplit = texts[0] !== undefined && lines[0]?.text.startsWith(texts[0]) === true;
+  const shift = !isSplit && likenessAt(surplus) > likenessAt(0) ? surplus : 0;
+  return texts.map((text, index) => ({ id: lines[index + shift]?.id ?? randomKey().slice(0, ID_LENGTH), text }));
 }
 
-/** The place in the new text that corresponds to an offset in the old one. */
-function followOffset(offset: number, before: string, after: string, lines: Alignment): number {
-  const [oldLines, newLines] = [toLines(before), toLines(after)];
-  const line = toLines(before.slice(0, offset)).length - 1;
-  const place = lines.placeOf(line);
-  if (place !== undefined) return startOf(newLines, place) + offset - startOf(oldLines, line);
-
-  // The line has changed. Compare the text between the nearest lines that have not.
-  let [first, end] = [line, line + 1];
-  while (first > 0 && lines.placeOf(first - 1) === undefined) first--;
-  while (end < oldLines.length && lines.placeOf(end) === undefined) end++;
-  const newFirst = (lines.placeOf(first - 1) ?? -1) + 1;
-  const newEnd = lines.placeOf(end) ?? newLines.length;
-
-  const oldPart = fromLines(oldLines.slice(first, end));
-  const newPart = fromLines(newLines.slice(newFirst, newEnd));
-  return startOf(newLines, newFirst) + followWithin(offset - startOf(oldLines, first), oldPart, newPart);
-}
-
-/** An offset in the common beginning stays. Any other keeps its distance from the end, as far as that is common. */
-function followWithin(offset: number, before: string, after: string): number {
-  if (after.startsWith(before.slice(0, offset))) return offset;
-
-  let common = 0;
-  while (common < before.length - offset && before.at(-1 - common) === after.at(-1 - common)) common++;
-  return after.length - common;
-}
-
-function startOf(lines: Lines, line: number): number {
-  return lines.slice(0, line).reduce((offset, { length }) => offset + length + 1, 0);
+/** The number of characters that two lines share at their starts and ends. */
+function likeness(one: string, other: string): number {
+  const shorter = Math.min(one.length, other.length);
+  let head = 0;
+  while (head < shorter && one[head] === other[head]) head++;
+  let tail = 0;
+  while (head + tail < shorter && one.at(-1 - tail) === other.at(-1 - tail)) tail++;
+  return head + tail;
 }

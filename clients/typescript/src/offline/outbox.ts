@@ -8,7 +8,17 @@
 
 import { KnotError } from "../error.js";
 import { backOff } from "../pacing.js";
-import { accept, type Latest, type QueuedEdit, type Receipt, refuse, type Row, seal, toReason } from "./row.js";
+import {
+  accept,
+  countOpen,
+  type Latest,
+  type QueuedEdit,
+  type Receipt,
+  refuse,
+  type Row,
+  seal,
+  toReason,
+} from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 import { DRAINING, type Staged } from "./store.js";
 
@@ -24,7 +34,7 @@ export interface FinalOutcome {
 export interface NextEdit extends QueuedEdit {
   /** Missing if the server could not name it. */
   readonly base: string | undefined;
-  /** Writes can still combine with it, so it must not leave yet. */
+  /** It can still change, so it must not leave yet. */
   readonly isOpen: boolean;
 }
 
@@ -50,9 +60,9 @@ export class Outbox {
 
     const { queue } = row.branch;
     let { base } = row.branch;
-    for (const queued of queue) {
+    for (const [position, queued] of queue.entries()) {
       const outcome = this.#unstored.get(key)?.get(queued.id)?.outcome ?? unreplicated?.get(queued.id);
-      if (!outcome) return { ...queued, base, isOpen: row.isLastEditOpen === true && queued === queue.at(-1) };
+      if (!outcome) return { ...queued, base, isOpen: position >= queue.length - countOpen(row) };
       if (outcome instanceof KnotError) return undefined;
       base = outcome.base;
     }
@@ -61,12 +71,12 @@ export class Outbox {
 
   /** The edits of the document that follow this one, as far as they may leave. */
   after(key: string, editId: string): readonly QueuedEdit[] {
-    const row = this.session.store.rows.get(key);
-    const queue = row?.branch?.queue ?? [];
-    return queue.slice(queue.findIndex(({ id }) => id === editId) + 1, row?.isLastEditOpen ? -1 : undefined);
+    const row = this.session.store.rows.get(key) ?? { key };
+    const queue = row.branch?.queue ?? [];
+    return queue.slice(queue.findIndex(({ id }) => id === editId) + 1, queue.length - countOpen(row));
   }
 
-  /** Lets the document's last edit leave before those ahead of it have left the store. */
+  /** Lets the document's open edits leave before those ahead of them have left the store. */
   seal(key: string): Promise<void> {
     return this.session.store.update((staged) => staged.update(key, seal), DRAINING);
   }

@@ -28,8 +28,11 @@ export interface Row {
   /** From the feeds of the documents with conflicts. */
   readonly conflicted?: StoredDocument;
   readonly branch?: Branch;
-  /** No tab has sent the branch's last edit, so the next write may combine with it. Never true of the first edit. */
-  readonly isLastEditOpen?: boolean;
+  /**
+   * So many edits at the end of the branch are *open*: no tab has sent them, so they may still combine or move. Read it
+   * with {@link countOpen}.
+   */
+  readonly openEdits?: number;
   /** Oldest first. */
   readonly refused?: readonly Refusal[];
 }
@@ -132,12 +135,19 @@ export function enqueue(row: Row, seen: Row, given: QueuedEdit): Row {
   const next = { id: given.id, edit };
   const value = applyEdit(branch.value, next.edit);
 
-  const last = row.isLastEditOpen ? branch.queue.at(-1) : undefined;
+  const open = countOpen({ ...row, branch });
+  const last = open > 0 ? branch.queue.at(-1) : undefined;
   const combined = last && combineEdits(last.edit, next.edit, () => valueBefore(branch, branch.queue.length - 1));
   const queue = combined ? [...branch.queue.slice(0, -1), { id: next.id, edit: combined }] : [...branch.queue, next];
   if (queue.length > EDITS_MAX) throw new KnotError("too-large", `the document has ${EDITS_MAX} unsent writes`);
 
-  return { ...row, branch: { ...branch, queue, value, mergedAtMs: undefined }, isLastEditOpen: queue.length > 1 };
+  const openEdits = queue.length > 1 ? open + (combined ? 0 : 1) : undefined;
+  return { ...row, branch: { ...branch, queue, value, mergedAtMs: undefined }, openEdits };
+}
+
+/** The number of open edits. The first edit is never among them. */
+export function countOpen({ branch, openEdits = 0 }: Row): number {
+  return Math.min(openEdits, Math.max((branch?.queue.length ?? 0) - 1, 0));
 }
 
 /** The parts of a row that {@link enqueue} needs of `seen`. Of the queue, it only asks whether that is empty. */
@@ -154,14 +164,14 @@ export function refuseAtOnce(row: Row, seen: Row, { id, edit }: QueuedEdit, reas
   return { ...row, refused: [...(row.refused ?? []), refusal] };
 }
 
-/** Stops writes from combining with the last edit, so that it may be sent. */
+/** Keeps the open edits as they are from now on, so that they may be sent. */
 export function seal(row: Row): Row {
-  return row.isLastEditOpen ? { ...row, isLastEditOpen: false } : row;
+  return row.openEdits === undefined ? row : { ...row, openEdits: undefined };
 }
 
 /** Whether the branch may move onto a later version once this edit is accepted: no tab has sent what follows it. */
-export function mayMoveAfter({ branch, isLastEditOpen }: Row, editId: string): boolean {
-  return branch?.queue[0]?.id === editId && branch.queue.length <= (isLastEditOpen ? 2 : 1);
+export function mayMoveAfter(row: Row, editId: string): boolean {
+  return row.branch?.queue[0]?.id === editId && row.branch.queue.length === 1 + countOpen(row);
 }
 
 /** A server has taken the first queued edit. `latest` is a version that includes it. */
@@ -171,8 +181,10 @@ export function accept(row: Row, receipt: Receipt, latest?: Latest): Row {
 
   const baseValue = applyEdit(row.branch.baseValue, first.edit);
   const branch = { ...row.branch, base: receipt.base, baseValue, queue, receipt };
-  const accepted = { ...row, branch: latest && mayMoveAfter(row, first.id) ? moveBranch(branch, latest) : branch };
-  return catchUp(queue.length > 1 ? accepted : seal(accepted));
+  if (!mayMoveAfter(row, first.id)) return catchUp({ ...row, branch });
+
+  // The open edits are the next to leave.
+  return catchUp({ ...seal(row), branch: latest ? moveBranch(branch, latest) : branch });
 }
 
 /** Whether the edit's result breaks the collection's schema. A later edit may make it valid again. */
@@ -254,22 +266,28 @@ function branchAt(row: Row, seen: Row, id: string): Branch | undefined {
   return row.branch?.root === earlier.root && isEqual(row.branch.value, earlier.value) ? row.branch : undefined;
 }
 
-/** Moves a branch with at most one queued edit onto a version that has all its accepted ones, unless the two clash. */
-function moveBranch(branch: Branch, { etag, value: onto, conflicts }: Latest): Branch {
-  const [queued] = branch.queue;
-  const moved = { ...branch, root: etag, base: etag, baseValue: onto, value: onto };
-  if (!queued) return conflicts.length === 0 ? moved : branch;
+/** Moves a branch onto a version that has all its accepted edits, unless one of the queued edits clashes with that. */
+function moveBranch(branch: Branch, { etag, value: latest, conflicts }: Latest): Branch {
+  if (branch.queue.length === 0 && conflicts.length > 0) return branch;
+  const conflictedFields = conflicts.map(({ pointer }) => parsePointer(pointer)[0] ?? "");
 
-  const edit = rebase(queued.edit, { from: branch.baseValue, onto });
-  if (!edit) return branch;
+  const queue: QueuedEdit[] = [];
+  let from = branch.baseValue;
+  let onto = latest;
+  for (const queued of branch.queue) {
+    const edit = rebase(queued.edit, { from, onto });
+    const value = edit && applyEdit(onto, edit);
+    if (!edit || !value) return branch;
 
-  // On the new base, the edit would resolve a conflict whose other value its author has not seen.
-  const value = applyEdit(onto, edit);
-  for (const { pointer } of conflicts) {
-    const [name = ""] = parsePointer(pointer);
-    if (!value || !isEqual(fieldOf(onto as Fields, name), fieldOf(value as Fields, name))) return branch;
+    // On the new base, the edit would resolve a conflict whose other value its author has not seen.
+    const isChanged = (name: string) => !isEqual(fieldOf(latest as Fields, name), fieldOf(value as Fields, name));
+    if (conflictedFields.some(isChanged)) return branch;
+
+    queue.push({ ...queued, edit });
+    from = applyEdit(from, queued.edit);
+    onto = value;
   }
-  return { ...moved, queue: [{ ...queued, edit }], value };
+  return { ...branch, root: etag, base: etag, baseValue: latest, queue, value: onto };
 }
 
 /** The queue after {@link skipFirstResult} for the edit at this position. */

@@ -26,7 +26,7 @@ import {
   type Taken,
 } from "./batch.js";
 import { type FinalOutcome, type NextEdit, Outbox } from "./outbox.js";
-import { accept, isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
+import { accept, countOpen, isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 import { Unreplicated } from "./unreplicated.js";
 
@@ -240,7 +240,7 @@ export class Upload {
     // After a single write, the feed shows the changes. If the branch has had several, the next may be on its way.
     let row = this.session.store.rows.get(key) ?? { key };
     for (const each of earlier) row = accept(row, each);
-    const hasSeveralEdits = row.branch?.receipt !== undefined || row.isLastEditOpen === true;
+    const hasSeveralEdits = row.branch?.receipt !== undefined || countOpen(row) > 0;
     return hasSeveralEdits && mayMoveAfter(row, receipt.editId);
   }
 

@@ -421,7 +421,7 @@ impl<D: Document> Engine<D> {
         gap.missing > 0 && is_absent_holder && absent(&gap.member).is_none()
     }
 
-    const fn peers(&self) -> Peers<'_> {
+    pub(super) const fn peers(&self) -> Peers<'_> {
         Peers { membership: &self.membership, sessions: &self.sessions, repair: &self.repair, faults: self.faults }
     }
 

@@ -168,6 +168,8 @@ pub(super) struct Counting {
     seen: Reviewed,
     /// When something last called for a review. Writes of which this node has heard since may still be on their way.
     alerted_at: Instant,
+    /// The time of this node's last write.
+    written_at: Option<Instant>,
     review_at: Option<Instant>,
     save_at: Option<Instant>,
 }
@@ -202,6 +204,7 @@ impl Counting {
             abandoned: BTreeSet::new(),
             seen: Reviewed::default(),
             alerted_at: now,
+            written_at: None,
             review_at: None,
             save_at: None,
         }
@@ -376,6 +379,20 @@ impl Counting {
         self.is_fetching(peers) || (has_peers && !self.survey(peers).is_informed())
     }
 
+    /// The datagram that goes with a probe, if this node has written and has heard no member since. Its datagrams may
+    /// still arrive, and its peers would take it for silent, although their questions cannot reach it.
+    pub(super) fn unasked_counts(&self, peers: Peers<'_>, peer: NodeId, now: Instant) -> Option<Bytes> {
+        let contact = self.exchange.contact();
+        let written_at = self.written_at?;
+        if contact.lasts(now) || contact.has_heard_after(written_at + LAG_MAX) {
+            return None;
+        }
+        if !self.survey(peers).counts(peers.membership.record(&peer)?) {
+            return None;
+        }
+        Some(Counts { entries: vec![without_held(self.table.own(), now)], ..Counts::default() }.encode())
+    }
+
     /// The numbers of this node's next writes, unless it tells no counts.
     pub(super) fn next_writes(&self) -> [Option<WriteNumber>; 2] {
         let next = |scope| WriteNumber { run: self.table.own_tag(), number: self.table.own().count(scope) + 1 };
@@ -460,6 +477,7 @@ impl Counting {
     }
 
     fn on_written(&mut self, cx: &Context<'_, impl Document>, counts: [u64; 2], now: Instant) {
+        self.written_at = Some(now);
         let wall = cx.membership.wall(now);
         let own = self.table.own_mut();
         for (scope, added) in counts.into_iter().enumerate().filter(|(_, added)| *added > 0) {

@@ -420,7 +420,7 @@ impl<D: Document> Engine<D> {
 
     fn on_action(&mut self, action: Action, now: Instant) {
         match action {
-            Action::Send { to, via, message } => self.send_membership(to, via, message),
+            Action::Send { to, via, message } => self.send_membership(to, via, message, now),
             Action::Connect { address, peer } => self.connect(address, peer, now),
             Action::Detour { peer } => self.run_circuits(circuits::InEvent::Unreachable(peer), now),
             Action::Disconnect { peer } => {
@@ -478,7 +478,14 @@ impl<D: Document> Engine<D> {
     }
 
     /// Sends a membership message. Some kinds also carry the local roots, for repair.
-    fn send_membership(&mut self, to: NodeId, via: Via, message: Message) {
+    fn send_membership(&mut self, to: NodeId, via: Via, message: Message, now: Instant) {
+        if via == Via::Datagram
+            && matches!(message, Message::Ping { .. })
+            && let Some(counts) = self.counting.unasked_counts(self.peers(), to, now)
+        {
+            self.send_sealed(to, &counts);
+        }
+
         let roots = if message.carries_roots() { context!(self).roots_for(to) } else { Vec::new() };
         match via {
             Via::Datagram => self.send_sealed(to, &Packet { message, roots }.encode()),

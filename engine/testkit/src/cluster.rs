@@ -56,6 +56,8 @@ pub struct Cluster {
     pub link: Option<Link>,
     /// Nothing passes between these pairs of nodes, although their streams stay open.
     pub failed_links: BTreeSet<(usize, usize)>,
+    /// These nodes receive no datagrams, but their own arrive.
+    pub deaf: BTreeSet<usize>,
     /// The group of each partitioned node. It reaches only that group.
     partitioned: BTreeMap<usize, usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
@@ -87,6 +89,7 @@ impl Cluster {
             full: BTreeSet::new(),
             link: None,
             failed_links: BTreeSet::new(),
+            deaf: BTreeSet::new(),
             partitioned,
             streams,
             numbers: 0,
@@ -326,7 +329,7 @@ impl Cluster {
             Output::Verify(job) => engine.handle_verdict(job.run(), now),
             Output::Event(event) => events.push(event),
             Output::SendDatagram { to, bytes } => {
-                if let Some(to) = reached(&to) {
+                if let Some(to) = reached(&to).filter(|to| !self.deaf.contains(to)) {
                     self.nodes[to].engine.handle_datagram(bytes, now);
                 }
             }

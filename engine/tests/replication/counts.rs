@@ -471,3 +471,19 @@ fn the_writes_of_a_retired_member_stay_missing_while_a_stopped_one_may_hold_them
     cluster.run(5_000);
     assert_eq!(missing(&cluster, 0, &zone()), []);
 }
+
+#[test]
+fn a_server_hears_the_counts_of_a_member_that_cannot_hear_it() {
+    let mut cluster = cluster(2);
+    cluster.held = Some(Vec::new());
+    cluster.deaf.insert(1);
+    write(&mut cluster, 1, &zone(), 0..10);
+    cluster.run(8_000);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 10)]);
+
+    // By then, each has declared the other failed.
+    cluster.run(DETECTION_MS);
+    write(&mut cluster, 1, &zone(), 10..20);
+    cluster.run(DETECTION_MS);
+    assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
+}

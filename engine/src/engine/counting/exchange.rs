@@ -6,6 +6,7 @@
 //! |---|---|
 //! | a write | the number on its push; if that is lost, a later push or a [root that differs](Exchange::check_root) |
 //! | a write whose author it does not reach | a peer's root; or a server of another zone, which the author tells |
+//! | a write whose author hears no member | a datagram beside each of the author's probes |
 //! | a write to another zone | the author: at once if a server of that zone is absent, and else [within 30 s](super::zone_writes) |
 //! | a start, a seal or a refutation | a flood: each node passes an entry with such news on to its peers |
 //!

@@ -25,6 +25,10 @@ jobs:
           path: ~/.cache/knot-ci
           key: tools-full-${{ hashFiles('.ci/lib/*', '.ci/api/**', 'clients/typescript/package-lock.json') }}
 
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+
       - run: .ci/hosted full
 
       - name: Keep the report, the pages and the scenarios of the search

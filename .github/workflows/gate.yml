@@ -26,6 +26,10 @@ jobs:
           path: ~/.cache/knot-ci
           key: tools-gate-${{ hashFiles('.ci/lib/*', '.ci/api/**', 'clients/typescript/package-lock.json') }}
 
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+
       - run: .ci/hosted gate
 
       - name: Keep the report, the pages and the scenarios of the search

@@ -188,7 +188,7 @@ fn signature(secret: &[u8; 32], signed: &[u8]) -> [u8; SIGNATURE_BYTES] {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("entries have known lengths")
+    postcard::to_vec(value).expect("entries have known lengths")
 }
 
 #[cfg(test)]

@@ -65,19 +65,23 @@ pub struct NotHex {
 
 hex_id!(
     /// A node: the first 16 bytes of the BLAKE3 of its X25519 public key.
-    NodeId, 16
+    NodeId,
+    16
 );
 hex_id!(
     /// A random id for one run of a node.
-    Boot, 16
+    Boot,
+    16
 );
 hex_id!(
     /// Derived from the cluster's key and name at first start, then persisted.
-    ClusterId, 16
+    ClusterId,
+    16
 );
 hex_id!(
     /// An Automerge change: the SHA-256 of its chunk.
-    ChangeHash, 32
+    ChangeHash,
+    32
 );
 
 /// A node's long-lived key pair.

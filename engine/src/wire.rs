@@ -305,7 +305,7 @@ impl Frame {
     pub(crate) fn with_number(encoded: &[u8], first: WriteNumber) -> Bytes {
         let mut bytes = Vec::with_capacity(encoded.len() + size_of::<WriteNumber>());
         bytes.extend_from_slice(encoded);
-        postcard::to_extend(&first, bytes).unwrap_or_default().into()
+        append_encoded(bytes, &first).into()
     }
 
     /// Returns none for an unknown kind.
@@ -445,8 +445,13 @@ const INITIAL_CAPACITY_BYTES: usize = 128;
 fn encode_frame<T: Serialize>(kind: u8, content: &T) -> Bytes {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
     bytes.push(kind);
-    // Serializing these types into memory cannot fail.
-    postcard::to_extend(content, bytes).unwrap_or_default().into()
+    append_encoded(bytes, content).into()
+}
+
+/// Appends a value in postcard.
+pub(crate) fn append_encoded(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, &mut bytes).expect("the types have no maps of unknown length");
+    bytes
 }
 
 /// Decodes a body, and rejects trailing bytes.

@@ -103,7 +103,6 @@ enum CliError {
 }
 
 /// Parses the arguments of the process, runs the check and prints its report.
-#[must_use]
 pub fn main() -> ExitCode {
     let exit_code = match run(&Cli::parse()) {
         Ok(verdict) => verdict.exit_code(),

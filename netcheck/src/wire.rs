@@ -112,7 +112,7 @@ impl Key {
 
     /// Encrypts `message` into at least `padded_bytes`. `context` is the associated data.
     fn seal(&self, context: &[u8], message: &impl Serialize, padded_bytes: usize) -> Vec<u8> {
-        let mut body = postcard::to_stdvec(message).expect("messages are plain data");
+        let mut body = postcard::to_vec(message).expect("messages are plain data");
         body.append(&mut vec![0; padded_bytes.saturating_sub(NONCE_LEN + body.len() + TAG_BYTES)]);
 
         let nonce = random();

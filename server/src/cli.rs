@@ -222,7 +222,6 @@ const COMPLETIONS_EXAMPLES: &str = "EXAMPLES:
   knot completions fish > ~/.config/fish/completions/knot.fish";
 
 /// Runs the command line.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse_from(arguments::protect_values(Cli::command(), std::env::args_os())) {
         Ok(cli) => cli,

@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
 
-      # Needs Rust 1.95 or later. Remove --no-default-features to run whole servers with --level 2.
+      # Needs Rust 1.100 or later. Remove --no-default-features to run whole servers with --level 2.
       - name: Install knot-sim
         env:
           KNOT_GIT_URL: ${{ vars.KNOT_GIT_URL }}

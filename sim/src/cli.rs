@@ -229,7 +229,6 @@ const COMPLETIONS_EXAMPLES: &str = "EXAMPLES:
   knot-sim completions fish > ~/.config/fish/completions/knot-sim.fish";
 
 /// Runs the command that this process was started with.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

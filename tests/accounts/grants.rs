@@ -35,8 +35,8 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
     let mut sent = 0;
     for (route, methods) in description["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
-            // The feed has no end, and the logout would end the session.
-            if route == "/api/changes" || route == "/api/auth/logout" {
+            // Feeds have no end, and the logout would end the session.
+            if ["/api/changes", "/api/feeds", "/api/auth/logout"].contains(&route.as_str()) {
                 continue;
             }
             for collection in ["todos", SECRET, "knot.users"] {
@@ -53,7 +53,7 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
                     route == "/api/collections" || url.ends_with("/documents/todos") || url.ends_with("/batch/todos");
                 let reads_own_settings = method == "GET" && url == "/api/collections/todos";
                 for (client, is_token) in [(&ann.client, false), (&token, true)] {
-                    let body = Some(body.as_bytes()).filter(|_| method != "GET");
+                    let body = (method != "GET").then_some(body.as_bytes());
                     let reply = client.request(&method, &url, &[("content-type", MERGE)], body);
                     let what = format!("{method} {url}: {} {}", reply.status, reply.text());
                     // A bulk write repeats the keys that it was sent.

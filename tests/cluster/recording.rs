@@ -205,9 +205,9 @@ fn bytes_of_hex(text: &str) -> Vec<u8> {
 /// Omits the last partial group, which depends on the following bytes.
 fn base64(bytes: &[u8]) -> Vec<u8> {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = |three: &[u8]| {
+    let digits = |three: &[u8; 3]| {
         let number = three.iter().fold(0_usize, |number, byte| number << 8 | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| DIGITS[number >> shift & 63])
     };
-    bytes.chunks_exact(3).flat_map(digits).collect()
+    bytes.as_chunks().0.iter().flat_map(digits).collect()
 }

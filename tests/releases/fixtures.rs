@@ -40,7 +40,7 @@ fn unpack(name: &str, setup: Setup) -> Server {
 fn unpack_folder(folder: &Path, setup: Setup) -> Server {
     let server = Server::prepare(setup);
     for packed in support::files_in(folder) {
-        let bytes = lz4_flex::decompress_size_prepended(&fs::read(&packed).unwrap()).unwrap();
+        let bytes = lz4_flex::block::decompress_size_prepended(&fs::read(&packed).unwrap()).unwrap();
         let file = server.data_dir().join(packed.strip_prefix(folder).unwrap().with_extension(""));
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, bytes).unwrap();

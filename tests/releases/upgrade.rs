@@ -13,7 +13,8 @@ fn format_2_is_served_before_and_after_its_conversion() {
         ("knot.journal", include_bytes!("../../server/node/fixtures/format-2.journal.lz4")),
     ];
     for (name, packed) in files {
-        std::fs::write(server.data_dir().join(name), lz4_flex::decompress_size_prepended(packed).unwrap()).unwrap();
+        std::fs::write(server.data_dir().join(name), lz4_flex::block::decompress_size_prepended(packed).unwrap())
+            .unwrap();
     }
     for n in [799, 800] {
         server.restart();

@@ -220,10 +220,7 @@ fn a_collection_is_listed_in_pages() {
     assert_eq!((keys(&all).len(), &all["next"]), (45, &Value::Null));
     let entry = &all["data"][1];
     assert_eq!((&entry["key"], &entry["value"]), (&json!("k01"), &json!({"n": 1})));
-    assert_eq!(
-        format!("{}", entry["etag"].as_str().unwrap()),
-        client.get("/api/documents/items/k01").etag().trim_matches('"')
-    );
+    assert_eq!(entry["etag"].as_str().unwrap(), client.get("/api/documents/items/k01").etag().trim_matches('"'));
     assert!(entry["modified"].as_str().unwrap().ends_with('Z'), "{entry}");
 
     let mut seen = Vec::new();

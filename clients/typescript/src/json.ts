@@ -25,7 +25,7 @@ export type BigInts =
 /**
  * Like `JSON.parse` for an object or array, but keeps the digits of 64-bit integers.
  *
- * In Node 20, a reviver does not see the digits. So this parses the text again with the large integers in quotes.
+ * In older browsers, a reviver does not see the digits. So this parses the text again with the large integers in quotes.
  * Where the first result has a number and the second a string, that string has the digits:
  *
  *     rounded   {"id": 9007199254740992,   "name": "7"}
@@ -171,7 +171,7 @@ function tag(object: object): string {
   return Object.prototype.toString.call(object).slice("[object ".length, -1);
 }
 
-/** Node 20 lacks `JSON.rawJSON`. */
+/** Older browsers lack `JSON.rawJSON`. */
 function isRawJson(object: object): boolean {
   return (JSON as { isRawJSON?: (value: object) => boolean }).isRawJSON?.(object) ?? false;
 }

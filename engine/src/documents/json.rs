@@ -67,7 +67,7 @@ fn measure(value: &Value, level: usize, room: &mut usize) -> Result<(), EditRefu
 
 /// The fields in the order of their names, even if another crate has enabled serde_json's `preserve_order`.
 pub(super) fn sorted(fields: &Map<String, Value>) -> impl Iterator<Item = (&str, &Value)> {
-    let mut sorted: SmallVec<[(&str, &Value); 8]> = fields.iter().map(|(name, field)| (&**name, field)).collect();
+    let mut sorted: SmallVec<(&str, &Value), 8> = fields.iter().map(|(name, field)| (&**name, field)).collect();
     sorted.sort_unstable_by_key(|(name, _)| *name);
     sorted.into_iter()
 }

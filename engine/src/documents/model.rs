@@ -105,7 +105,7 @@ impl Document for ModelDocument {
 
         let change = self.author(actor, writes, is_delete, wall);
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(postcard::to_stdvec(&change).map_err(|_| EditRefused::TooLarge)?);
+        bytes.extend(postcard::to_vec(&change).map_err(|_| EditRefused::TooLarge)?);
         let bytes = Bytes::from(bytes);
         let header = header(&change, &bytes);
 

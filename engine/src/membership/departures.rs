@@ -16,6 +16,7 @@ use super::table::MemberTable;
 use super::{Record, Status};
 use crate::identity::{Address, NodeId};
 use crate::time::{Instant, Wall};
+use crate::wire::append_encoded;
 
 /// Capacity for missing members; the oldest is evicted.
 pub const MISSING_MAX: usize = 1_024;
@@ -77,8 +78,7 @@ impl Departures {
     /// The on-disk encoding.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        // Serialising into memory cannot fail.
-        postcard::to_extend(self, vec![LAYOUT]).unwrap_or_default().into()
+        append_encoded(vec![LAYOUT], self).into()
     }
 
     /// Parses and validates the output of [`Self::encode`].

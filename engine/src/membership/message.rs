@@ -223,5 +223,5 @@ impl Record {
 }
 
 pub(super) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
-    postcard::experimental::serialized_size(value).unwrap_or(usize::MAX)
+    postcard::serialized_size(value).unwrap_or(usize::MAX)
 }

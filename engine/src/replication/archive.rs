@@ -151,7 +151,7 @@ impl ArchiveEntry {
 
     /// Appends the entry to `to`, in the postcard encoding that [`Self::decode`] reads.
     pub fn encode(&self, to: &mut Vec<u8>) {
-        postcard::to_io(self, to).expect("writing to memory cannot fail");
+        postcard::to_extend(self, to).expect("writing to memory cannot fail");
     }
 
     /// Decodes the first entry of `bytes`, and also returns the remaining bytes. `None` if the entry is malformed.

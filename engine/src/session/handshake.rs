@@ -160,7 +160,7 @@ impl NoiseHandshake {
     fn send_introduction(&self, state: &mut HandshakeState, transmit: &mut BytesMut) -> Result<(), PeerMisbehaved> {
         let PeerIdentity { public: _, boot, cluster, empty, wire } = self.config.identity;
         let introduction = Introduction { boot, cluster, empty, wire };
-        let payload = postcard::to_allocvec(&introduction).map_err(|_| PeerMisbehaved::IdentityGarbage)?;
+        let payload = postcard::to_vec(&introduction).map_err(|_| PeerMisbehaved::IdentityGarbage)?;
 
         let mut message = [0; MESSAGE_BYTES_MAX];
         let written = state.write_message(&payload, &mut message).map_err(forged)?;

@@ -42,6 +42,8 @@ pub struct Cluster {
     pub limits: Limits,
     /// Nodes that start from now on have these keys. Without any, they issue no causal tokens.
     pub keys: Option<KeyRing>,
+    /// Nodes that start from now on have these settings of the simulator.
+    pub faults: Faults,
     /// Replaces the largest size of a full mesh.
     pub full_mesh: Option<usize>,
     /// Replaces the time after which a failed member is reaped.
@@ -82,6 +84,7 @@ impl Cluster {
             retention,
             limits,
             keys: None,
+            faults: Faults::default(),
             full_mesh: None,
             failed_retention: None,
             abroad: BTreeSet::new(),
@@ -117,7 +120,7 @@ impl Cluster {
         disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());
         self.numbers += 1;
         let seed = *blake3::hash(&self.numbers.to_le_bytes()).as_bytes();
-        let mut engine = Engine::new(config, recovered, seed, Faults::default(), self.now);
+        let mut engine = Engine::new(config, recovered, seed, self.faults, self.now);
         engine.retain(self.retention.clone(), self.now);
         engine.expire_documents(self.now);
         engine.compact_after(16, 8);

@@ -68,7 +68,7 @@ fn model(draft: &Draft, deps: &[ChangeHash]) -> Option<Bytes> {
     let wall = 0_i64;
     let body = (deps, draft.actor.0.to_vec(), draft.seq, draft.start_op, wall, delete, writes);
     let mut bytes = b"knt1".to_vec();
-    bytes.extend(postcard::to_stdvec(&body).ok()?);
+    bytes.extend(postcard::to_vec(&body).ok()?);
     Some(bytes.into())
 }
 

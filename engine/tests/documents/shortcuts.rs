@@ -483,7 +483,7 @@ fn both_documents_judge_forged_notes_alike() {
         let [.., set, _] = &mut change.operations[..] else { return None };
         let Put(Str(text)) = &set.action else { return None };
         let packed = BASE64_NOPAD.decode(text.strip_prefix("k1")?.as_bytes()).ok()?;
-        let mut note = lz4_flex::decompress_size_prepended(&packed).unwrap_or(PLAIN_NOTE.to_vec());
+        let mut note = lz4_flex::block::decompress_size_prepended(&packed).unwrap_or(PLAIN_NOTE.to_vec());
         let at = random.index(note.len());
         match random.index(8) {
             0 => note = PLAIN_NOTE.to_vec(),
@@ -491,7 +491,8 @@ fn both_documents_judge_forged_notes_alike() {
             2..5 => note[at] = note[at].wrapping_add(1),
             _ => note[at] = note[at].wrapping_sub(1),
         }
-        set.action = Put(Str(format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note))).into()));
+        set.action =
+            Put(Str(format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::block::compress_prepend_size(&note))).into()));
         Some(encoded(change))
     });
     assert!(accepted > sampled(40), "{accepted}");
@@ -513,7 +514,7 @@ fn assert_verdict_in_any_order(role: &[u8], is_accepted: bool, b: u8) {
 
     let note = [&[0, 0, 0, 1], role, &actor(1).0[..], &[0, 0]].concat();
     let mut forged = expanded(&template);
-    let text = format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&note)));
+    let text = format!("k1{}", BASE64_NOPAD.encode(&lz4_flex::block::compress_prepend_size(&note)));
     forged.operations[1].action = Put(Str(text.into()));
     let forged = encoded(forged);
 

@@ -10,7 +10,7 @@ use knot_engine::{Address, Boot, Faults, Incarnation, Instant, NodeId, Random};
 const OVERHEAD_BYTES: usize = 60;
 
 pub(super) fn encoded_bytes(message: &Message) -> usize {
-    postcard::to_allocvec(message).unwrap().len()
+    postcard::to_vec(message).unwrap().len()
 }
 
 pub(super) struct Node {

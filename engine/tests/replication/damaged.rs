@@ -16,7 +16,7 @@ fn damaged(damage: impl Fn(&Bytes) -> Option<Bytes>) -> (TestNode, DocumentId, B
     let mut before = TestNode::new(Limits::default());
     before.write(&ada, 3);
     let is_change = |table: &Table| *table == Table::Changes;
-    let last = before.disk.iter().filter(|((table, _), _)| is_change(table)).map(|(_, value)| value.slice(2..)).last();
+    let last = before.disk.iter().rfind(|((table, _), _)| is_change(table)).map(|(_, value)| value.slice(2..));
     let spoil = |((table, key), value): ((Table, Bytes), Bytes)| {
         let value = if is_change(&table) { damage(&value)? } else { value };
         Some(((table, key), value))

@@ -545,8 +545,8 @@ fn the_correction_of_a_retry_does_not_undo_a_delete() {
     assert_eq!(cluster.read(1, &list), Ok(json!({"items": ["a", "b"]})));
     cluster.edit(0, &list, Edit::Delete).unwrap();
     cluster.converge();
-    for node in 0..2 {
-        assert!(cluster.nodes[node].engine.summary(&list).is_none_or(|summary| summary.deleted));
+    for node in &cluster.nodes[..2] {
+        assert!(node.engine.summary(&list).is_none_or(|summary| summary.deleted));
     }
 }
 

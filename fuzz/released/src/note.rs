@@ -66,15 +66,15 @@ impl Note {
             return Some(Self::default());
         }
 
-        let bytes = lz4_flex::decompress_size_prepended(&packed).expect("a note is compressed");
+        let bytes = lz4_flex::block::decompress_size_prepended(&packed).expect("a note is compressed");
         let (note, rest) = postcard::take_from_bytes(&bytes).expect("a note has the released format");
         assert!(rest.is_empty(), "a note has no further fields");
         Some(note)
     }
 
     pub(crate) fn to_action(&self) -> OpType {
-        let bytes = postcard::to_stdvec(self).expect("all lengths are known");
-        OpType::Put(format!("{PREFIX}{}", BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&bytes))).into())
+        let bytes = postcard::to_vec(self).expect("all lengths are known");
+        OpType::Put(format!("{PREFIX}{}", BASE64_NOPAD.encode(&lz4_flex::block::compress_prepend_size(&bytes))).into())
     }
 }
 

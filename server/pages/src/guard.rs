@@ -82,7 +82,7 @@ pub(crate) async fn admit(State(guard): State<Guard>, mut request: Request, next
         }
         (Ok(None), _) => to_login(request.method(), request.uri(), request.headers()),
         (Err(Refused { error, shell }), form) => {
-            let shell = shell.unwrap_or_else(|| Shell::bare(&guard.api, request.headers()));
+            let shell = shell.map_or_else(|| Shell::bare(&guard.api, request.headers()), |shell| *shell);
             shell.refuse(&error, form.map(|form| form.fields()).unwrap_or_default())
         }
     };
@@ -143,7 +143,7 @@ struct Admitted {
 struct Refused {
     error: ApiError,
     /// `None` if the request failed before its layout was built.
-    shell: Option<Shell>,
+    shell: Option<Box<Shell>>,
 }
 
 impl From<ApiError> for Refused {
@@ -177,7 +177,7 @@ async fn authorize(
     // A public page needs no login, but its form must come from this site. That prevents login CSRF.
     if page.needs == Needs::Nothing {
         if !is_safe(&method) && !is_same_origin(&headers) {
-            return Err(Refused { error: ApiError::CrossSite, shell: Some(shell) });
+            return Err(Refused { error: ApiError::CrossSite, shell: Some(Box::new(shell)) });
         }
         return Ok(Some(Admitted { shell, permit }));
     }
@@ -192,7 +192,7 @@ async fn authorize(
         // Grants replace the missing permission, because the handler of such a page checks each document.
         Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(Admitted { shell, permit })),
         Ok(()) => Ok(Some(Admitted { shell, permit })),
-        Err(error) => Err(Refused { error, shell: Some(shell) }),
+        Err(error) => Err(Refused { error, shell: Some(Box::new(shell)) }),
     }
 }
 

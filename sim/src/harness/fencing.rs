@@ -49,7 +49,7 @@ impl FenceMonitor {
 
     pub(super) async fn work(mut self) -> Infallible {
         if !self.scenario.faults.iter().any(|fault| clone_pair(fault).is_some()) {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await;
         }
 
         loop {

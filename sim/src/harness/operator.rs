@@ -83,7 +83,7 @@ impl Evictor {
 
     pub(super) async fn work(mut self) -> Infallible {
         if self.evictions.is_empty() {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await;
         }
 
         loop {

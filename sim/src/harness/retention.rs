@@ -21,7 +21,7 @@ pub(super) async fn force_leave_overdue(
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,
 ) -> Infallible {
-    let Some(after_ms) = scenario.bounds.force_leave_after_ms else { return std::future::pending().await };
+    let Some(after_ms) = scenario.bounds.force_leave_after_ms else { std::future::pending::<Infallible>().await };
 
     while site.now() < scenario.quiet_at() {
         for node in 0..scenario.nodes.len() {

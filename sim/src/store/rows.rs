@@ -124,7 +124,7 @@ fn record(sequence: u64, tag: &[u8]) -> Vec<u8> {
 
     // The other fields are flags, a time and counts.
     let fields = (id, vec![head], [false; 2], sequence, [0_u8; 4]);
-    postcard::to_extend(&fields, vec![RECORD_FORMAT]).expect("a vector has room")
+    postcard::to_vec(&(RECORD_FORMAT, fields)).expect("a vector has room")
 }
 
 /// The name of a document. The order of the names differs from that of their numbers, and one is the greatest possible.

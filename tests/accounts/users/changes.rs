@@ -11,7 +11,7 @@ use support::{Client, Reply, wait_for};
 use super::{create_app_role, post_form, start};
 
 fn write_if(client: &Client, method: &str, path: &str, condition: (&str, &str), body: &Value) -> Reply {
-    client.request(method, path, &[condition], Some(body.to_string().as_bytes()).filter(|_| method == "PUT"))
+    client.request(method, path, &[condition], (method == "PUT").then_some(body.to_string().as_bytes()))
 }
 
 #[test]

@@ -184,9 +184,9 @@ fn other_authors<'a>(ops: impl Iterator<Item = &'a Op>, own: &[Author]) -> Vec<A
 /// The hash that [`frame`] gives a body of these parts. Its length must fit one byte of LEB128.
 pub(super) fn short_hash(parts: [&[u8]; 3]) -> ChangeHash {
     let length = i8::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a short body");
-    let mut hashed = SmallVec::<[u8; 64]>::from_slice(&[CHUNK_CHANGE, length.cast_unsigned()]);
+    let mut hashed = SmallVec::<u8, 64>::from([CHUNK_CHANGE, length.cast_unsigned()]);
     for part in parts {
-        hashed.extend_from_slice(part);
+        hashed.extend(part);
     }
     sha256(&hashed)
 }

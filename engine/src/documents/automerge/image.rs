@@ -25,7 +25,7 @@ impl StateImage {
     /// `state` must come straight from the snapshot.
     pub(super) fn new(state: &DocumentState, genesis: ChangeHash, cut: &Cut, snapshot: &[u8]) -> Self {
         let entries = SharedEntries::new(&state.trees.merged, &state.trees.plain);
-        let body = postcard::to_stdvec(&(state, entries)).expect("the types have no maps of unknown length");
+        let body = postcard::to_vec(&(state, entries)).expect("the types have no maps of unknown length");
         Self([&[VERSION], &checksum(genesis, cut, snapshot, &body)[..], &body].concat().into())
     }
 

@@ -173,8 +173,8 @@ impl OpRole {
 
 /// Encodes a value as text, which is all that earlier releases accept. Compression removes the repeated authors of ids.
 pub(super) fn pack(value: &impl Serialize) -> String {
-    let bytes = postcard::to_stdvec(value).expect("the types have no maps of unknown length");
-    BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&bytes))
+    let bytes = postcard::to_vec(value).expect("the types have no maps of unknown length");
+    BASE64_NOPAD.encode(&lz4_flex::block::compress_prepend_size(&bytes))
 }
 
 /// Reverts [`pack`] for untrusted text, and checks the declared size before it allocates.
@@ -185,7 +185,7 @@ pub(super) fn unpack<T: DeserializeOwned>(text: &str, bytes_max: usize) -> Optio
         return None;
     }
 
-    let bytes = lz4_flex::decompress(block, size).ok()?;
+    let bytes = lz4_flex::block::decompress(block, size).ok()?;
     let (value, trailing) = postcard::take_from_bytes::<T>(&bytes).ok()?;
     trailing.is_empty().then_some(value)
 }

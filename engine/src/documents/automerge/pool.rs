@@ -24,7 +24,7 @@ const DOUBLING_BYTES_MIN: usize = 512 << 10;
 pub(super) struct Serial(pub(super) u32);
 
 /// A list of serials that usually has one.
-pub(super) type Serials = SmallVec<[Serial; 4]>;
+pub(super) type Serials = SmallVec<Serial, 4>;
 
 /// A range of the pool's text, or of another array.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,6 @@
 mod groups;
 
 use serde_json::{Map, Number, Value};
-use smallvec::smallvec;
 
 pub(super) use self::groups::{are_interchangeable, groups};
 use super::identity::Digest;
@@ -321,9 +320,9 @@ fn write_scalar(json: &mut Vec<u8>, scalar: impl serde::Serialize) {
 /// The slots of each field in the union of `maps`, in the order of their names. Removed fields are included.
 pub(super) fn field_slots(tree: TreeRef<'_>, maps: &[Serial]) -> Vec<Serials> {
     if let [map] = maps {
-        return tree.slots(*map).map(|slot| smallvec![slot]).collect();
+        return tree.slots(*map).map(|slot| Serials::from([slot])).collect();
     }
     let mut slots: Vec<Serial> = maps.iter().flat_map(|map| tree.slots(*map)).collect();
     slots.sort_by_key(|slot| tree.name(*slot));
-    slots.chunk_by(|one, next| tree.name(*one) == tree.name(*next)).map(Serials::from_slice).collect()
+    slots.chunk_by(|one, next| tree.name(*one) == tree.name(*next)).map(Serials::from).collect()
 }

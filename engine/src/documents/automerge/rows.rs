@@ -253,7 +253,7 @@ pub(super) struct Rows<'a> {
     name_bytes_left: u64,
     predecessors_left: u64,
     /// Those of the last row.
-    predecessors: SmallVec<[Reference; 2]>,
+    predecessors: SmallVec<Reference, 2>,
     object_actors: Runs<'a, u64>,
     object_counters: Runs<'a, u64>,
     key_actors: Runs<'a, u64>,

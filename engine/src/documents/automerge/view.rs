@@ -115,7 +115,7 @@ impl<'a> ViewReader<'a> {
 
     /// The union of these stored maps. Without any, it is a new, empty object.
     pub(super) fn object(self, maps: &[Serial]) -> Object<'a> {
-        Object { reader: self, maps: Serials::from_slice(maps), replaced_lives: &[], open_fields: BTreeMap::new() }
+        Object { reader: self, maps: Serials::from(maps), replaced_lives: &[], open_fields: BTreeMap::new() }
     }
 
     /// A value that the edit writes.
@@ -177,7 +177,7 @@ impl<'a> ViewReader<'a> {
     }
 
     fn rival(self, group: &[Serial], written_by: Id, removed_by: Option<Id>) -> Rival<'a> {
-        Rival { item: self.stored_item(Serials::from_slice(group)), written_by, removed_by, was_equal: false }
+        Rival { item: self.stored_item(Serials::from(group)), written_by, removed_by, was_equal: false }
     }
 
     /// Such a write counts as covered.

@@ -64,7 +64,7 @@ pub(super) fn document(
     let hosts = match updates_plain {
         false => Hosts::Scratch,
         true if state.roots.lives.is_empty() => Hosts::New(Id::ROOT),
-        true => Hosts::Stored(Serials::from_slice(&[Serial::ROOT])),
+        true => Hosts::Stored(Serials::from([Serial::ROOT])),
     };
     let is_recreation = root.maps.is_empty();
     let is_suspect = (is_recreation || state.may_drift_anywhere) && writer.may_differ(&root.maps, &hosts);
@@ -310,7 +310,7 @@ impl ViewWriter<'_> {
                 surplus.push(*value);
                 continue;
             }
-            represented.extend_from_slice(copies.origins(value));
+            represented.extend(copies.origins(value));
         }
 
         merged_values.iter().all(|value| represented.contains(value)).then_some((hosts, surplus))

@@ -55,7 +55,7 @@ pub(super) enum News {
 /// A run that has told no counts.
 pub(in crate::engine) fn uncounted(node: NodeId, zone: ZoneHash, incarnation: Incarnation, seal: Seal) -> Statement {
     // Every node derives the same tag.
-    let name = postcard::to_extend(&(node, zone, incarnation), Vec::new()).unwrap_or_default();
+    let name = postcard::to_vec(&(node, zone, incarnation)).unwrap_or_default();
     let run = RunTag(blake3::hash(&name).as_bytes().first_chunk().copied().unwrap_or_default());
     let counts = [Count { given_up: 0, writes: 1 }; 2];
     let numbering = Numbering::Uncounted;

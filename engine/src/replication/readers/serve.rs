@@ -102,7 +102,7 @@ pub(crate) struct RepairResponses {
 impl Cursor {
     fn encode(&self) -> Bytes {
         // Serialising into memory cannot fail.
-        postcard::to_stdvec(self).unwrap_or_default().into()
+        postcard::to_vec(self).unwrap_or_default().into()
     }
 }
 

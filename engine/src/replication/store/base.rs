@@ -20,6 +20,7 @@ use crate::identity::ChangeHash;
 use crate::knob;
 use crate::retention::TrimFailure;
 use crate::storage::Write;
+use crate::wire::append_encoded;
 
 /// Distinguishes parts from changes.
 const MAGIC: &[u8] = b"knot-base";
@@ -75,7 +76,7 @@ impl Base {
     /// Encodes a base. `log` must begin at the snapshot's cut.
     pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Result<Self, TrimFailure> {
         let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
-        let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).map_err(|_| TrimFailure::Internal)?;
+        let bytes = postcard::to_vec(&(&snapshot, &concurrent)).map_err(|_| TrimFailure::Internal)?;
         let count = bytes.len().div_ceil(knob!("base_part_bytes", PART_BYTES));
         let count = u8::try_from(count).map_err(|_| TrimFailure::TooLarge)?;
         // Each part takes the row of a replaced change.
@@ -86,7 +87,7 @@ impl Base {
 
         let mut parts = Vec::new();
         for (index, payload) in (0..count).zip(bytes.chunks(knob!("base_part_bytes", PART_BYTES))) {
-            let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).map_err(|_| TrimFailure::Internal)?;
+            let header = append_encoded(MAGIC.to_vec(), &(rank, index));
             parts.push(Bytes::from([&header[..], payload].concat()));
         }
 
@@ -100,7 +101,7 @@ impl Base {
     /// Each part needs the row of a replaced change, and a large document may have too few changes. The cut then claims
     /// more. That shifts only the indexes in the leaf's own log.
     pub(crate) fn for_leaf(Snapshot { cut, kept }: Snapshot, genesis: &ChangeHash) -> Option<Self> {
-        let cut_bytes = postcard::to_stdvec(&cut).ok()?.len();
+        let cut_bytes = postcard::to_vec(&cut).ok()?.len();
         let parts_max = (cut_bytes + kept.len() + FRAMING_BYTES_MAX).div_ceil(knob!("base_part_bytes", PART_BYTES));
         let cut = cut.with_changes_min(u32::try_from(parts_max).ok()?);
 

@@ -37,7 +37,7 @@ use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Departures, Record, Status};
 use crate::storage::{Query, Table, Write};
 use crate::time::Wall;
-use crate::wire::CHANGE_BYTES_MIN;
+use crate::wire::{CHANGE_BYTES_MIN, append_encoded};
 
 pub(crate) const FORMAT: u8 = 1;
 
@@ -501,8 +501,7 @@ pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
     const CAPACITY_BYTES: usize = 128;
     let mut bytes = Vec::with_capacity(CAPACITY_BYTES);
     bytes.push(FORMAT);
-    // Serialising into memory cannot fail.
-    let mut bytes = postcard::to_extend(record, bytes).unwrap_or_default();
+    let mut bytes = append_encoded(bytes, record);
     // Drivers may retain the buffer.
     bytes.shrink_to_fit();
     bytes.into()

@@ -79,7 +79,8 @@ impl Link {
 
         // The rest of an interrupted progress report precedes the message.
         let start = std::mem::take(&mut self.owed_bytes);
-        let mut bytes = postcard::to_extend(message, vec![0; start + LENGTH_BYTES]).map_err(malformed)?;
+        let mut bytes = vec![0; start + LENGTH_BYTES];
+        postcard::to_extend(message, &mut bytes).map_err(malformed)?;
         let length = u32::try_from(bytes.len() - start - LENGTH_BYTES).map_err(malformed)?;
         bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 

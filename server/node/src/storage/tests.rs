@@ -92,7 +92,7 @@ fn a_migration_keeps_concurrent_commits_and_can_be_killed_at_every_step() {
 #[test]
 fn format_2_is_converted_packed_and_converted_back() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join(FILE_NAME), lz4_flex::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
+    fs::write(dir.path().join(FILE_NAME), lz4_flex::block::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
     let mut model = contents(&RedbStorage::open(dir.path()).unwrap());
     let store = converted(dir.path());
     let plain_bytes: usize = model.iter().map(|((_, key), value)| key.len() + value.len()).sum();

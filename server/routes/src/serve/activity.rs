@@ -139,7 +139,7 @@ impl Activity {
     /// Closes the connection only if it is waiting. Returns whether it did.
     pub(super) fn close(&self) -> bool {
         let close = |phase| self.is_waiting_in(phase).then_some(CLOSED);
-        self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, close).is_ok()
+        self.phase.try_update(Ordering::Relaxed, Ordering::Relaxed, close).is_ok()
     }
 
     /// Restarts the header timeout after the TLS handshake.
@@ -161,7 +161,7 @@ impl Activity {
         // A client may finish its upload before it reads, so an upload restarts the timeout of a blocked write.
         if is_ready {
             let restart = |blocked: u64| (blocked != UNBLOCKED).then(|| self.now_ms());
-            let _ = self.blocked_since_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
+            let _ = self.blocked_since_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, restart);
         }
 
         let phase = self.phase.load(Ordering::Relaxed);
@@ -232,7 +232,7 @@ impl Activity {
     fn enter(&self, phase: u8) -> bool {
         let next = |current| (current != CLOSED).then_some(phase);
         self.since_ms.store(self.now_ms(), Ordering::Relaxed);
-        self.phase.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+        self.phase.try_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
     fn has_passed(&self, since_ms: u64, limit: Duration) -> bool {

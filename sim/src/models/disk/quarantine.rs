@@ -113,7 +113,7 @@ fn updated_record(row: &[u8], before: &Log, after: &Log) -> Bytes {
         }
     }
 
-    let mut updated: Vec<u8> = postcard::to_extend(&record, Vec::new()).expect("memory takes any record");
+    let mut updated: Vec<u8> = postcard::to_vec(&record).expect("memory takes any record");
     updated.extend_from_slice(rest);
     updated.into()
 }

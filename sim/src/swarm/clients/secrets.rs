@@ -118,7 +118,7 @@ fn listens_for(client: &Client, step: &Step) -> Duration {
 /// Searches the leaves regularly. It records a secret only the first time that it appears in a location of a leaf.
 pub(super) async fn watch_leaves(client: &Client) -> Infallible {
     if !client.swarm.has_step(Verb::concerns_secrets) {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     }
 
     let mut known: BTreeMap<(Principal, Location), BTreeSet<u32>> = BTreeMap::new();

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::pool::{Serial, Serials};
@@ -34,23 +34,23 @@ enum Kinship {
 }
 
 /// Sorts concurrent values, the greatest id first, into groups that unite. The winner is first.
-pub(in crate::documents::automerge) fn groups(tree: TreeRef<'_>, live: &[Serial]) -> SmallVec<[Serials; 2]> {
+pub(in crate::documents::automerge) fn groups(tree: TreeRef<'_>, live: &[Serial]) -> SmallVec<Serials, 2> {
     // Nothing has to be decided without a container or a counter.
     let may_unite = |value: &Serial| tree.datum(*value).is_container() || tree.is_counter(*value);
     if live.len() == 1 || !live.iter().any(may_unite) {
-        return live.iter().map(|value| smallvec![*value]).collect();
+        return live.iter().map(|value| Serials::from([*value])).collect();
     }
 
     let mut kinships = kinships_of(tree, live);
     let joined = join_counters_without_start(tree, &mut kinships, live);
 
     let mut indexes: BTreeMap<Kinship, usize> = BTreeMap::new();
-    let mut groups: SmallVec<[Serials; 2]> = SmallVec::new();
+    let mut groups: SmallVec<Serials, 2> = SmallVec::new();
     for (kinship, value) in kinships.iter().zip(live) {
         let index = *indexes.entry(*kinship).or_insert(groups.len());
         match groups.get_mut(index) {
             Some(group) => group.push(*value),
-            None => groups.push(smallvec![*value]),
+            None => groups.push(Serials::from([*value])),
         }
     }
 

@@ -38,7 +38,7 @@ impl Repeat {
 
         // The key depends only on the removed values, so every server derives the same one.
         let removed_ids: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
-        let removed_ids = postcard::to_stdvec(&removed_ids).expect("ids have a fixed size");
+        let removed_ids = postcard::to_vec(&removed_ids).expect("ids have a fixed size");
         let key = IdempotencyKey::recorded(
             *blake3::derive_key("knot 2026 correction", &removed_ids).first_chunk()?,
             CORRECTION,

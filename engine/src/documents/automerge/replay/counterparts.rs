@@ -188,7 +188,7 @@ impl<'a> Counterparts<'a> {
         let found = if self.old.tree().parent(container).is_some() {
             self.group_of(container)
         } else if self.root(container).is_some() {
-            Serials::from_slice(&self.present.roots.shown)
+            Serials::from(self.present.roots.shown.as_slice())
         } else {
             Serials::new()
         };

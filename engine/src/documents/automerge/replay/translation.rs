@@ -421,7 +421,7 @@ impl<'a> Translation<'a> {
         let mut containers = self.found.containers(parent);
         if containers.is_empty() {
             // The edited life is replaced, and its fields are conflicts of the new one.
-            containers = Serials::from_slice(&self.found.present.roots.shown);
+            containers = Serials::from(self.found.present.roots.shown.as_slice());
         }
         let container = self.destination(parent).unwrap_or(Id::ROOT);
 

@@ -71,7 +71,7 @@ impl<'s, 'a> UnseenSearch<'s, 'a> {
 
         let mut counterparts = self.found.values(original);
         if counterparts.is_empty() {
-            counterparts = Serials::from_slice(&[counter]);
+            counterparts = Serials::from([counter]);
         }
         let mut uncovered = old.tree.tally(original).into_iter().flat_map(|tally| tally.uncovered.values());
         Shown::new(tree, &counterparts).value() != Shown::new(old, &[original]).value()

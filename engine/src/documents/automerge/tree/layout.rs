@@ -107,7 +107,7 @@ impl Tree {
 
     pub(in crate::documents::automerge) fn mark_moved(&mut self, marker: Serial) {
         self.set(marker, Flag::Moved);
-        for insertion in Serials::from_slice(self.marker(marker).unwrap_or_default()) {
+        for insertion in Serials::from(self.marker(marker).unwrap_or_default()) {
             if self.position_of(insertion) == Some(insertion) {
                 self.set(insertion, Flag::Moved);
             }
@@ -172,8 +172,7 @@ impl<'a> Layout<'a> {
     /// The slots that hold the values of an element.
     #[inline]
     pub(in crate::documents::automerge) fn slots(&self, index: usize) -> Serials {
-        self.exception(index)
-            .map_or_else(|| Serials::from_slice(&[self.position(index)]), |parts| Serials::from_slice(&parts.slots))
+        self.exception(index).map_or_else(|| Serials::from([self.position(index)]), |parts| parts.slots.clone())
     }
 
     /// The position that shows an element.
@@ -229,7 +228,7 @@ impl ResolvedArray {
 
     fn new(tree: TreeRef<'_>, lists: &[Serial]) -> Self {
         let sequence = Layout::all_positions(tree, lists);
-        let mut array = Self { lists: Serials::from_slice(lists), ..Self::default() };
+        let mut array = Self { lists: Serials::from(lists), ..Self::default() };
         let mut exception_at = array.gather_insertions(tree, &sequence);
         array.apply_moves(tree, &sequence, &mut exception_at);
 

@@ -261,7 +261,7 @@ impl Tree {
 
     /// Sets [`Flag::Hidden`] on a value and its contents.
     fn hide(&mut self, value: Serial) {
-        let mut next = Serials::from_slice(&[value]);
+        let mut next = Serials::from([value]);
         while let Some(inner) = next.pop() {
             if !self.has(inner, Flag::Hidden) {
                 self.set(inner, Flag::Hidden);
@@ -275,7 +275,7 @@ impl Tree {
     /// Covers the `seen` values and increments inside a value, but not the value itself. Returns whether that was all.
     fn cover(&mut self, pool: &Pool, value: Serial, seen: Seen<'_>) -> bool {
         let mut has_seen_all = true;
-        let mut next = Serials::from_slice(&[value]);
+        let mut next = Serials::from([value]);
         while let Some(inner) = next.pop() {
             if inner != value {
                 if !seen.has(inner, pool) {

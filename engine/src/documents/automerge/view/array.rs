@@ -70,7 +70,7 @@ impl<'a> Array<'a> {
         let mut removed: Vec<Rival<'a>> = layout.removed().flat_map(|slots| reader.stranded(slots)).collect();
         removed.sort_by_key(|rival| rival.item.id());
 
-        let mut array = Self { reader, lists: Serials::from_slice(lists), layout, pieces: Vec::new(), len: 0, removed };
+        let mut array = Self { reader, lists: Serials::from(lists), layout, pieces: Vec::new(), len: 0, removed };
         array.push(Piece::Closed(0..array.layout.len()));
         array
     }
@@ -195,7 +195,7 @@ impl<'a> Array<'a> {
 
     fn read(&self, index: usize) -> Box<Element<'a>> {
         let item = self.reader.winner(&self.layout.slots(index)).expect("a shown element has a live value");
-        let stored = StoredElement { index, values: Serials::from_slice(&item.stored), is_moved: false };
+        let stored = StoredElement { index, values: item.stored.clone(), is_moved: false };
         Box::new(Element { item, origin: ElementOrigin::Stored(stored) })
     }
 

@@ -239,7 +239,7 @@ impl RunsReplay<'_> {
                 self.outcome.listed.insert(pointer);
                 continue;
             }
-            let name = postcard::to_stdvec(&(&run.changes, &pointer)).expect("the map has a known length");
+            let name = postcard::to_vec(&(&run.changes, &pointer)).expect("the map has a known length");
             let increment = Edit::Increment { pointer: pointer.clone(), by: amount };
             self.write(&increment, ReplayWrite { key: Some(IdempotencyKey::new(&name)), ..by }, &pointer);
         }

@@ -129,7 +129,7 @@ impl Run {
     fn check(&mut self) {
         let (probe, sequence) = (self.some_key(), self.random.below(self.sequence + 2));
         let (name, limit) = (self.name(), [1, 7, usize::MAX][self.random.index(3)]);
-        let after = Some(self.name()).filter(|_| self.random.index(3) > 0);
+        let after = (self.random.index(3) > 0).then(|| self.name());
         let prefix: String = name.chars().take(self.random.index(8)).collect();
         let Self { index, model, .. } = self;
         model.check_documents(index, probe);

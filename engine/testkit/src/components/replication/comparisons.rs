@@ -178,7 +178,7 @@ impl Comparisons {
 
     /// Forwards pending frames and returns whether there were any.
     fn forward(&mut self, from: usize) -> Result<bool, String> {
-        let frames: Vec<(SessionId, Frame)> = self.servers[from].frames.drain(..).collect();
+        let frames: Vec<(SessionId, Frame)> = std::mem::take(&mut self.servers[from].frames);
         let mut any = false;
         let stream = self.streams[from];
         for (_, frame) in frames.into_iter().filter(|(session, _)| *session == stream) {

@@ -120,7 +120,7 @@ impl Reviews {
     /// Runs the server until it is idle, and returns the only answer to each review.
     fn answers(&mut self, asked: &[ReadId]) -> Result<Vec<Answer>, String> {
         self.server.settle();
-        let events: Vec<Event> = self.server.events.drain(..).collect();
+        let events: Vec<Event> = std::mem::take(&mut self.server.events);
         let answer = |asked: &ReadId| {
             let mut answers = events.iter().filter_map(|event| {
                 let Event::Reviewed(id, answer) = event else { return None };

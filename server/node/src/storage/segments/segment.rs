@@ -99,7 +99,7 @@ impl Listing {
         let mut payload = Vec::new();
         put_number(&mut payload, range.start.into());
         put_number(&mut payload, range.end.into());
-        payload.extend(lz4_flex::compress_prepend_size(heads));
+        payload.extend(lz4_flex::block::compress_prepend_size(heads));
         Self { data_end: range.end, payload }
     }
 
@@ -364,7 +364,7 @@ impl Segment {
 /// Decodes a frame of the keys file into the part of the data file that it lists, and the heads in that part.
 fn decode_heads(mut payload: &[u8]) -> Option<(Range<u32>, Heads)> {
     let range: Range<u32> = take_number(&mut payload)?..take_number(&mut payload)?;
-    let plain = lz4_flex::decompress_size_prepended(payload).ok()?;
+    let plain = lz4_flex::block::decompress_size_prepended(payload).ok()?;
 
     let mut rest = plain.as_slice();
     let mut heads = Vec::new();

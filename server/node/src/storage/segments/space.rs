@@ -108,7 +108,7 @@ impl Gauge {
         // Other threads must stay in doubt until the measurement is done, and their later writes still count.
         let exact_bytes = folder.exact_free_bytes();
         let subtract = |bytes: u64| Some(bytes.saturating_sub(unmeasured_bytes));
-        let _ = self.unmeasured_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let _ = self.unmeasured_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         exact_bytes
     }
 }

@@ -218,7 +218,7 @@ pub(super) fn salvage(backend: &WatchedFile, key: &JournalKey, applied: u64) -> 
 }
 
 fn read_halves<'a>(bytes: &'a [u8], key: &JournalKey) -> Vec<Half<'a>> {
-    bytes.chunks_exact(HALF_BYTES).map(|half| Half::read(half, key)).collect()
+    bytes.as_chunks::<HALF_BYTES>().0.iter().map(|half| Half::read(half, key)).collect()
 }
 
 /// The halves whose generations the tree lacks, oldest first.

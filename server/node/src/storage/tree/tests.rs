@@ -56,7 +56,7 @@ fn finish_pass(store: &RedbStorage) -> Result<(), StorageError> {
 
 fn folder_of_format_2() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join(FILE_NAME), lz4_flex::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
+    fs::write(dir.path().join(FILE_NAME), lz4_flex::block::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
     dir
 }
 

@@ -180,7 +180,7 @@ mod tests {
     fn a_feed_gets_every_key_under_its_prefixes() {
         const TEXTS: [&str; 9] = ["a", "aa", "aab", "ab", "abé", "abè", "b", "ba", "é"];
         let mut board = Board::default();
-        let feeds = TEXTS.map(|prefix| add(&mut board, Some("c").filter(|_| prefix != "ab"), &[prefix], None));
+        let feeds = TEXTS.map(|prefix| add(&mut board, (prefix != "ab").then_some("c"), &[prefix], None));
         TEXTS.iter().for_each(|key| _ = push(&mut board, id("c", key), &Reading::Absent));
         for (feed, prefix) in feeds.into_iter().zip(TEXTS) {
             assert!(keys(&mut board, feed).iter().eq(TEXTS.iter().filter(|key| key.starts_with(prefix))), "{prefix}");

@@ -34,7 +34,7 @@ pub(crate) struct Kept {
 pub(super) fn row(number: u64, user: Option<String>, Discarded { stored, scan, node }: Discarded<'_>) -> Option<Write> {
     let changes = unsent_changes(scan, stored, node).filter(|changes| !changes.is_empty())?;
     let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
-    let bytes = postcard::to_extend(&Kept { user, id: stored.id.clone(), changes, origin }, Vec::new()).ok()?;
+    let bytes = postcard::to_vec(&Kept { user, id: stored.id.clone(), changes, origin }).ok()?;
     Some(Write { table: Table::Meta, key: key(number), value: Some(bytes.into()) })
 }
 

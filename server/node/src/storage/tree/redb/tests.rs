@@ -198,7 +198,7 @@ fn a_newer_format_is_refused() {
 #[test]
 fn a_store_of_an_older_version_is_read() {
     let dir = tempfile::tempdir().expect("a folder");
-    let file = lz4_flex::decompress_size_prepended(FIXTURE_V1).expect("the fixture is whole");
+    let file = lz4_flex::block::decompress_size_prepended(FIXTURE_V1).expect("the fixture is whole");
     fs::write(dir.path().join(FILE_NAME), file).expect("written");
     let store = RedbStorage::open(dir.path()).expect("opened");
     assert_eq!(

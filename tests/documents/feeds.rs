@@ -111,7 +111,7 @@ fn a_refused_feed_leaves_the_others_open_and_a_lost_right_ends_the_connection() 
     assert_eq!([0, 1].map(|index| feeds.next(index).unwrap().data["status"].clone()), [403, 400]);
     assert_eq!([2, 3].map(|index| feeds.snapshot(index)), [["change 1"]; 2]);
 
-    let (limited, _) = ann.token(&["documents:b"], &[]);
+    let (limited, _) = ann.token(&["documents:b"], &["read *"]);
     let mut of_token = Feeds::open(&limited, &[feed_of("a"), feed_of("b")]);
     assert_eq!(of_token.next(0).unwrap().data["status"], 403);
     assert_eq!(of_token.snapshot(1), ["change 1"]);

@@ -2,12 +2,16 @@
 
 mod mixed;
 
-use serde_json::json;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
 use steps::upgrade::{assert_nothing_is_quarantined, check, write};
 use support::accounts::create_administrator;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal};
 use support::releases::{self, Commit, Release};
 use support::{Server, Setup, wait_until};
+
+const WATCHED_AFTER_UPGRADE: Duration = Duration::from_secs(3);
 
 #[test]
 fn a_cluster_is_upgraded_one_server_after_another() {
@@ -24,6 +28,9 @@ fn upgrade_one_after_another(old: &Release) {
         assert!(servers[index].stop().success());
         servers[index].setup.binary = None;
         servers[index].restart();
+        if index + 1 == servers.len() {
+            wait_until_complete_but_never_behind(&servers[..index]);
+        }
         wait_until_alive(&servers);
         for (at, server) in servers.iter().enumerate() {
             write(server, &format!("step{index}-{at}"));
@@ -34,6 +41,17 @@ fn upgrade_one_after_another(old: &Release) {
         wait_until_equal(&servers, SPREAD_TIMEOUT);
     }
     check(&servers, "before");
+}
+
+/// At the last upgrade, each server counts its old data as one write, which its peers hold without a proof.
+fn wait_until_complete_but_never_behind(servers: &[Server]) {
+    let started = Instant::now();
+    wait_until("all servers are complete", || {
+        let states: Vec<Value> =
+            servers.iter().map(|it| cluster::status(it)["completeness"][0]["state"].take()).collect();
+        assert!(states.iter().all(|state| state != "behind"), "{states:?}");
+        started.elapsed() > WATCHED_AFTER_UPGRADE && states.iter().all(|state| state == "complete")
+    });
 }
 
 #[test]

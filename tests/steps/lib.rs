@@ -4,7 +4,6 @@
 
 #![expect(missing_debug_implementations, reason = "nobody prints a fixture")]
 #![expect(clippy::new_without_default, reason = "these constructors create folders")]
-#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
 
 pub mod backup;
 pub mod bulk;

@@ -98,9 +98,10 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, CONDITION_TIMEOUT, || condition().then_some(()));
 }
 
+/// The binary in the folder of this test's profile.
 pub fn knot() -> PathBuf {
     let here = std::env::current_exe().unwrap();
-    here.ancestors().nth(2).unwrap().join("knot")
+    here.ancestors().map(|folder| folder.join("knot")).find(|path| path.is_file()).expect("cargo has built knot")
 }
 
 /// Prints even when output is captured.

@@ -488,47 +488,35 @@ fn a_server_hears_the_counts_of_a_member_that_cannot_hear_it() {
     assert_eq!(missing(&cluster, 0, &zone()), [(1, 20)]);
 }
 
-/// Three servers of one zone, and the index of the only one that plays an earlier release.
+/// Servers of one zone, and the index of the last, which is the only one that plays an earlier release.
 fn mixed_cluster() -> (Cluster, usize) {
     let mut cluster = Cluster::keeping(0, Duration::from_secs(3_600));
     cluster.faults = Faults::default().with_mixed_versions(true);
-    (0..3).for_each(|node| cluster.start(node, Disk::new()));
-    cluster.run(10_000);
+    let mut last = 0;
+    loop {
+        cluster.start(last, Disk::new());
+        // The engine chooses by the node's id.
+        if cluster.nodes[last].engine.me().record.node.0[1].is_multiple_of(3) {
+            break;
+        }
+        last += 1;
+    }
+    assert!(last >= 2, "a third server must reach both ends of a failed link");
 
-    let is_earlier = |node: &usize| cluster.nodes[*node].engine.me().record.node.0[1].is_multiple_of(3);
-    let earlier: Vec<usize> = (0..3).filter(is_earlier).collect();
-    assert_eq!(earlier.len(), 1);
-    (cluster, earlier[0])
+    cluster.run(10_000);
+    (cluster, last)
 }
 
 #[test]
 fn a_failed_link_to_an_earlier_release_makes_the_answer_unknown() {
     let (mut cluster, earlier) = mixed_cluster();
-    let asked = (earlier + 1) % 3;
-    assert_eq!(answers(&cluster, asked), ["complete"; 2]);
+    assert_eq!(answers(&cluster, 0), ["complete"; 2]);
 
-    cluster.failed_links.insert((asked.min(earlier), asked.max(earlier)));
+    cluster.failed_links.insert((0, earlier));
     cluster.held = Some(Vec::new());
     write(&mut cluster, earlier, &zone(), 0..5);
-    cluster.run(6_000);
-    cluster.run_watching(10_000, &mut |cluster| assert_ne!(answers(cluster, asked)[1], "complete"));
-}
 
-#[test]
-fn no_server_is_behind_at_the_upgrade_of_the_last_earlier_release() {
-    let (mut cluster, earlier) = mixed_cluster();
-    write(&mut cluster, earlier, &zone(), 0..5);
-    cluster.run(10_000);
-    stop(&mut cluster, earlier, &[]);
-
-    let mut check = |cluster: &Cluster| {
-        for node in (0..3).filter(|node| *node != earlier) {
-            assert!(!answers(cluster, node).contains(&"behind"));
-        }
-    };
-    cluster.partition(&[]);
-    cluster.faults = Faults::default();
-    cluster.start_watching(earlier, cluster.nodes[earlier].disk.clone(), &mut check);
-    cluster.run_watching(20_000, &mut check);
-    (0..3).for_each(|node| assert_eq!(answers(&cluster, node), ["complete"; 2]));
+    // Each member is probed at least once in two rounds.
+    cluster.run(2_000 * u64::try_from(cluster.nodes.len()).unwrap());
+    cluster.run_watching(10_000, &mut |cluster| assert_eq!(answers(cluster, 0)[1], "unknown"));
 }

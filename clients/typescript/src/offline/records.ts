@@ -2,8 +2,8 @@
  * Splits a row into the records that IndexedDB holds.
  *
  * A full store refuses every put, even one that shrinks a record, but it allows deletes. So each part of a row that
- * must be removable from a full store is a record of its own: a version from a feed, the branch, the
- * number of its open edits, and each refusal. A record is a row with only that part.
+ * must be removable from a full store is a record of its own: a version from a feed, the branch, the number of its open
+ * edits, and each refusal. A record is a row with only that part.
  */
 
 import type { Row } from "./row.js";

@@ -103,6 +103,8 @@ fn a_server_that_was_down_gives_no_all_clear_for_its_zone() {
     Shell::on(&servers[2]).expect("knot wait --in-sync --servers 3", 0, "in sync");
     servers[0].stop();
     servers[1].client().put(&format!("{ORDERS}/1"), &json!({})).expect(201);
+    // The response can overtake the count that goes to the other zone.
+    Shell::on(&servers[1]).expect("knot wait --in-sync", 0, "in sync");
     servers[1].kill();
     cluster::wait_for_status(&servers[2], "n1", "failed", cluster::JOIN_TIMEOUT);
     servers[0].restart();

@@ -19,7 +19,7 @@ export type Shape =
 const ANY_RESPONSE: Shape = (value) => typeof value === "object" && value !== null;
 
 /** Parses what `server` has sent, and fails with `decode` unless it has the shape. */
-export function parseResponse(server: string, text: string, bigints: BigInts, shape: Shape = ANY_RESPONSE): object {
+export function parseResponse(server: string, text: string, bigints: BigInts, shape = ANY_RESPONSE): object {
   let value;
   try {
     value = decodeJson(text, bigints);

@@ -1,6 +1,7 @@
 import { type Row, shownValue } from "./row.js";
 
 /** A document as the mirror showed it at one moment. Pass it as the `base` of a write that edits this value. */
+// eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- it carries the type of its mirror
 export class Version<T extends object> {
   readonly #row: Row;
 

@@ -326,6 +326,55 @@ check("a valid result is not refused for a step on the way", async ({ docs, devi
   assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
 });
 
+check("a correction overtakes the edits before it, and increments stay increments", async ({ docs, device }) => {
+  await docs.setSchema({ properties: { title: { minLength: 1 }, stock: { minimum: 0 } } });
+  const start = { title: "Old", likes: 0, stock: 0, items: [{ id: "x", n: 0 }] };
+  const merge = (patch: Doc): Edit => ({ type: "merge", patch });
+  const put = (fields: Doc): Edit => ({ type: "put", value: { ...start, ...fields } });
+  const add = (pointer: string, by = 1): Edit => ({ type: "increment", pointer, by });
+  const [clear, like, retype] = [merge({ title: "" }), add("/likes"), merge({ title: "New" })];
+  const insert: Edit = { type: "patch", operations: [{ op: "add", path: "/items/0", value: { id: "w" } }] };
+
+  // What the user does offline, and the fields that change. Meanwhile, another user adds 10 likes.
+  const cases: [Edit[], Doc][] = [
+    [[clear, like, put({ title: "", likes: 1, done: true }), like, retype], { title: "New", likes: 12, done: true }],
+    [
+      [clear, add("/items/0/n"), insert, like, retype],
+      { title: "New", likes: 11, items: [{ id: "w" }, { id: "x", n: 1 }] },
+    ],
+    [[clear, add("/stock"), like, merge({ title: "New", stock: 7 })], { title: "New", likes: 11, stock: 7 }],
+    [
+      [add("/stock", -1), like, put({ likes: 1, stock: -1, done: true }), add("/stock", 3)],
+      { likes: 11, stock: 2, done: true },
+    ],
+    [[add("/stock", -1), like, retype, like, merge({ stock: 5 })], { title: "New", likes: 12, stock: 5 }],
+    [[merge({ stock: -1 }), like, add("/stock", 3)], { likes: 11, stock: 2 }],
+  ];
+  for (const key of [...cases.keys(), "deleted", "online"]) await docs.put(`${key}`, start, EVERYWHERE);
+  await servers.revive([0, 1, 2]);
+  const page = await openOffline(device);
+  for (const [index, [edits]] of cases.entries()) {
+    for (const edit of edits) assert.equal(await write(page, `${index}`, edit), "ok");
+    await docs.increment(`${index}`, "/likes", 10, EVERYWHERE);
+  }
+  for (const key of ["deleted", "created"]) {
+    for (const edit of [put({ title: "" }), like, { type: "delete" } as const]) await write(page, key, edit);
+  }
+  await device.connect();
+  await synced(page);
+
+  // An increment does not end the wait for the correction.
+  const refusal = page.waitForResponse((response) => response.request().method() === "POST");
+  await write(page, "online", clear);
+  await refusal;
+  for (const edit of [like, add("/stock"), retype]) await write(page, "online", edit);
+
+  const expected = Object.fromEntries(cases.map(([, fields], index) => [index, { ...start, ...fields }]));
+  assert.deepEqual(await synced(page), { ...expected, online: { ...start, title: "New", likes: 1, stock: 1 } });
+  assert.deepEqual(await page.evaluate(() => mirror.unsent()), []);
+  assert.equal(await docs.count({ conflicts: true }), 0);
+});
+
 check("a delete needs no new connection", async ({ docs, device }) => {
   await docs.put("a", {});
   const page = await device.open(ann, undefined, { trackConflicts: false });

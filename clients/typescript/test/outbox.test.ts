@@ -161,7 +161,8 @@ check("an edit that is refused amid others takes only the later ones with it", a
 
   await device.connect();
   assert.deepEqual(await synced(page), { a: { n: 3, list: [0, 1, 2, 3] } });
-  assert.deepEqual(await editCounts(page), [5]);
+  // The three refused increments have been joined.
+  assert.deepEqual(await editCounts(page), [3]);
 });
 
 check("a server that lacks the base `previous` gets one edit at a time", async ({ docs, addDevice }) => {

@@ -223,6 +223,11 @@ function optionalChild(parent: unknown, name: string): unknown {
   return isObject(parent) ? fieldOf(parent, name) : undefined;
 }
 
+/** The value at a JSON Pointer, or `undefined` if there is none. */
+export function valueAt(document: object | undefined, pointer: string): unknown {
+  return parsePointer(pointer).reduce<unknown>(optionalChild, document);
+}
+
 export function parsePointer(pointer: string): string[] {
   if (!/^(\/([^/~]|~[01])*)*$/.test(pointer)) throw new KnotError("invalid", `${pointer} is no JSON Pointer`);
   const [, ...names] = pointer.split("/");

@@ -14,6 +14,7 @@
 import type { Conflict, Versioned, Written } from "../collection.js";
 import { KnotError } from "../error.js";
 import type { Reported } from "../result.js";
+import { joinWithCorrection } from "./correction.js";
 import { applyEdit, combineEdits, type Edit, parsePointer } from "./edits.js";
 import { rebase, tryEdit } from "./rebase.js";
 import { fieldOf, type Fields, isEqual } from "./values.js";
@@ -192,6 +193,12 @@ export function isInvalidResult({ status, body }: Reason): boolean {
   return status === 422 && body?.field !== undefined;
 }
 
+/** Whether the edit is queued, and {@link refuse} would find no later edit to join it with. */
+export function lacksCorrection({ branch }: Row, editId: string, reason: Reason): boolean {
+  const position = branch?.queue.findIndex(({ id }) => id === editId) ?? -1;
+  return branch !== undefined && position >= 0 && !correctedQueue(branch, position, reason);
+}
+
 /**
  * A server has refused a queued edit, and so the later ones have no base. While earlier edits wait for replicas, the
  * edit stays in the queue.
@@ -201,7 +208,8 @@ export function refuse(row: Row, editId: string, reason: Reason): Row {
   const pending = pendingOf(row);
   if (!row.branch || !pending || position < 0) return row;
 
-  const queue = isInvalidResult(reason) ? skipResult(row.branch, position) : undefined;
+  const queue = correctedQueue(row.branch, position, reason);
+  if (queue?.length === 0) return discard(row, editId);
   if (queue) {
     const retried = { ...row, branch: { ...row.branch, queue } };
     return queue.length > 1 && queue.at(-1) === row.branch.queue.at(-1) ? retried : seal(retried);
@@ -290,34 +298,11 @@ function moveBranch(branch: Branch, { etag, value: latest, conflicts }: Latest):
   return { ...branch, root: etag, base: etag, baseValue: latest, queue, value: onto };
 }
 
-/** The queue after {@link skipFirstResult} for the edit at this position. */
-function skipResult(branch: Branch, position: number): QueuedEdit[] | undefined {
-  const rest = skipFirstResult({ baseValue: valueBefore(branch, position), queue: branch.queue.slice(position) });
+/** The queue after {@link joinWithCorrection} for the edit at this position, if its result is invalid. */
+function correctedQueue(branch: Branch, position: number, reason: Reason): QueuedEdit[] | undefined {
+  if (!isInvalidResult(reason)) return undefined;
+  const rest = joinWithCorrection(valueBefore(branch, position), branch.queue.slice(position), reason.body?.field);
   return rest && [...branch.queue.slice(0, position), ...rest];
-}
-
-/**
- * Joins the first queued edit with a later one, so that the server does not see the value in between. The result has
- * the id of the later edit, which the server has not run. Returns `undefined` if no edit can be joined.
- */
-function skipFirstResult({ baseValue, queue }: Pick<Branch, "baseValue" | "queue">): QueuedEdit[] | undefined {
-  const [first, second, ...rest] = queue;
-  if (!first || !second) return undefined;
-  const combined = combineEdits(first.edit, second.edit, () => baseValue);
-  if (combined) return [{ id: second.id, edit: combined }, ...rest];
-  if (first.edit.type === "increment") return undefined;
-
-  // A put would turn increments into plain numbers, so they follow it, provided that this gives the same value.
-  const position = queue.findIndex(({ edit }, index) => index > 0 && edit.type !== "increment");
-  const later = queue[position];
-  if (!later) return undefined;
-  const valueAfter = (edits: readonly QueuedEdit[]) => edits.map(({ edit }) => edit).reduce(tryEdit, baseValue);
-
-  const value = valueAfter([first, later]);
-  if (!value) return undefined;
-  const joined: QueuedEdit[] = [{ id: later.id, edit: { type: "put", value } }, ...queue.slice(1, position)];
-  const isSame = isEqual(valueAfter(joined), valueAfter(queue.slice(0, position + 1)));
-  return isSame ? [...joined, ...queue.slice(position + 1)] : undefined;
 }
 
 /** The value that the queued edit at this position edits. */

@@ -26,7 +26,7 @@ import {
   type Taken,
 } from "./batch.js";
 import { type FinalOutcome, type NextEdit, Outbox } from "./outbox.js";
-import { accept, countOpen, isInvalidResult, mayMoveAfter, type Receipt } from "./row.js";
+import { accept, countOpen, isInvalidResult, lacksCorrection, mayMoveAfter, type Receipt } from "./row.js";
 import { asKnotError, type Session } from "./session.js";
 import { Unreplicated } from "./unreplicated.js";
 
@@ -248,12 +248,13 @@ export class Upload {
     await this.#record([{ ...final, latest: await readLatest(this.session, final.key) }]);
   }
 
-  /** Gives the user a moment for a further write. The row then joins the two, instead of refusing them. */
-  async #recordUnlessCorrected(final: FinalOutcome): Promise<void> {
+  /** Gives the user a moment for a correction. The row then joins the two, instead of refusing them. */
+  async #recordUnlessCorrected(final: FinalOutcome & { outcome: KnotError }): Promise<void> {
     const { store, signal } = this.session;
-    const hasChanged = () => store.rows.get(final.key)?.branch?.queue.at(-1)?.id !== final.editId;
+    const { key, editId, outcome } = final;
+    const isCorrected = () => !lacksCorrection(store.rows.get(key) ?? { key }, editId, outcome);
     const patience = AbortSignal.any([signal, AbortSignal.timeout(CORRECTION_WAIT_MS)]);
-    await store.observers.until(hasChanged, patience).catch(() => undefined);
+    await store.observers.until(isCorrected, patience).catch(() => undefined);
     await this.#record([final]);
   }
 

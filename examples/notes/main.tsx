@@ -1,7 +1,7 @@
 // Shared notes that work offline. docs/develop/react.md explains how to run them.
 
 import { Client } from "knot-client";
-import { editLines, type Lines, logout, OfflineMirror, textOf } from "knot-client/offline";
+import { editLines, type Lines, logout, OfflineMirror } from "knot-client/offline";
 import { textRef, useDocument, useDraft, useQuery, useSyncState } from "knot-client/react";
 import { type ReactNode, StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
@@ -49,6 +49,7 @@ function Notes({ notes, userId }: { notes: OfflineMirror<Note>; userId: string }
   const all = useQuery(notes);
   if (state === "ended" || error?.kind === "unauthenticated") return <LoginForm />;
 
+  // The note starts with an empty array. If two users each created the array, the two would conflict as a whole.
   const add = () => void notes.put(`${Date.now()}-${crypto.randomUUID()}`, { title: "New note", text: [] });
   const logOut = async () => {
     const unsent = await logout(knot, userId);
@@ -98,9 +99,8 @@ function Title({ notes, id }: NoteProps): ReactNode {
 /** Each key is a write, and others see it while the user types. */
 function Text({ notes, id }: NoteProps): ReactNode {
   const { value, merge } = useDocument(notes, id);
-  const write = (text: string) => void merge({ text: editLines(value?.text, text) });
-  const text = textRef(textOf(value?.text));
-  return <textarea aria-label="Text" ref={text} onInput={({ currentTarget }) => write(currentTarget.value)} />;
+  const write = (area: HTMLTextAreaElement) => merge({ text: editLines(value?.text, area.value, area.selectionEnd) });
+  return <textarea aria-label="Text" ref={textRef(value?.text)} onInput={(event) => void write(event.currentTarget)} />;
 }
 
 /** Lets the page load without a connection. */

@@ -8,7 +8,7 @@
 import { useMemo, useSyncExternalStore } from "react";
 import type { Conflict, MergePatch, PatchOperation } from "./collection.js";
 import type { KnotError } from "./error.js";
-import { showText } from "./offline/caret.js";
+import { type FieldText, showText } from "./offline/caret.js";
 import type { DocumentStatus, OfflineMirror, OfflineState } from "./offline/mirror.js";
 
 const NO_CONFLICTS: readonly Conflict[] = [];
@@ -134,7 +134,7 @@ export function useSyncState<T extends object>(mirror: OfflineMirror<T>): SyncSt
  * A `ref` for an input or a text area, which takes the place of `value`. The field shows the text, and keeps its caret
  * when another user changes that.
  */
-export function textRef(text: string): (field: HTMLInputElement | HTMLTextAreaElement | null) => void {
+export function textRef(text: FieldText): (field: HTMLInputElement | HTMLTextAreaElement | null) => void {
   // React calls each new `ref`, so the field follows the text.
   return (field) => {
     if (field) showText(field, text);

@@ -1,6 +1,7 @@
 /** Code as applications write it: it awaits few writes, and keeps forms open. `tabs.test.ts` adds frozen tabs. */
 
 import assert from "node:assert/strict";
+import { test } from "node:test";
 import { Client, type KnotError } from "knot-client";
 import { type Draft, type Edit, editLines, type Lines, textOf, type Version } from "knot-client/offline";
 import type { Page } from "playwright-core";
@@ -107,6 +108,47 @@ check("a field keeps its caret beside the same characters", async ({ device }) =
       return [before, `${field.value.slice(0, field.selectionStart)}|${field.value.slice(field.selectionEnd)}`];
     });
   }, cases);
+  assert.deepEqual(results, cases);
+
+  const caret = await page.evaluate(() => {
+    const field = document.body.appendChild(document.createElement("textarea"));
+    const show = (...ids: string[]) =>
+      offline.showText(
+        field,
+        ids.map((id) => ({ id, text: "-" })),
+      );
+    show("a", "b");
+    field.setSelectionRange(1, 1);
+    show("new", "a", "b");
+    return field.selectionEnd;
+  });
+  assert.equal(caret, 3);
+});
+
+test("the caret tells which of several equal lines an edit has changed", () => {
+  // The old text, the new one with its caret, and the old index of each line, or + for a new line.
+  const cases = [
+    ["a\n\nb", "a\n|\n\nb", "0+12"],
+    ["a\n", "a\n|\n", "0+1"],
+    ["a\n\nb", "a\n\n\n|b", "01+2"],
+    ["\na", "\n|\na", "0+1"],
+    ["a", "\n|a", "+0"],
+    ["x\nx\nx", "|x\nx", "12"],
+    ["x\nx\nx", "x\n|x", "02"],
+    ["x\nx\nx", "x\nx|", "01"],
+    ["x\nx", "x\n|x\nx", "+01"],
+    ["x\nx", "x\nx|\nx", "0+1"],
+    ["xa\nx", "x|\nx", "01"],
+    ["a\n\n\nb", "a|\n\nb", "023"],
+    // After an undo or a drop, the caret need not be at the end of the edit.
+    ["a\nb\nc", "|a\nb!\nc", "012"],
+  ];
+  const results = cases.map(([before = "", after = ""]) => {
+    const lines = before.split("\n").map((text, index) => ({ id: `${index}`, text }));
+    const edited = editLines(lines, after.replace("|", ""), after.indexOf("|"));
+    assert.equal(textOf(edited), after.replace("|", ""));
+    return [before, after, edited.map(({ id }) => (id.length === 1 ? id : "+")).join("")];
+  });
   assert.deepEqual(results, cases);
 });
 
@@ -262,7 +304,8 @@ check("edits of neighbouring lines keep their order, and only those of one line 
     ["A\nB\nC", ["AB\nC"], ["A\nB\nC!"], "AB\nC!"],
     ["A\nline", ["A\nnew\nline!"], ["A\nline?"], "a conflict"],
   ];
-  const type = (lines: Lines | undefined, texts: string[]) => texts.reduce(editLines, lines ?? []);
+  const type = (start: Lines | undefined, texts: string[]) =>
+    texts.reduce((lines, text) => editLines(lines, text), start ?? []);
   const starts = cases.map(([text]) => editLines(undefined, text));
   for (const [index, text] of starts.entries()) await docs.put(`k${index}`, { text }, EVERYWHERE);
 

@@ -1,22 +1,52 @@
 /** Changes the text of a field while its user types in it. */
 
 import { Alignment } from "./alignment.js";
+import { type Lines, textOf } from "./lines.js";
+
+type Field = HTMLInputElement | HTMLTextAreaElement;
+
+/** A string, or lines whose ids tell equal ones apart. A missing text is empty. */
+export type FieldText = string | Lines | undefined;
+
+const shownTexts = new WeakMap<Field, FieldText>();
 
 /**
  * Sets the text of a field, and keeps its caret and selection beside the same characters. Assigning to `value` would
  * move them to the end, so another user's edit would send the rest of a typed sentence there.
  */
-export function showText(field: HTMLInputElement | HTMLTextAreaElement, text: string): void {
+export function showText(field: Field, text: FieldText): void {
   const { value: before, selectionStart, selectionEnd, selectionDirection, scrollTop } = field;
-  if (before === text) return;
-  field.value = text;
+  const shown = shownTexts.get(field);
+  shownTexts.set(field, text);
+  if (before === plain(text)) return;
+  field.value = plain(text);
 
   // Some types of input have no selection.
   if (selectionStart === null || selectionEnd === null) return;
-  const lines = new Alignment(before.split("\n"), field.value.split("\n"));
-  const follow = (offset: number) => followOffset(offset, before, field.value, lines);
+  const follow = follower(asShown(shown, before), asShown(text, field.value));
   field.setSelectionRange(follow(selectionStart), follow(selectionEnd), selectionDirection ?? undefined);
   field.scrollTop = scrollTop;
+}
+
+function plain(text: FieldText): string {
+  return typeof text === "string" ? text : textOf(text);
+}
+
+/** The text, unless the field's value differs from it. The user may have typed, and a field changes some line breaks. */
+function asShown(text: FieldText, value: string): FieldText {
+  return plain(text) === value ? text : value;
+}
+
+/** Maps offsets in one text to the corresponding ones in the next. */
+function follower(before: FieldText, after: FieldText): (offset: number) => number {
+  const hasIds = typeof before === "object" && typeof after === "object";
+  // A line that was edited counts as another one, because it may have been split.
+  const identify = (text: FieldText) =>
+    hasIds && typeof text === "object"
+      ? text.flatMap((line) => line.text.split("\n").map((part) => `${line.id} ${part}`))
+      : plain(text).split("\n");
+  const lines = new Alignment(identify(before), identify(after));
+  return (offset) => followOffset(offset, plain(before), plain(after), lines);
 }
 
 /** The place in the new text that corresponds to an offset in the old one. */

@@ -16,7 +16,7 @@
  * @module
  */
 
-export { showText } from "./caret.js";
+export { type FieldText, showText } from "./caret.js";
 export type { OfflineQuery } from "./database.js";
 export type { Draft } from "./draft.js";
 export type { Edit } from "./edits.js";

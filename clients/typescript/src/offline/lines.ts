@@ -18,10 +18,34 @@ export interface Line {
  */
 export type Lines = readonly Line[];
 
-/** The lines after a user has changed their text to `text`. For a new text, `lines` is `undefined`. */
-export function editLines(lines: Lines | undefined, text: string): Lines {
+/**
+ * The lines after a user has changed their text to `text`. For a new text, `lines` is `undefined`.
+ *
+ * `caret` is the field's `selectionEnd` after the edit. Without it, an edit among equal or blank lines can count as one
+ * of another line, and so clash with the user who edits that.
+ */
+export function editLines(lines: Lines | undefined, text: string, caret = text.length): Lines {
   const before = lines ?? [];
   const texts = text.split("\n");
+
+  // An edit ends at the caret. If the caret's line is blank, it may be the one that the edit has inserted.
+  const [restOfLine, ...laterLines] = text.slice(caret).split("\n");
+  const isBeforeLine = restOfLine !== "" && (caret === 0 || text[caret - 1] === "\n");
+  const untouchedMax = laterLines.length + (isBeforeLine ? 1 : 0);
+  let untouched = 0;
+  while (untouched < untouchedMax && before.at(-1 - untouched)?.text === texts.at(-1 - untouched)) untouched++;
+
+  const end = before.length - untouched;
+  return [...alignLines(before.slice(0, end), texts.slice(0, texts.length - untouched)), ...before.slice(end)];
+}
+
+/** A missing field is an empty text. */
+export function textOf(lines: Lines | undefined): string {
+  return lines?.map(({ text }) => text).join("\n") ?? "";
+}
+
+/** Keeps the lines whose text is still there. Among equal lines, it prefers the first. */
+function alignLines(before: Lines, texts: readonly string[]): Lines {
   const alignment = new Alignment(
     before.map((line) => line.text),
     texts,
@@ -37,11 +61,6 @@ export function editLines(lines: Lines | undefined, text: string): Lines {
   }
   pieces.push(replaceLines(before.slice(oldStart), texts.slice(newStart)));
   return pieces.flat();
-}
-
-/** A missing field is an empty text. */
-export function textOf(lines: Lines | undefined): string {
-  return lines?.map(({ text }) => text).join("\n") ?? "";
 }
 
 /**

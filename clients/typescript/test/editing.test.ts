@@ -125,6 +125,49 @@ check("a field keeps its caret beside the same characters", async ({ device }) =
   assert.equal(caret, 3);
 });
 
+check("a composition outlasts the changes of others, and keeps them", async ({ docs, device }) => {
+  const page = await device.open(ann);
+  const tools = await page.context().newCDPSession(page);
+  const compose = (text: string) =>
+    tools.send("Input.imeSetComposition", { text, selectionStart: text.length, selectionEnd: text.length });
+  await page.evaluate(() => {
+    const field = document.body.appendChild(document.createElement("textarea"));
+    const lines = () => mirror.get("a")?.text as Lines | undefined;
+    field.oninput = () => mirror.merge("a", { text: offline.editLines(lines(), field.value, field.selectionEnd) });
+    mirror.subscribe(() => offline.showText(field, lines()));
+  });
+
+  // What Bob makes of the text while Ann composes at its end, what she commits, and the result after one more key.
+  const cases = [
+    ["zero\none!\ntwoni", "你好", "zero\none!\ntwo你好."],
+    ["one\n2: twoni", "你好", "one\n2: two你好."],
+    ["one\ntwoni\nthree", "", "one\ntwo.\nthree"],
+  ] as const;
+  for (const [theirs, committed, expected] of cases) {
+    const start = editLines([], "one\ntwo");
+    await docs.put("a", { text: start }, EVERYWHERE);
+    await page.waitForFunction(() => document.querySelector("textarea")?.value === "one\ntwo");
+    await page.locator("textarea").press("Control+End");
+    await compose("ni");
+
+    const text = editLines((await synced(page)).a?.text as Lines, theirs);
+    await servers.revive([0, 1, 2]);
+    await docs.merge("a", { text }, EVERYWHERE);
+    await page.evaluate(
+      (theirs) => mirror.until(() => offline.textOf(mirror.get("a")?.text as Lines) === theirs),
+      theirs,
+    );
+    await compose("nihao");
+    await (committed ? tools.send("Input.insertText", { text: committed }) : compose(""));
+    await page.keyboard.type(".");
+
+    const stored = textOf((await synced(page)).a?.text as Lines);
+    assert.deepEqual([await page.locator("textarea").inputValue(), stored], [expected, expected]);
+    await servers.revive([0, 1, 2]);
+  }
+  assert.equal(await docs.count({ conflicts: true }), 0);
+});
+
 test("the caret tells which of several equal lines an edit has changed", () => {
   // The old text, the new one with its caret, and the old index of each line, or + for a new line.
   const cases = [

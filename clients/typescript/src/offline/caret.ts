@@ -8,24 +8,106 @@ type Field = HTMLInputElement | HTMLTextAreaElement;
 /** A string, or lines whose ids tell equal ones apart. A missing text is empty. */
 export type FieldText = string | Lines | undefined;
 
-const shownTexts = new WeakMap<Field, FieldText>();
+const displays = new WeakMap<Field, Display>();
 
 /**
  * Sets the text of a field, and keeps its caret and selection beside the same characters. Assigning to `value` would
  * move them to the end, so another user's edit would send the rest of a typed sentence there.
+ *
+ * While the user composes characters with an input method, a new text waits until those are committed.
  */
 export function showText(field: Field, text: FieldText): void {
-  const { value: before, selectionStart, selectionEnd, selectionDirection, scrollTop } = field;
-  const shown = shownTexts.get(field);
-  shownTexts.set(field, text);
-  if (before === plain(text)) return;
-  field.value = plain(text);
+  const display = displays.get(field) ?? new Display(field);
+  displays.set(field, display);
+  display.show(text);
+}
 
-  // Some types of input have no selection.
-  if (selectionStart === null || selectionEnd === null) return;
-  const follow = follower(asShown(shown, before), asShown(text, field.value));
-  field.setSelectionRange(follow(selectionStart), follow(selectionEnd), selectionDirection ?? undefined);
-  field.scrollTop = scrollTop;
+/**
+ * Any change of a field's value would break a composition, so a new text is held back meanwhile. The field's value then
+ * lacks the changes of others, and saving it would undo them. So the application gets no `input` event until the
+ * composition has ended, and the field shows the new text with the composed characters.
+ */
+class Display {
+  /** The last text that the field has had in common with the application. */
+  #shown: FieldText;
+  #held: { text: FieldText } | undefined;
+  #isComposing = false;
+
+  constructor(readonly field: Field) {
+    // Capturing listeners run before those of the application.
+    const listen = (type: string, listener: (event: Event) => void) => field.addEventListener(type, listener, true);
+    listen("compositionstart", () => (this.#isComposing = true));
+    listen("compositionend", () => this.#endComposition());
+    // A browser need not report the end of a composition that a script has broken.
+    listen("blur", () => this.#endComposition());
+    listen("input", (event) => {
+      if (this.#held) event.stopImmediatePropagation();
+      if (!(event as InputEvent).isComposing) this.#endComposition();
+    });
+  }
+
+  show(text: FieldText): void {
+    this.#held = undefined;
+    if (plain(text) === this.field.value) this.#shown = text;
+    else if (!this.#isComposing) this.#replace(text);
+    else if (plain(text) !== plain(this.#shown)) this.#held = { text };
+  }
+
+  #replace(text: FieldText): void {
+    const { field } = this;
+    const { selectionStart, selectionEnd, selectionDirection, scrollTop } = field;
+    const before = asShown(this.#shown, field.value);
+    field.value = plain(text);
+    this.#shown = asShown(text, field.value);
+
+    // Some types of input have no selection.
+    if (selectionStart === null || selectionEnd === null) return;
+    const follow = follower(before, this.#shown);
+    field.setSelectionRange(follow(selectionStart), follow(selectionEnd), selectionDirection ?? undefined);
+    field.scrollTop = scrollTop;
+  }
+
+  /** Shows the held text, and repeats in it what the user has typed meanwhile. */
+  #endComposition(): void {
+    const { field } = this;
+    const held = this.#held;
+    this.#held = undefined;
+    this.#isComposing = false;
+    if (!held) return;
+
+    const before = this.#shown;
+    const { start, removed, inserted } = changeBetween(plain(before), field.value, field.selectionEnd);
+    this.#replace(held.text);
+
+    const follow = follower(before, this.#shown);
+    const end = follow(start + removed.length);
+    // If others have changed the characters that the user has replaced, theirs stay.
+    const from = field.value.endsWith(removed, end) ? end - removed.length : end;
+    // React ignores an event for a value that a script has assigned, so this avoids an assignment where it can.
+    if (field.selectionEnd === null) field.value = field.value.slice(0, from) + inserted + field.value.slice(end);
+    else field.setRangeText(inserted, from, end, "end");
+    field.dispatchEvent(new InputEvent("input", { bubbles: true, composed: true }));
+  }
+}
+
+/** The one replacement that turns a text into the next. It reaches at least to the caret. */
+function changeBetween(
+  before: string,
+  after: string,
+  caret: number | null,
+): { start: number; removed: string; inserted: string } {
+  const tailMax = Math.min(before.length, after.length - (caret ?? 0));
+  let tail = 0;
+  while (tail < tailMax && before.at(-1 - tail) === after.at(-1 - tail)) tail++;
+
+  const startMax = Math.min(before.length, after.length) - tail;
+  let start = 0;
+  while (start < startMax && before[start] === after[start]) start++;
+  return {
+    start,
+    removed: before.slice(start, before.length - tail),
+    inserted: after.slice(start, after.length - tail),
+  };
 }
 
 function plain(text: FieldText): string {

@@ -21,7 +21,7 @@ pub(crate) const ENTRIES_MAX: usize = 512;
 /// Unreachable in practice, and safe from overflow.
 const WRITES_MAX: u64 = 1 << 48;
 
-/// Identifies a run of a member.
+/// Identifies a run of a member. Tags have the order of their boots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RunTag(pub(crate) [u8; 8]);
 

@@ -520,3 +520,42 @@ fn a_failed_link_to_an_earlier_release_makes_the_answer_unknown() {
     cluster.run(2_000 * u64::try_from(cluster.nodes.len()).unwrap());
     cluster.run_watching(10_000, &mut |cluster| assert_eq!(answers(cluster, 0)[1], "unknown"));
 }
+
+#[test]
+fn a_copy_that_repeats_the_start_of_the_lost_run_does_not_hide_its_writes() {
+    // The boots of the two runs are random. With the higher one, the copy needs no refutation.
+    let refutations: BTreeSet<u32> = (0..6).map(repeat_a_start).collect();
+    assert_eq!(refutations, [0, 1].into());
+}
+
+/// Returns how often the run on the copy has refuted. Earlier `restarts` of a bystander vary the boots.
+fn repeat_a_start(restarts: usize) -> u32 {
+    let mut cluster = cluster(3);
+    (0..restarts).for_each(|_| cluster.restart(2));
+    write(&mut cluster, 1, &zone(), 0..10);
+    cluster.run(5_000);
+    stop(&mut cluster, 0, &[]);
+    stop(&mut cluster, 1, &[0]);
+    let older = cluster.nodes[1].disk.clone();
+    let start_copy = |cluster: &mut Cluster| {
+        cluster.partition(&[0]);
+        cluster.start(1, older.clone());
+        cluster.run(5_000);
+    };
+
+    start_copy(&mut cluster);
+    write(&mut cluster, 1, &zone(), 10..30);
+    stop(&mut cluster, 1, &[0]);
+    start_copy(&mut cluster);
+    assert_eq!(missing(&cluster, 1, &zone()), [(1, 20)]);
+    let refutations = cluster.nodes[1].engine.me().record.incarnation.refutations;
+
+    write(&mut cluster, 1, &zone(), 30..60);
+    stop(&mut cluster, 1, &[0]);
+    cluster.heal();
+    cluster.restart(1);
+    cluster.restart(0);
+    cluster.run(DETECTION_MS);
+    assert_eq!([0, 1].map(|node| missing(&cluster, node, &zone())), [[(1, 20)]; 2]);
+    refutations
+}

@@ -285,9 +285,11 @@ pub(super) fn reuses_numbers(later: &Statement, earlier: &Statement) -> bool {
 
 /// Whether both runs have used the same disk or copies of it, in this order.
 ///
-/// A run on an older copy repeats the number of an earlier start, so only its refutation puts it after that one.
+/// A run on an older copy repeats the number of an earlier start. As in the membership protocol, either its boot is the
+/// higher one, or its refutation puts it after that start.
 fn follows(later: &Statement, earlier: &Statement) -> bool {
     let lineage =
         |run: &Statement| if let Numbering::Counted { lineage, .. } = run.numbering { Some(lineage) } else { None };
-    lineage(later).is_some() && lineage(later) == lineage(earlier) && later.incarnation > earlier.incarnation
+    let is_later = (later.incarnation, later.run) > (earlier.incarnation, earlier.run);
+    lineage(later).is_some() && lineage(later) == lineage(earlier) && is_later
 }

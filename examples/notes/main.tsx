@@ -1,7 +1,7 @@
 // Shared notes that work offline. docs/develop/react.md explains how to run them.
 
-import { Client } from "knot-client";
-import { editLines, type Lines, logout, OfflineMirror } from "knot-client/offline";
+import { Client, type Conflict, type PatchOperation } from "knot-client";
+import { editLines, type Line, type Lines, logout, OfflineMirror, textOf } from "knot-client/offline";
 import { textRef, useDocument, useDraft, useQuery, useSyncState } from "knot-client/react";
 import { type ReactNode, StrictMode, useState } from "react";
 import { createRoot } from "react-dom/client";
@@ -10,6 +10,9 @@ interface Note {
   title: string;
   text: Lines;
 }
+
+/** A title or the text of a line, a line, or all lines. A removed line is null. */
+type ClashedValue = string | Line | Lines | null;
 
 interface NoteProps {
   notes: OfflineMirror<Note>;
@@ -66,6 +69,7 @@ function Notes({ notes, userId }: { notes: OfflineMirror<Note>; userId: string }
         <article key={id}>
           <Title notes={notes} id={id} />
           <Text notes={notes} id={id} />
+          <Conflicts notes={notes} id={id} />
         </article>
       ))}
     </>
@@ -101,6 +105,39 @@ function Text({ notes, id }: NoteProps): ReactNode {
   const { value, merge } = useDocument(notes, id);
   const write = (area: HTMLTextAreaElement) => merge({ text: editLines(value?.text, area.value, area.selectionEnd) });
   return <textarea aria-label="Text" ref={textRef(value?.text)} onInput={(event) => void write(event.currentTarget)} />;
+}
+
+/** Edits that have clashed, such as two of one line. The note shows only one of them until a user chooses. */
+function Conflicts({ notes, id }: NoteProps): ReactNode {
+  const { conflicts, status, patch } = useDocument(notes, id);
+  // A pointer refers to the server's version, and pending writes may have moved its line.
+  const isPending = status === "pending";
+  return conflicts.map((conflict, position) => (
+    <p key={position} role="alert">
+      Edits have clashed. Keep:
+      {conflict.values.map(({ value }, index) => (
+        <button key={index} disabled={isPending} onClick={() => void patch(resolution(conflict, value))}>
+          {describe(value as ClashedValue)}
+        </button>
+      ))}
+    </p>
+  ));
+}
+
+function resolution({ pointer, values }: Conflict, value: unknown): PatchOperation[] {
+  if (pointer !== "/text/-") return [{ op: "replace", path: pointer, value }];
+
+  // One user has removed a line that another has edited. To leave it removed, a patch adds and removes it.
+  if (value !== null) return [{ op: "add", path: pointer, value }];
+  return values.slice(1).flatMap(({ value: line }) => [
+    { op: "add", path: "/text/0", value: line },
+    { op: "remove", path: "/text/0" },
+  ]);
+}
+
+function describe(value: ClashedValue): string {
+  if (value === null) return "nothing";
+  return `"${typeof value === "string" ? value : textOf([value].flat())}"`;
 }
 
 /** Lets the page load without a connection. */

@@ -100,6 +100,29 @@ test("two users edit a note, and one reloads it offline", { timeout: DEADLINE_MS
 
   await ann.context().setOffline(false);
   for (const page of [ann, bob]) await hasValue(page, "textarea", "1: one\n(two)!?");
+
+  // Ann edits the last line offline, Bob presses some keys in it, and Ann resolves the conflict.
+  const clash = async (keys: string[], choice: string, result: string) => {
+    for (const page of [ann, bob]) await page.getByText("live, 0 unsent").waitFor();
+    await ann.context().setOffline(true);
+    for (const page of [ann, bob]) await page.getByLabel("Text").press("Control+End");
+    await ann.keyboard.type("A");
+    for (const key of keys) await bob.keyboard.press(key);
+    await bob.getByText("live, 0 unsent").waitFor();
+    await ann.context().setOffline(false);
+
+    await bob.getByRole("button", { name: choice }).waitFor();
+    await ann.getByRole("button", { name: choice }).click();
+    for (const page of [ann, bob]) {
+      await page.getByRole("alert").waitFor({ state: "detached" });
+      await hasValue(page, "textarea", result);
+    }
+  };
+  const removeLine = ["Shift+Home", "Backspace", "Backspace"];
+  await clash(["B"], "(two)!?A", "1: one\n(two)!?A");
+  await clash(removeLine, "(two)!?AA", "1: one\n(two)!?AA");
+  await clash(removeLine, "nothing", "1: one");
+
   await ann.getByText("live, 0 unsent").waitFor();
   await ann.getByText("Log out").click();
   await ann.waitForFunction(() => localStorage.length === 0);

@@ -114,7 +114,7 @@ function plain(text: FieldText): string {
   return typeof text === "string" ? text : textOf(text);
 }
 
-/** The text, unless the field's value differs from it. The user may have typed, and a field changes some line breaks. */
+/** The text, unless the field's value differs from it. The user may have typed, and a field alters line breaks. */
 function asShown(text: FieldText, value: string): FieldText {
   return plain(text) === value ? text : value;
 }

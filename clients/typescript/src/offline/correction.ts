@@ -70,8 +70,8 @@ function mayCorrect({ edit, before, after }: Step, refused: Edit, field: unknown
 }
 
 /**
- * Two edits that do the same as `step` and then `next`, in the other order. `second` is missing if `next` overwrites all
- * that `step` has written. Returns `undefined` if the order matters.
+ * Two edits that do the same as `step` and then `next`, in the other order. `second` is missing if `next` overwrites
+ * all that `step` has written. Returns `undefined` if the order matters.
  */
 function swap(step: Step, next: Edit): { first: Edit; second?: Edit } | undefined {
   const result = applyEdit(step.after, next);

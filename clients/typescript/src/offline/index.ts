@@ -10,8 +10,8 @@
  * `uncommitted.ts` shows a tab's writes until they are stored, and `journal.ts` keeps them if the page unloads first.
  *
  * `row.ts` has the state of one document, and `records.ts` its stored form. `edits.ts` computes the effect of a write,
- * `rebase.ts` moves it onto a later version, and `correction.ts` joins an invalid one with a later one. These five do no
- * I/O.
+ * `rebase.ts` moves it onto a later version, and `correction.ts` joins an invalid one with a later one. These five do
+ * no I/O.
  *
  * @module
  */

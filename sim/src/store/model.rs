@@ -118,12 +118,12 @@ impl Model {
             return;
         }
 
-        // The removal of an absent row need not reach the disk.
-        for write in writes.iter().filter(|write| write.value.is_some() || self.rows.contains_key(&key_of(write))) {
-            self.written_in.insert(key_of(write), self.commits);
+        // A row that is absent both before and after a commit need not reach the disk.
+        let after = self.with(writes);
+        for key in writes.iter().map(key_of).filter(|key| after.contains_key(key) || self.rows.contains_key(key)) {
+            self.written_in.insert(key, self.commits);
         }
-        self.recent.push_back((self.rows.clone(), recent_steps));
-        self.rows = self.with(writes);
+        self.recent.push_back((std::mem::replace(&mut self.rows, after), recent_steps));
     }
 
     pub(super) fn on_refused(&mut self, writes: &[Write]) {

@@ -7,7 +7,7 @@
  *     clear the title, add a like, set the title   -->   set the title, add a like
  */
 
-import { applyEdit, combineEdits, type Edit, valueAt } from "./edits.js";
+import { applyEdit, combineEdits, type Edit, parsePointer, valueAt } from "./edits.js";
 import { rebase, tryEdit } from "./rebase.js";
 import type { QueuedEdit } from "./row.js";
 import { isEqual } from "./values.js";
@@ -64,7 +64,11 @@ function stepsToCorrection(base: object | undefined, queue: readonly QueuedEdit[
 }
 
 function mayCorrect({ edit, before, after }: Step, refused: Edit, field: unknown): boolean {
-  if (refused.type === "increment") return valueAt(before, refused.pointer) !== valueAt(after, refused.pointer);
+  if (refused.type === "increment") {
+    const counter = parsePointer(refused.pointer);
+    return valueAt(before, counter) !== valueAt(after, counter);
+  }
+
   // An increment joins another kind of edit only if that has left an invalid number in its counter.
   return edit.type !== "increment" || edit.pointer === field;
 }

@@ -172,7 +172,7 @@ function applyOperation(document: unknown, operation: PatchOperation): unknown {
       return change(change(document, from, "remove"), path, "add", from.reduce(child, document));
     }
     case "test":
-      if (isEqual(path.reduce(optionalChild, document), operation.value)) return document;
+      if (isEqual(valueAt(document, path), operation.value)) return document;
       throw new KnotError("conflict", `the test of ${operation.path} has failed`);
     default:
       throw new KnotError("invalid", "the patch has an unknown operation");
@@ -181,7 +181,7 @@ function applyOperation(document: unknown, operation: PatchOperation): unknown {
 
 /** A missing field counts as 0, but its parent must exist. */
 function increment(document: object, path: string[], by: number): unknown {
-  const present = path.reduce<unknown>(optionalChild, document);
+  const present = valueAt(document, path);
   const start = present === undefined ? 0 : present;
   if (typeof start !== "number" || ![start, by, start + by].every(Number.isSafeInteger)) {
     throw new KnotError("invalid", "a counter and its increment must be safe integers");
@@ -223,9 +223,9 @@ function optionalChild(parent: unknown, name: string): unknown {
   return isObject(parent) ? fieldOf(parent, name) : undefined;
 }
 
-/** The value at a JSON Pointer, or `undefined` if there is none. */
-export function valueAt(document: object | undefined, pointer: string): unknown {
-  return parsePointer(pointer).reduce<unknown>(optionalChild, document);
+/** The value at a parsed JSON Pointer, or `undefined` if there is none. */
+export function valueAt(document: unknown, path: readonly string[]): unknown {
+  return path.reduce(optionalChild, document);
 }
 
 export function parsePointer(pointer: string): string[] {

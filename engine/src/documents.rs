@@ -35,6 +35,7 @@ mod json;
 mod lifetime;
 pub(crate) mod lineage;
 mod model;
+mod subsequence;
 
 use std::collections::BTreeSet;
 
@@ -711,7 +712,8 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         None
     }
 
-    /// Makes the document restore all overwritten values, and keep them from now on. Tests compare it with a pruned one.
+    /// Makes the document restore all overwritten values, and keep them from now on. Tests compare it with a pruned
+    /// one.
     #[cfg(feature = "self-checks")]
     #[doc(hidden)]
     fn stop_pruning(&mut self) {}

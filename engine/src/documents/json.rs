@@ -85,7 +85,7 @@ pub(super) fn kind(value: &Value) -> &'static str {
 
 /// What the limits of a document count.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Size {
+pub(crate) struct Size {
     /// The fields and elements at all levels.
     pub(super) nodes: usize,
     /// The bytes of all names and texts, and [`SCALAR_BYTES`] for each other scalar.

@@ -1,4 +1,4 @@
-//! The released format of notes, in types of our own. `engine/src/documents/automerge/note.rs` explains their meaning.
+//! The released format of notes, in types of our own. `engine/src/documents/automerge/format/note.rs` explains their meaning.
 //!
 //! Postcard encodes no names, so the order of fields and variants is the format.
 

@@ -4,8 +4,8 @@
 //! values that reads normally show. A *cut* is the point up to which a snapshot replaces the changes.
 //!
 //! - [`Translation`] applies such a change to the merged tree. Its operations mean what they mean in Automerge.
-//! - [`joined`](joined()) keeps what 4847fd2 stored reading the same. That release recorded no intent, and guessed it when
-//!   reading concurrent changes: equal operations counted once, and edits followed elements that looked moved. Its
+//! - [`joined`](joined()) keeps what 4847fd2 stored reading the same. That release recorded no intent, and guessed it
+//!   when reading concurrent changes: equal operations counted once, and edits followed elements that looked moved. Its
 //!   guesses apply only while all the concurrent changes are legacy ones. The next edit writes the result down.
 //!
 //! The submodules compute exactly what that release did. Correcting them would change what stored documents read.
@@ -16,31 +16,20 @@ mod joined;
 mod moved;
 mod read;
 mod refill;
-mod translation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use automerge::{ActorId, Automerge, Change, ExpandedChange};
-use serde_json::{Map, Value};
 
-pub(super) use self::translation::Translation;
-use super::history::all_lives;
-use super::snapshot;
-use super::source::{HeldChange, Source};
-use super::state::{DocumentState, Rules};
-use crate::documents::{Conflict, Cut};
+pub(crate) use self::joined::Joined;
+use crate::documents::Cut;
+use crate::documents::automerge::state::{DocumentState, HeldChange, Rules, Source, snapshot};
+use crate::documents::automerge::trees::all_lives;
 use crate::identity::ChangeHash;
 
 /// Beyond these limits, 4847fd2 did not guess.
 const CHANGES_MAX: usize = 8_192;
 const OPERATIONS_MAX: u64 = 200_000;
-
-/// What 4847fd2 reads.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Joined {
-    pub(super) value: Map<String, Value>,
-    pub(super) conflicts: Vec<Conflict>,
-}
 
 /// Reads concurrent legacy changes as 0.1.0 did, by guessing what their authors meant. Returns `None` if the merged
 /// tree applies instead. May panic on hostile changes.
@@ -52,7 +41,7 @@ pub(super) struct Joined {
 /// | `shared` | every head has seen | the others are concurrent, and decide whether to guess |
 /// | `common` | every change outside `shared` has seen | the guesses compare the others |
 /// | `earlier` | every change outside `common` has seen | they collapse into one state; the others are copied onto it |
-pub(super) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
+pub(crate) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
     let heads = state.history.heads();
     if !may_join(source, state) {
         return None;
@@ -84,7 +73,7 @@ pub(super) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
 }
 
 /// False if [`joined()`] returns at once.
-pub(super) fn may_join(source: &Source, state: &DocumentState) -> bool {
+pub(crate) fn may_join(source: &Source, state: &DocumentState) -> bool {
     state.history.heads().len() > 1 && source.has_legacy_changes()
 }
 
@@ -103,7 +92,7 @@ fn is_within_limits(changes: &[HeldChange], common: &BTreeSet<&ChangeHash>) -> b
 }
 
 /// Whether a snapshot would hide part of the history that [`joined()`] needs.
-pub(super) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
+pub(crate) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
     if !later.iter().any(|change| change.rules == Rules::Legacy) {
         return false;
     }

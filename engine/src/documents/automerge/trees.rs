@@ -1,390 +1,57 @@
-//! The two [trees](super::tree) of a document, and how the operations of a change enter them.
+//! Holds every value that was written to a document, and knows which change has seen which.
 //!
-//! The *merged* tree holds what the authors meant, and is what reads show. The *plain* tree holds the operations as
-//! Automerge understands them. It validates changes, and tells the next writer what an earlier release would read.
+//! | Module | Job |
+//! |---|---|
+//! | [`history`] | says which change has seen which, and to which life it belongs |
+//! | [`pool`] | numbers the operations, and holds the texts |
+//! | [`tree`] | stores the values of one tree, the overwritten ones included |
+//! | [`roots`] | names the top-level maps that reads use |
+//! | [`steps`] | decodes the operations of a change for the trees |
+//! | [`copies`] | says which merged values the copies in the plain tree stand for |
+//! | [`legacy_change`] | applies a change without a note to the merged tree |
+//! | [`apply`] | holds the two trees, and applies the operations of a change to both |
 //!
-//! The trees differ where a change's [note](super::note) gives an operation a *role*. For example, a move is a delete
-//! and an inserted *copy* in the plain tree, but only a new position, a *marker*, in the merged tree.
+//! # Two trees
 //!
-//! A [step](super::steps) is a decoded operation. Its `preds` are the plain values that it replaces or increments.
+//! The *merged tree* holds the values as the notes mean them, and serves reads. The *plain tree* holds the same
+//! operations without their notes, as the Automerge library and release 0.1.0 read them. It validates changes, and
+//! tells the next writer what such a reader sees.
+//!
+//! For example, a client moves `x` to the end of `[x, y]`. In the plain tree, that deletes `x` and inserts a copy. In
+//! the merged tree, the original `x` only gets a new place. If another client concurrently edits `x`, the merged tree
+//! shows that edit, and the copy lacks it. Such a difference between the trees is *drift*, and the next edit repairs
+//! it.
+//!
+//! # Inside a tree
+//!
+//! A *slot* is a field or array element, with every value that was written to it. A value is live until a change
+//! overwrites it. Objects and arrays are stored as containers, which Automerge calls maps and lists.
+//!
+//! A *position* is a place in a list. An insertion creates a position, which is also the slot of the new element. A
+//! move creates a *marker*: a position that holds no value, and only names the moved element.
+//!
+//! A write is *stranded* if it went into a value that another change has concurrently removed. Reads list that value as
+//! a conflict.
+//!
+//! A *life* lasts from one creation of the document to its delete. Each life has its own top-level map, its root, so a
+//! document that is created again shows none of its old values.
 
-use std::collections::BTreeMap;
+mod apply;
+mod copies;
+mod history;
+mod legacy_change;
+mod pool;
+mod roots;
+mod steps;
+mod tree;
 
-use serde::{Deserialize, Serialize};
-
-use super::identity::Digest;
-use super::legacy::Translation;
-use super::note::{Note, OpRole};
-use super::op::{Id, OpKey, Target};
-use super::pool::{Pool, Serial, Span};
-use super::retries::Increment;
-use super::rows::Literal;
-use super::steps::{Step, StepAction, Steps};
-use super::tree::{Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tag, Tree, TreeRef, Writer};
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Trees {
-    pub(super) pool: Pool,
-    pub(super) merged: Tree,
-    pub(super) plain: Tree,
-    pub(super) copies: Copies,
-}
-
-/// What the operations of the plain tree stand for in the merged tree, where that is not themselves.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Copies {
-    /// Each copy's part of `origins`.
-    values: BTreeMap<Serial, Span>,
-    origins: Vec<Serial>,
-    positions: BTreeMap<Serial, Serial>,
-}
-
-/// What [`Trees::apply_merged`] has found.
-pub(super) struct MergeOutcome {
-    /// False if the trees hold only a part of the change, as when its note does not fit it.
-    pub(super) is_valid: bool,
-    /// The last increment of a change with a note. Creating a counter is one too.
-    pub(super) increment: Option<Increment>,
-}
-
-/// The roles of one operation, each with that operation's index.
-type Roles<'a> = &'a [(u32, OpRole)];
-
-impl Copies {
-    /// The merged values that a copy stands for, the winner first. `None` for any other value.
-    pub(super) fn get(&self, value: Serial) -> Option<&[Serial]> {
-        self.values.get(&value).map(|origins| &self.origins[origins.range()])
-    }
-
-    /// The merged values that any plain value stands for.
-    pub(super) fn origins<'a>(&'a self, value: &'a Serial) -> &'a [Serial] {
-        self.get(*value).unwrap_or(std::slice::from_ref(value))
-    }
-
-    pub(super) fn origin(&self, value: Serial) -> Serial {
-        self.origins(&value).first().copied().unwrap_or(value)
-    }
-
-    /// The operation whose merged position a copied position stands for.
-    pub(super) fn position(&self, position: Serial) -> Option<Serial> {
-        self.positions.get(&position).copied()
-    }
-
-    pub(super) fn add_value(&mut self, pool: &mut Pool, copy: Serial, origins: &[Id]) {
-        let start = self.origins.len();
-        self.origins.extend(origins.iter().map(|origin| pool.intern(*origin)));
-        self.values.insert(copy, Span::new(start, self.origins.len()));
-    }
-
-    pub(super) fn add_position(&mut self, pool: &mut Pool, copy: Serial, origin: Id) {
-        self.positions.insert(copy, pool.intern(origin));
-    }
-}
-
-impl Trees {
-    pub(super) const fn merged(&self) -> TreeRef<'_> {
-        self.merged.with(&self.pool)
-    }
-
-    pub(super) const fn plain(&self) -> TreeRef<'_> {
-        self.plain.with(&self.pool)
-    }
-
-    /// Makes room for the new ids of the pool in the merged tree, and returns this top-level map of it.
-    pub(super) fn prepare(&mut self, root: Id) -> Serial {
-        let root = self.pool.serial(root).unwrap_or_else(|| {
-            let serial = self.pool.next();
-            self.pool.add_ids(root, 1);
-            serial
-        });
-
-        self.merged.grow(&self.pool);
-        self.merged.add_root(root);
-        root
-    }
-
-    /// Applies a document's first change to the merged tree alone, if it only adds values. That tree then checks all
-    /// that the plain one would, and [`Tree::to_plain`] gives the plain one. `None` leaves the trees empty.
-    pub(super) fn apply_creation(&mut self, change: &Steps, note: Option<&Note>, root: Serial) -> Option<MergeOutcome> {
-        if !change.preds.is_empty() || note.is_some_and(|note| !note.roles.is_empty() || !note.overwrites.is_empty()) {
-            return None;
-        }
-
-        let outcome = self.apply_merged(change, note, root, Seen::All);
-        if self.merged.size_max(&[root]).nodes == change.steps.len() {
-            return Some(outcome);
-        }
-        self.merged = Tree::default();
-        self.prepare(self.pool.id(root));
-        None
-    }
-
-    /// Applies operations to the plain tree, and drops the invalid ones from `change`. Returns whether all were valid.
-    pub(super) fn apply_plain(&mut self, change: &mut Steps, seen: Seen<'_>) -> bool {
-        self.plain.grow(&self.pool);
-        self.plain.add_root(Serial::ROOT);
-
-        let Steps { steps, preds, serials } = change;
-        let submitted = steps.len();
-        steps.retain(|step| self.apply_plain_step(step, &preds[step.preds.range()], *serials, seen).is_some());
-        steps.len() == submitted
-    }
-
-    /// Applies the operations that the plain tree has taken to the merged tree: by their note, or else as an edit of an
-    /// earlier release. Top-level fields go into `root`.
-    pub(super) fn apply_merged(
-        &mut self,
-        change: &Steps,
-        note: Option<&Note>,
-        root: Serial,
-        seen: Seen<'_>,
-    ) -> MergeOutcome {
-        let Self { pool, merged, plain, copies } = self;
-        let Some(note) = note else {
-            Translation { merged, plain: plain.with(pool), copies, change, root, seen }.apply();
-            return MergeOutcome { is_valid: true, increment: None };
-        };
-
-        let mut merging = Merging { tree: merged, pool, copies, own: change.serials, root, seen, increment: None };
-        let is_valid = merging.apply(change, note).is_some();
-        MergeOutcome { is_valid, increment: merging.increment }
-    }
-
-    /// Whether the merged tree holds what the note of a change names, as its author saw it.
-    pub(super) fn can_follow(&self, change: &Steps, note: &Note, seen: Seen<'_>) -> bool {
-        let tree = self.merged();
-        let exists = |serial: Serial| {
-            change.serials.contains(serial) || tree.is_value(serial) || tree.position_of(serial).is_some()
-        };
-        let is_live = |id: &Id| tree.find(*id).is_none_or(|value| !tree.removers(value).any(|by| seen.has_id(by)));
-        let writes_to_live = |role: &OpRole| match role {
-            OpRole::Put(target) => is_live(&target.container),
-            OpRole::Copy(values) => values.iter().all(is_live),
-            OpRole::Increment { counter, .. } => is_live(counter),
-            OpRole::Move { .. } | OpRole::Shows(_) | OpRole::Follows(_) | OpRole::Identity(_) | OpRole::Loses => true,
-        };
-        note.references().all(|id| self.pool.serial(id).is_some_and(exists))
-            && note.roles.iter().all(|(_, role)| writes_to_live(role))
-    }
-
-    /// Approximate heap bytes.
-    pub(super) fn weight(&self) -> usize {
-        const COPY_BYTES: usize = 36;
-        let copies = (self.copies.values.len() + self.copies.positions.len()) * COPY_BYTES;
-        self.pool.weight() + self.merged.weight() + self.plain.weight() + copies
-    }
-
-    /// Applies an operation as Automerge does. `own` are the serials of its change. `None` leaves the tree unchanged.
-    #[inline(always)]
-    fn apply_plain_step(&mut self, step: &Step, preds: &[Serial], own: Span, seen: Seen<'_>) -> Option<()> {
-        let Self { pool, plain, .. } = self;
-        let is_seen = |serial: Serial| own.contains(serial) || serial == Serial::ROOT || seen.has(serial, pool);
-        let is_position_seen = match step.at.key {
-            SlotKey::Element(position) | SlotKey::After(Some(position)) => is_seen(position),
-            SlotKey::Field(_) | SlotKey::After(None) => true,
-        };
-        let are_preds_valid = preds.iter().all(|pred| plain.with(pool).is_at(*pred, step.at) && is_seen(*pred));
-        if !is_seen(step.at.container) || !is_position_seen || !are_preds_valid {
-            return None;
-        }
-
-        if let StepAction::Set(datum) = step.action {
-            plain.add(
-                pool,
-                step.serial,
-                step.at,
-                datum,
-                FlagSet::NONE.with(Flag::Original, own.contains(step.at.container)),
-            )?;
-        } else if preds.is_empty() {
-            return None;
-        }
-
-        for pred in preds {
-            if let StepAction::Increment(by) = step.action
-                && plain.is_counter(*pred)
-            {
-                plain.increment(*pred, by, None);
-            } else {
-                plain.overwrite(pool, *pred, Overwrite { by: step.serial, is_legacy: true });
-            }
-        }
-        Some(())
-    }
-}
-
-/// Applies a change with a note to the merged tree. A method returns `None` if the note does not fit the change or the
-/// tree.
-struct Merging<'a> {
-    tree: &'a mut Tree,
-    pool: &'a mut Pool,
-    copies: &'a mut Copies,
-    /// The serials of the change.
-    own: Span,
-    /// The map that the change's top-level fields go into.
-    root: Serial,
-    seen: Seen<'a>,
-    increment: Option<Increment>,
-}
-
-impl Merging<'_> {
-    fn apply(&mut self, change: &Steps, note: &Note) -> Option<()> {
-        self.remove_overwritten(change, note)?;
-
-        let mut unused_roles = note.roles.as_slice();
-        let mut to_identify = Vec::new();
-        for (index, step) in (0..).zip(&change.steps) {
-            let own_roles = unused_roles.iter().take_while(|(at, _)| *at == index).count();
-            let roles;
-            (roles, unused_roles) = unused_roles.split_at(own_roles);
-            self.apply_step(step, change.preds_of(step), roles)?;
-
-            let only_fills_new_container = roles.is_empty() && self.own.contains(step.at.container);
-            if !only_fills_new_container && let Some(position) = self.tree.position_of(step.serial) {
-                to_identify.push((step.serial, position, roles));
-            }
-        }
-
-        // Equal concurrent insertions are recognised by hashes of their contents, which are complete only now.
-        for (operation, position, roles) in to_identify {
-            self.identify(position, roles);
-            if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, OpRole::Identity(_))) {
-                // Another attempt may have inserted this element too. Both are then overwritten together.
-                self.tree.pair_with_attempts(self.pool, operation, position);
-            }
-        }
-        unused_roles.is_empty().then_some(())
-    }
-
-    /// Overwrites the old values. That also *covers* what the author had seen inside them, so that only concurrent
-    /// writes in there become conflicts.
-    fn remove_overwritten(&mut self, change: &Steps, note: &Note) -> Option<()> {
-        let mut overwritten: Vec<Serial> = note.overwrites.iter().map(|id| self.pool.serial_or_invalid(*id)).collect();
-        if !note.ignores_preds && !change.preds.is_empty() {
-            let preds = change.steps.iter().filter(|step| !step.is_increment()).flat_map(|step| change.preds_of(step));
-            overwritten.extend(preds.filter(|pred| !self.own.contains(**pred)));
-        }
-        overwritten.sort_unstable();
-        overwritten.dedup();
-
-        let overwrite = Overwrite { by: Serial(self.own.start), is_legacy: false };
-        overwritten.into_iter().try_for_each(|value| self.tree.remove(self.pool, value, overwrite, self.seen))
-    }
-
-    #[inline(always)]
-    fn apply_step(&mut self, step: &Step, preds: &[Serial], roles: Roles<'_>) -> Option<()> {
-        if !roles.iter().any(|(_, role)| role.replaces_meaning()) {
-            match step.action {
-                StepAction::Set(_) => self.put(step, step.at)?,
-                StepAction::Increment(by) => self.add_increment(step.serial, self.pool.id(*preds.first()?), by)?,
-                StepAction::Delete => {}
-            }
-        }
-        roles.iter().try_for_each(|(_, role)| self.apply_role(step, role))
-    }
-
-    fn apply_role(&mut self, step: &Step, role: &OpRole) -> Option<()> {
-        let serial = step.serial;
-        match role {
-            OpRole::Put(target) => {
-                let at = Address::from_target(target, self.pool, Pool::serial_or_invalid);
-                self.put(step, at)?;
-            }
-            OpRole::Copy(values) => self.copies.add_value(self.pool, serial, values),
-            OpRole::Shows(position) => self.copies.add_position(self.pool, serial, *position),
-            OpRole::Increment { counter, by } => self.add_increment(serial, *counter, *by)?,
-            OpRole::Move { insertions, supersedes, to } => self.add_marker(serial, insertions, supersedes, to)?,
-            OpRole::Loses if self.tree.is_value(serial) => {
-                self.tree.remove_uncovered(self.pool, serial, Overwrite { by: serial, is_legacy: false });
-            }
-            OpRole::Loses => return None,
-            OpRole::Follows(_) | OpRole::Identity(_) => {}
-        }
-        Some(())
-    }
-
-    #[inline(always)]
-    fn put(&mut self, step: &Step, at: Address) -> Option<()> {
-        let StepAction::Set(datum) = step.action else { return None };
-        let container = if at.container == Serial::ROOT { self.root } else { at.container };
-        let is_original = self.own.contains(container);
-        let is_element = !matches!(at.key, SlotKey::Field(_));
-
-        // Lists, and maps in lists, unite only if their shapes are equal. A shape needs those of its contents.
-        let is_shaped = datum.is_container()
-            && (is_element
-                || matches!(datum, Datum::List(_))
-                || (is_original && self.tree.has(container, Flag::Shaped)));
-        let flags = FlagSet::NONE.with(Flag::Original, is_original).with(Flag::Shaped, is_shaped);
-        self.tree.add(self.pool, step.serial, Address { container, ..at }, datum, flags)?;
-
-        if let Datum::Counter(_) = datum
-            && let Literal::Counter(by) = datum.literal(self.pool)
-        {
-            let id = self.pool.id(step.serial);
-            self.increment = Some(Increment { id, counter: id, by });
-        }
-
-        // The segment numbers the elements that a list is created with, from 1. Their identities derive from it.
-        if is_original && let Some(position) = self.tree.position_of(step.serial) {
-            self.tree.set_segment(position, if is_element { self.tree.slot_count(container) } else { 0 });
-            self.tree.set(position, Flag::Initial);
-        }
-        Some(())
-    }
-
-    fn add_increment(&mut self, operation: Serial, counter: Id, by: i64) -> Option<()> {
-        let id = self.pool.id(operation);
-        self.increment = Some(Increment { id, counter, by });
-        self.tree.increment(self.pool.serial(counter)?, by, Some(Writer { id, is_legacy: false }))
-    }
-
-    /// Adds the marker of a move, which supersedes the earlier markers of its element.
-    fn add_marker(&mut self, operation: Serial, insertions: &[Id], supersedes: &[Id], to: &Target) -> Option<()> {
-        let OpKey::After(after) = to.key else { return None };
-        let after = after.map(|after| self.pool.serial_or_invalid(after));
-        let list = self.pool.serial(to.container)?;
-
-        // An insertion of this change has no identity yet.
-        let moved = self.position(*insertions.first()?)?;
-        let identity =
-            if self.own.contains(moved) { Digest::default() } else { self.tree.with(self.pool).identity(moved) };
-        let marker = self.tree.add_marker(self.pool, operation, insertions, list, after)?;
-        self.tree.set_identity(self.pool, marker, identity, Tag::None);
-
-        for earlier in supersedes {
-            self.tree.supersede(self.position(*earlier)?, self.pool.id(operation));
-        }
-        Some(())
-    }
-
-    /// Gives a new position its *identity*: a hash such that all insertions with it read as one element. The position
-    /// before it already has one.
-    ///
-    /// | The position | Its identity comes from |
-    /// |---|---|
-    /// | is the marker of a move | the moved element, and is set already |
-    /// | has the role `Follows` | its left neighbour and its shape |
-    /// | has the role `Identity` | that role |
-    /// | is in a list that this change creates | its index there |
-    /// | is any other | its id, so it is unique |
-    fn identify(&mut self, position: Serial, roles: Roles<'_>) {
-        if self.tree.marker(position).is_some() {
-            return self.tree.mark_moved(position);
-        }
-
-        let tree = self.tree.with(self.pool);
-        let role =
-            roles.iter().map(|(_, role)| role).find(|role| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
-        let identity = match role {
-            Some(OpRole::Follows(collisions)) => tree.identity_by_neighbour(position, position, *collisions),
-            Some(OpRole::Identity(identity)) => *identity,
-            Some(_) | None => return self.tree.leave_untagged(self.pool, position),
-        };
-        self.tree.tag(self.pool, position, identity, self.seen);
-    }
-
-    fn position(&self, operation: Id) -> Option<Serial> {
-        self.tree.position_of(self.pool.serial(operation)?)
-    }
-}
+pub(crate) use self::apply::{MergeOutcome, Trees};
+pub(crate) use self::copies::Copies;
+pub(crate) use self::history::{AuthorPrefix, History, Life, Stamp, Stamps, VectorClock, all_lives, lives_left};
+pub(crate) use self::pool::{Pool, Serial, Serials, narrow};
+pub(crate) use self::roots::{ReplacedLife, Roots};
+pub(crate) use self::steps::{Step, StepAction, Steps};
+pub(crate) use self::tree::{
+    Address, Datum, ElementKey, Flag, FlagSet, IncrementTally, Journal, Layout, LivePositions, Overwrite, Seen,
+    SharedEntries, SlotIter, SlotKey, Tag, Tree, TreeRef, Writer,
+};

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::documents::automerge::align::{Pair, ascending, common_subsequence, numbered};
+use crate::documents::subsequence::{Pair, ascending, common_subsequence, numbered};
 
 /// A gap that needs more comparisons than this is not searched for similar elements.
 const COMPARISONS_MAX: usize = 4_096;

@@ -21,9 +21,18 @@ use std::num::NonZeroU64;
 
 use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType};
 use automerge::{ActorId, Automerge, Change, ChangeHash, ExpandedChange, ScalarValue};
+use serde_json::{Map, Value};
 
 use super::moved::{self, Move, Moves};
-use super::{Joined, read};
+use super::read;
+use crate::documents::Conflict;
+
+/// What 4847fd2 reads.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Joined {
+    pub(crate) value: Map<String, Value>,
+    pub(crate) conflicts: Vec<Conflict>,
+}
 
 /// `doc` holds the changes up to `base` and the divergent ones. `originals` maps the hashes of the divergent changes to
 /// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.

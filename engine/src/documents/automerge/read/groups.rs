@@ -13,10 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
-use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::pool::{Serial, Serials};
-use crate::documents::automerge::rows::Literal;
-use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
+use crate::documents::automerge::format::{Digest, Literal};
+use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 
 /// Concurrent values with equal kinship read as one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +32,7 @@ enum Kinship {
 }
 
 /// Sorts concurrent values, the greatest id first, into groups that unite. The winner is first.
-pub(in crate::documents::automerge) fn groups(tree: TreeRef<'_>, live: &[Serial]) -> SmallVec<Serials, 2> {
+pub(crate) fn groups(tree: TreeRef<'_>, live: &[Serial]) -> SmallVec<Serials, 2> {
     // Nothing has to be decided without a container or a counter.
     let may_unite = |value: &Serial| tree.datum(*value).is_container() || tree.is_counter(*value);
     if live.len() == 1 || !live.iter().any(may_unite) {
@@ -68,7 +66,7 @@ pub(in crate::documents::automerge) fn groups(tree: TreeRef<'_>, live: &[Serial]
 
 /// Whether concurrent values are so alike that any one of them reads as all together, and without a conflict. That
 /// holds after several servers have created the same document, and spares a read all decisions inside it.
-pub(in crate::documents::automerge) fn are_interchangeable(tree: TreeRef<'_>, live: &[Serial]) -> bool {
+pub(crate) fn are_interchangeable(tree: TreeRef<'_>, live: &[Serial]) -> bool {
     let is_contested = live.iter().any(|value| tree.has(*value, Flag::Contested));
     !is_contested && live.iter().skip(1).all(|other| are_alike(tree, live[0], *other))
 }

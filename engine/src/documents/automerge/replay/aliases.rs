@@ -7,10 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::old_log::OldLog;
-use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::Serial;
-use crate::documents::automerge::tree::TreeRef;
+use crate::documents::automerge::format::{Digest, Id};
+use crate::documents::automerge::trees::{Serial, TreeRef};
 
 /// The aliases of one replay, and what it has computed about the old lists.
 #[derive(Debug, Default)]
@@ -52,7 +50,8 @@ impl Aliases {
         self.by_insertion.insert(insertion, element);
     }
 
-    /// Finds the first unknown element of the present `lists` that was written like the old value, and reserves its slot.
+    /// Finds the first unknown element of the present `lists` that was written like the old value, and reserves its
+    /// slot.
     pub(super) fn reserve_equal(
         &mut self,
         log: &OldLog,

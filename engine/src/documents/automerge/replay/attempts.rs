@@ -15,11 +15,9 @@ use super::aliases::Candidates;
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
 use super::retried_puts::RetriedPuts;
-use crate::documents::automerge::history::Stamp;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::format::Id;
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::tree::{Datum, Flag};
+use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, Stamp};
 
 pub(super) struct OtherAttempts<'a> {
     change: &'a LateChange,

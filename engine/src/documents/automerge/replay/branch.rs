@@ -10,8 +10,8 @@
 //! ```
 //!
 //! A branch change never enters the log, because stability rounds rely on members not building on old versions. But
-//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` *carries* `a` as text, and every server
-//! that holds the replay can rebuild the branch.
+//! the client's next edit, `b`, builds on `a` and not on `x`. So the replay of `a` *carries* `a` as text, and every
+//! server that holds the replay can rebuild the branch.
 //!
 //! The actor of a branch change derives from its request. Two attempts of one request thus replay the same change, and
 //! [`doubles`](crate::documents::automerge::doubles) makes them count once.
@@ -22,26 +22,22 @@ use bytes::Bytes;
 use data_encoding::BASE64_NOPAD;
 use serde_json::Value;
 
-use super::Permit;
 use super::counterparts::{Counterparts, SeenAttempts, Traces};
 use super::fate::{self, Fate};
+use super::naming;
 use super::old_log::{LateChange, OldLog};
+use super::permit::Permit;
 use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
-use crate::documents::automerge::links::{self, Original};
-use crate::documents::automerge::note::Note;
-use crate::documents::automerge::plan::Style;
-use crate::documents::automerge::pool::Pool;
-use crate::documents::automerge::repeats::CORRECTION;
-use crate::documents::automerge::retries::Receipt;
-use crate::documents::automerge::rows::Encoded;
+use crate::documents::automerge::document::AutomergeDocument;
+pub(crate) use crate::documents::automerge::format::requests::is_silent;
+use crate::documents::automerge::format::{Encoded, Receipt, branch_request, delete_after, direct_request, links};
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::steps::{StepAction, Steps};
-use crate::documents::automerge::tree::Datum;
-use crate::documents::automerge::{AutomergeDocument, Plan};
+use crate::documents::automerge::trees::{Datum, Pool, StepAction, Steps};
+use crate::documents::automerge::write::{Plan, Style};
 use crate::documents::{
-    Actor, Authored, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor,
+    Actor, Authored, CHANGE_OPS_MAX, ChangeHeader, DOCUMENT_BYTES_MAX, Document, Edit, EditRefused, Editor,
     IdempotencyKey, JSON_NODES_MAX, Signature,
 };
 use crate::faults::Faults;
@@ -155,9 +151,7 @@ impl ClientVersion {
 
         // No earlier release reads a branch, so it needs no copies for the plain tree. A creation has none anyway.
         let style = if is_deleted { Style::Exact } else { Style::MergedOnly };
-        let edit = self.document.request(request.edit, Some(&receipt), is_deleted, author);
-        let written = self.document.write(by, &edit, style)?;
-        let Some(last) = self.document.commit_with_note(by, written, Some(receipt), is_deleted)? else {
+        let Some(last) = self.document.commit_to_branch(by, request.edit, receipt, is_deleted, style)? else {
             return Ok(None);
         };
 
@@ -244,7 +238,11 @@ impl Branch {
         let mut translation = Translation::new(change, counterparts, &permit, &retried_puts);
         translation.remove_repetitions(&self.repetitions_in(present, change));
         let (mut drafted, copied) = translation.with_previous(self.previous.as_ref()).run();
-        drafted.carry_original(change, &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)));
+        naming::carry_original(
+            &mut drafted,
+            change,
+            &format!("{CARRIED_PREFIX}{}", BASE64_NOPAD.encode(&self.last.chunk)),
+        );
         Ok(DraftedReplay {
             plan: Plan::from_draft(drafted).with_key(self.receipt.key()),
             is_stranded: !copied.is_empty(),
@@ -292,67 +290,7 @@ pub(crate) fn carried_change(chunk: &[u8]) -> Option<Authored> {
     is_plausible.then_some(Authored { chunk, header })
 }
 
-/// Whether a change holds no write of a client.
-pub(crate) fn is_silent(chunk: &[u8]) -> bool {
-    let Some(change) = Encoded::read(chunk) else { return false };
-    let Some(note) = Note::from_change(&change) else { return change.len() == 0 };
-
-    let recorded = note.replays.iter().flat_map(|record| &record.keys).copied();
-    let is_correction = recorded.chain(note.receipt.map(Receipt::hashes)).any(|(_, edit)| edit == CORRECTION);
-    is_correction || note.only_records_key(change.len().into())
-}
-
-/// The request that a change has carried out when its client sent it. A returning server's replay has none.
-pub(in crate::documents::automerge) fn direct_request(chunk: &[u8]) -> Option<Receipt> {
-    Requests::read(chunk)?.direct()
-}
-
-/// Like [`direct_request`], unless the client has named a base.
-pub(super) fn unbased_request(chunk: &[u8]) -> Option<Receipt> {
-    let requests = Requests::read(chunk)?;
-    if requests.of_branch.is_some() { None } else { requests.direct() }
-}
-
-/// The delete whose key this change has recorded.
-pub(in crate::documents::automerge) fn delete_after<'a>(
-    key_record: &ChangeHeader,
-    mut changes: impl Iterator<Item = &'a ChangeHeader>,
-) -> Option<ChangeHash> {
-    let is_later = |change: &ChangeHeader| change.actor == key_record.actor && change.seq > key_record.seq;
-    changes.find(|change| is_later(change) && change.kind == ChangeKind::Delete).map(|delete| delete.hash)
-}
-
-/// The request of a change whose client has named a base.
-fn branch_request(chunk: &[u8]) -> Option<Receipt> {
-    Requests::read(chunk)?.of_branch
-}
-
 /// Whether a change carries out a request that the client's version has from another change.
 fn is_seen_attempt(version: &DocumentState, chunk: &[u8]) -> bool {
     branch_request(chunk).is_some_and(|request| version.receipts.attempts_of(&request) > 0)
-}
-
-/// What the note of a change says about its request.
-struct Requests {
-    own: Option<Receipt>,
-    /// The request of the branch change that it replays.
-    of_branch: Option<Receipt>,
-    is_late_replay: bool,
-}
-
-impl Requests {
-    fn read(chunk: &[u8]) -> Option<Self> {
-        let change = Encoded::read(chunk)?;
-        let note = Note::from_change(&change)?;
-        let original = Original::from_note(&note, change.first).filter(|original| original.is_of_branch());
-        Some(Self {
-            own: note.receipt,
-            of_branch: original.map(|original| original.request),
-            is_late_replay: note.replays.is_some_and(|record| !record.changes.is_empty()),
-        })
-    }
-
-    fn direct(&self) -> Option<Receipt> {
-        if self.is_late_replay { None } else { self.own.or(self.of_branch) }
-    }
 }

@@ -16,12 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::aliases::{Aliases, Candidates, UnknownElements};
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::links::{self, Link};
-use crate::documents::automerge::op::{Author, Id};
-use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::format::{Author, Id, Link, links};
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::{Datum, Flag, Layout, TreeRef};
+use crate::documents::automerge::trees::{Datum, Flag, Layout, Serial, Serials, TreeRef};
 
 /// What a replay has learnt about the late changes before the next one.
 #[derive(Debug, Default)]

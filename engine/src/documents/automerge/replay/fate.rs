@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::Permit;
 use super::counterparts::Counterparts;
 use super::old_log::{LateChange, OldLog};
+use super::permit::Permit;
 use crate::documents::Editor;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::format::Id;
+use crate::documents::automerge::trees::Serial;
 use crate::faults::planted;
 use crate::sometimes;
 

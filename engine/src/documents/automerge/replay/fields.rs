@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::pool::Serial;
+use crate::documents::automerge::format::Literal;
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::rows::Literal;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::{Layout, TreeRef};
+use crate::documents::automerge::trees::{Layout, Serial, TreeRef};
 use crate::documents::{exact, pointer_push};
 
 /// What some changes have added to counters and to the ends of arrays, by JSON pointer. Leaves store it as JSON.

@@ -7,20 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::receipts;
-use crate::documents::automerge::AutomergeDocument;
-use crate::documents::automerge::history::{Life, Stamp};
-use crate::documents::automerge::identity::Digest;
-use crate::documents::automerge::links::{self, Original};
-use crate::documents::automerge::note::{Note, OpRole};
-use crate::documents::automerge::op::{Author, Id};
-use crate::documents::automerge::pool::{Pool, Serial};
+use crate::documents::automerge::corrections;
+use crate::documents::automerge::document::AutomergeDocument;
+use crate::documents::automerge::format::{Author, CORRECTION, Digest, Id, Note, OpRole, Original, Receipt, links};
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::repeats::{self, CORRECTION};
-use crate::documents::automerge::retries::Receipt;
-use crate::documents::automerge::source::HeldChange;
-use crate::documents::automerge::state::{DocumentState, Invalid, Rules};
-use crate::documents::automerge::steps::Steps;
-use crate::documents::automerge::tree::{Datum, Journal, TreeRef};
+use crate::documents::automerge::state::{DocumentState, HeldChange, Invalid, Rules};
+use crate::documents::automerge::trees::{Datum, Journal, Life, Pool, Serial, Stamp, Steps, TreeRef};
 use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash, ReplayRecord, Replayed, derived_key};
 use crate::documents::{ChangeHeader, Document, Editor};
 use crate::time::Wall;
@@ -169,7 +161,7 @@ impl OldLog {
     }
 
     /// The other values that attempts of one request have written for the same array element; see
-    /// [`repeats::equivalents`].
+    /// [`corrections::equivalents`].
     pub(super) fn equivalents(&self, value: Serial) -> &[Serial] {
         self.equivalents.get(&value).map_or(&[], Vec::as_slice)
     }
@@ -274,7 +266,7 @@ impl OldLog {
 
     /// Derives all else from the state and the changes.
     fn index_changes(&mut self) {
-        self.equivalents = repeats::equivalents(&self.state);
+        self.equivalents = corrections::equivalents(&self.state);
         self.removed_shapes = Mutex::default();
 
         // An empty change shares its counter with its successors, and must stay before them.

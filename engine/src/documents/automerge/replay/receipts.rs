@@ -10,10 +10,8 @@
 //! All nodes must choose alike, or the merge would depend on which replay arrives first. The choice therefore rests on
 //! the late change alone.
 
-use crate::documents::automerge::note::Note;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::Serial;
-use crate::documents::automerge::tree::{Flag, TreeRef};
+use crate::documents::automerge::format::{Id, Note};
+use crate::documents::automerge::trees::{Flag, Serial, TreeRef};
 
 /// Whether the replay of a late change that increments nothing keeps the receipt. The change begins with the operation
 /// `first`, and has `added` these values and markers.

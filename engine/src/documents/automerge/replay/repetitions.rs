@@ -1,9 +1,9 @@
 //! Finds the array elements that a replayed removal must remove although its client has not seen them.
 //!
-//! Suppose that A and B each insert `x` for one retried request. A client has read only A's `x`, and removes it. If that
-//! removal is concurrent with B's `x`, a [correction](repeats) removes this *repetition* too. But the replay of a late
-//! change or of a [branch](super::branch) has seen both values, so a correction would take the remaining one for the
-//! client's choice. The replay therefore removes the repetition itself.
+//! Suppose that A and B each insert `x` for one retried request. A client has read only A's `x`, and removes it. If
+//! that removal is concurrent with B's `x`, a [correction](repeats) removes this *repetition* too. But the replay of a
+//! late change or of a [branch](super::branch) has seen both values, so a correction would take the remaining one for
+//! the client's choice. The replay therefore removes the repetition itself.
 //!
 //! | Both attempts are | What finds the repetition |
 //! |---|---|
@@ -16,19 +16,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::branch::unbased_request;
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
 use crate::documents::Document;
-use crate::documents::automerge::built::Built;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::corrections;
+use crate::documents::automerge::document::AutomergeDocument;
+use crate::documents::automerge::format::{Id, links, unbased_request};
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
-use crate::documents::automerge::{AutomergeDocument, links, repeats};
+use crate::documents::automerge::state::{Built, DocumentState};
+use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 
-/// The [equivalents](repeats::equivalents) of each value that has any.
+/// The [equivalents](corrections::equivalents) of each value that has any.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repetitions(BTreeMap<Id, BTreeSet<Id>>);
 
@@ -39,8 +37,8 @@ impl Repetitions {
         repetitions
     }
 
-    /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present document
-    /// does not suffice, because its snapshot may cover both attempts.
+    /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present
+    /// document does not suffice, because its snapshot may cover both attempts.
     pub(super) fn search_log(&mut self, version: &mut AutomergeDocument, unseen: &[Bytes]) {
         if !has_second_attempt(version.built.state(), unseen) {
             return;
@@ -56,7 +54,7 @@ impl Repetitions {
 
     pub(super) fn add_those_of(&mut self, state: &DocumentState) {
         let tree = state.trees.merged();
-        for (value, equivalents) in repeats::equivalents(state) {
+        for (value, equivalents) in corrections::equivalents(state) {
             self.0.entry(tree.id(value)).or_default().extend(equivalents.into_iter().map(|other| tree.id(other)));
         }
     }
@@ -145,8 +143,8 @@ fn is_unedited(tree: TreeRef<'_>, value: Serial) -> bool {
     Some(Shown::new(tree, &[value]).shape()) == tree.first_shape(value)
 }
 
-/// Whether one of the `unseen` changes carries out a request that the version or another of them has too. The replays of
-/// a branch do not count, since their elements unite.
+/// Whether one of the `unseen` changes carries out a request that the version or another of them has too. The replays
+/// of a branch do not count, since their elements unite.
 fn has_second_attempt(version: &DocumentState, unseen: &[Bytes]) -> bool {
     let mut requests = unseen.iter().filter_map(|chunk| unbased_request(chunk));
     let mut earlier = BTreeSet::new();

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::pool::Serial;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::TreeRef;
+use crate::documents::automerge::trees::{Serial, TreeRef};
 
 /// The indexes of those late changes.
 #[derive(Debug, Default)]

@@ -9,21 +9,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Permit;
 use super::attempts::OtherAttempts;
 use super::counterparts::Counterparts;
-use super::draft::{Draft, Drafted};
 use super::old_log::LateChange;
+use super::permit::Permit;
 use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::unseen::UnseenSearch;
-use crate::documents::automerge::op::{Atom, Id, OpKey, Target};
-use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::format::{Atom, Id, Literal, OpKey, Target};
 use crate::documents::automerge::read::{Equality, Shown};
-use crate::documents::automerge::rows::Literal;
 use crate::documents::automerge::state::DocumentState;
-use crate::documents::automerge::tree::{Datum, Flag, TreeRef};
-use crate::documents::automerge::view::ViewReader;
+use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
+use crate::documents::automerge::write::{Draft, Drafted};
 use crate::sometimes;
 
 pub(super) struct Translation<'a> {
@@ -361,7 +358,7 @@ impl<'a> Translation<'a> {
         let (mut target, slots) = self.place_of_loser(slot);
         let mut listed: Vec<Serial> = self.present.stranded_values(&slots).collect();
         listed.retain(|value| !self.draft.overwrites(*value));
-        for value in ViewReader::new(self.found.old.state()).as_conflict(&[removed]) {
+        for value in self.found.old.state().view_reader().as_conflict(&[removed]) {
             // Another node may have replayed an earlier edit of this value, and so have written the copy.
             if listed.iter().any(|listed| Shown::new(self.present, &[*listed]).equals(&value, Equality::Value)) {
                 continue;
@@ -400,7 +397,7 @@ impl<'a> Translation<'a> {
     fn remove_previous_copy(&mut self, removed: Serial) -> bool {
         let Some(previous) = self.previous else { return false };
         let Some(earlier) = previous.trees.merged().find(self.old.id(removed)) else { return false };
-        let outdated = ViewReader::new(previous).as_conflict(&[earlier]);
+        let outdated = previous.view_reader().as_conflict(&[earlier]);
 
         let (_, slots) = self.place_of_loser(self.old.slot_of(removed));
         let mut copies: Vec<Serial> = self.present.stranded_values(&slots).collect();

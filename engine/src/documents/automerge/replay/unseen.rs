@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::counterparts::Counterparts;
-use crate::documents::automerge::op::Id;
-use crate::documents::automerge::pool::{Serial, Serials};
+use crate::documents::automerge::format::Id;
 use crate::documents::automerge::read::Shown;
-use crate::documents::automerge::tree::Flag;
+use crate::documents::automerge::trees::{Flag, Serial, Serials};
 
 /// A comparison of present values with the old ones that a late change has removed.
 pub(super) struct UnseenSearch<'s, 'a> {

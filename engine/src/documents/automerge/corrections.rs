@@ -1,0 +1,72 @@
+//! Finds what was written twice for one request, and drafts the change that removes it.
+//!
+//! # One request, several attempts
+//!
+//! A request should take effect once. But servers accept writes without asking each other, so two of them can carry out
+//! the same request concurrently. That happens in two ways:
+//!
+//! - A client gets no response, and retries on a server that lacks the first change.
+//! - Two servers hold the same late change, and both replay it.
+//!
+//! These are one problem. Either way the request has two attempts, and each value that they write has a duplicate. The
+//! merge hides most duplicates: equal values of a field are no conflict, insertions with one identity are one element,
+//! and increments with one receipt count once. Two things can still go wrong:
+//!
+//! - **Both duplicates show.** The attempts ran on different versions of an array, and gave one element two identities.
+//! - **One duplicate outlives the other.** A client removes, overwrites or moves the one that it has seen, and the
+//!   other takes its place.
+//!
+//! The merge cannot hide these too, because earlier releases would read other values from the same changes. So a server
+//! writes a *correction*: a silent change that leaves the document as if there had been one attempt.
+//!
+//! The two cases need different searches. Two replays name the same late change, so their duplicates are known exactly.
+//! Two servers that diff one PUT against different arrays write different operations, so their duplicates must be found
+//! by comparing values.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`duplicates`](mod@duplicates) | finds the array values that are duplicates of each other, by comparing them |
+//! | [`of_retries`] | removes the array elements that a retry has duplicated |
+//! | [`misplaced`] | finds the elements that a second replay shows in the wrong place |
+//! | [`of_replays`] | removes what only a second replay keeps alive, and moves those elements |
+//! | [`deletes`] | deletes a document again that only silent changes have revived |
+//!
+//! The searches start from what the [`state`](super::state) has recorded while it applied the changes. The engine asks
+//! for the [`next`] correction before it serves the document again. A [`replay`](super::replay) that can see the other
+//! attempt avoids the duplicates in the first place.
+
+mod deletes;
+mod duplicates;
+mod misplaced;
+mod of_replays;
+mod of_retries;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+pub(crate) use self::duplicates::equivalents;
+use crate::documents::automerge::state::{DocumentState, Source};
+use crate::documents::{Actor, Correction};
+
+/// The next correction that is due. `may_correct` selects the authors whose changes this server may correct.
+pub(super) fn next(
+    source: &Source,
+    state: &mut DocumentState,
+    may_correct: &dyn Fn(&Actor) -> bool,
+) -> Option<Correction> {
+    if let Some(delete) = state.revivals.take_undone(&state.history, &state.doubles)
+        && let Some(repeated_delete) = deletes::repetition(&delete, source.changes(), may_correct)
+    {
+        return Some(repeated_delete);
+    }
+    of_replays::stale_doubles_removal(state, may_correct)
+        .or_else(|| of_retries::next_surplus_removal(source, state, may_correct))
+}
+
+/// Does the slow part of [`next`] ahead, in a job.
+pub(super) fn prepare(state: &mut DocumentState) {
+    // The pairs of a deleted document wait, because a concurrent edit may yet revive its elements.
+    if state.repeats.has_unchecked() && state.history.head_stamps().iter().any(|head| !head.is_delete) {
+        // After a panic, all pairs are still queued.
+        let _ = catch_unwind(AssertUnwindSafe(|| of_retries::rule_out_harmless(state)));
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds the equal array values that clients meant to exist only once.
+//!
+//! An *attempt* is a change that carries out a request with an idempotency key. It is a *difference* if its server
+//! compared the client's array with its own, as for a PUT. Suppose that A holds `[a, b]`, B holds `[a]`, and both
+//! receive `[a, b, c]`. Both add `c`. B, the *copier*, also adds a copy of the `b` that A, the *holder*, already had.
+//!
+//! The search links two equal values if two attempts of a request have each added one, like the two `c`. It also links
+//! a copy with its original, like the two `b`. The retries of other requests can copy these again. All values that are
+//! connected by links form a *class*, and are *equivalents* of each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::documents::automerge::format::Id;
+use crate::documents::automerge::state::{DocumentState, KeyedChange};
+use crate::documents::automerge::trees::{Serial, TreeRef};
+
+pub(super) struct ClassSearch<'a> {
+    state: &'a DocumentState,
+    tree: TreeRef<'a>,
+}
+
+/// The equivalents of each value that has any, by the contents that they were written with. They can be in rival arrays
+/// of one field. Two values of which a client has chosen one are no equivalents.
+pub(crate) fn equivalents(state: &DocumentState) -> BTreeMap<Serial, Vec<Serial>> {
+    let search = ClassSearch::new(state);
+    let tree = search.tree;
+    let written = state.repeats.pairs.iter().flatten().flat_map(|attempt| attempt.elements(tree));
+    let lists: BTreeSet<Serial> = written.map(|element| tree.container(element)).collect();
+
+    let mut equals: BTreeMap<_, BTreeSet<Id>> = BTreeMap::new();
+    for value in lists.into_iter().flat_map(|list| tree.tree.children(list)) {
+        let field: Vec<&str> = tree.names_around(value).collect();
+        equals.entry((field, tree.first_shape(value))).or_default().insert(tree.id(value));
+    }
+
+    let mut equivalents = BTreeMap::new();
+    for class in equals.values().filter(|equal| equal.len() > 1).flat_map(|equal| search.among(equal)) {
+        let class: Vec<Serial> = class.into_iter().filter_map(|id| tree.find(id)).collect();
+        for &value in &class {
+            let is_chosen = |other: Serial| search.is_preferred(value, other) || search.is_preferred(other, value);
+            equivalents
+                .insert(value, class.iter().copied().filter(|other| *other != value && !is_chosen(*other)).collect());
+        }
+    }
+    equivalents
+}
+
+impl<'a> ClassSearch<'a> {
+    pub(super) const fn new(state: &'a DocumentState) -> Self {
+        Self { state, tree: state.trees.merged() }
+    }
+
+    /// Sorts equal values into their classes. Leaves out the classes with a single value.
+    pub(super) fn among(&self, equal: &BTreeSet<Id>) -> Vec<Vec<Id>> {
+        let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
+        for (one, other) in
+            self.state.repeats.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
+        {
+            links.entry(one).or_default().push(other);
+            links.entry(other).or_default().push(one);
+        }
+
+        // Each connected component of the links is a class.
+        let mut classes = Vec::new();
+        while let Some((first, mut next)) = links.pop_first() {
+            let mut class = vec![first];
+            while let Some(id) = next.pop() {
+                if let Some(further) = links.remove(&id) {
+                    class.push(id);
+                    next.extend(further);
+                }
+            }
+            classes.push(class);
+        }
+        classes
+    }
+
+    /// Links the `equal` values that two attempts have written twice. The attempt that has added more is the copier.
+    ///
+    /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
+    /// the added `x2`, and `x4` to the held `x1`.
+    fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
+        let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
+        let mut sides = [(one, added(one)), (other, added(other))];
+        sides.sort_by_key(|(_, added)| added.len());
+        let [(holder, originals), (copier, copies)] = sides;
+
+        let held = equal.iter().copied().filter(|id| self.was_copied(*id, holder, copier));
+        copies.into_iter().zip(originals.into_iter().chain(held)).collect()
+    }
+
+    /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
+    pub(super) fn has_added(&self, attempt: &KeyedChange, id: Id) -> bool {
+        // Only an insertion creates a list position.
+        let is_insertion = || self.tree.find(id).and_then(|value| self.tree.position_of(value)).is_some();
+        attempt.wrote(id) && (attempt.is_difference || is_insertion())
+    }
+
+    /// Whether the holder's server had this value, so that only the copier's difference had to add it.
+    fn was_copied(&self, id: Id, holder: &KeyedChange, copier: &KeyedChange) -> bool {
+        if !holder.is_difference || !copier.is_difference {
+            return false;
+        }
+
+        let was_held = self.has_seen(holder, id) && !holder.wrote(id) && !self.has_seen_removal(holder, id);
+        // The copier lacked the value if it never arrived there, or was removed there. A removal counts only if the
+        // copier is the retry: if it preceded the first attempt, the client means to add the value again.
+        let was_lacking =
+            !self.has_seen(copier, id) || (self.has_seen_removal(copier, id) && holder.wall <= copier.wall);
+        was_held && was_lacking
+    }
+
+    /// Whether a client has seen both values, and has removed only the `other`.
+    fn is_preferred(&self, value: Serial, other: Serial) -> bool {
+        let DocumentState { history, repeats, .. } = self.state;
+        let mut removals = self.tree.removers(other).filter(|by| !repeats.is_correction(*by));
+        self.tree.is_live(value) && removals.any(|by| history.has_seen(by, self.tree.id(value)))
+    }
+
+    fn has_seen(&self, attempt: &KeyedChange, operation: Id) -> bool {
+        self.state.history.sees(&attempt.stamp.clock, operation)
+    }
+
+    fn has_seen_removal(&self, attempt: &KeyedChange, value: Id) -> bool {
+        let Some(value) = self.tree.find(value) else { return true };
+        self.tree.removers(value).any(|by| self.has_seen(attempt, by))
+    }
+}

@@ -1,0 +1,289 @@
+//! Finds what concurrent replays have left behind, and drafts the correction that removes it.
+//!
+//! | Left behind | Example, after B and C have both replayed one late change |
+//! |---|---|
+//! | a stale value | It has added `x`. B removes `x`, and C's stays. |
+//! | a [misplaced element](misplaced) | It has moved `x`. B moves `x` again, and C's move can win. |
+//! | a stale life | It has created the document. B deletes that and creates another, which unites with C's. |
+//! | a skipped write | It has written `x`. B skips it, because a later creation discards it, and C's `x` stays. |
+//! | a needless conflict | It has edited `x`. B removes `x`, and C's edit makes that a conflict. |
+//! | a repeated copy | It has edited a value that the cluster had removed. Both write a copy as a conflict. |
+//!
+//! If a stale value holds a write that its remover did not know, the correction keeps a copy as a conflict.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::misplaced;
+use crate::documents::automerge::format::{Digest, Id};
+use crate::documents::automerge::read::Shown;
+use crate::documents::automerge::state::{DocumentState, ReplayedChange};
+use crate::documents::automerge::trees::{Flag, Life, Serial, TreeRef, VectorClock};
+use crate::documents::automerge::write::{Draft, Drafted, Plan};
+use crate::documents::{Actor, Correction, Edit};
+use crate::time::Wall;
+
+struct StaleSearch<'a> {
+    state: &'a DocumentState,
+    tree: TreeRef<'a>,
+    /// The values to remove.
+    found: BTreeMap<Serial, Leftover>,
+}
+
+/// What a correction leaves of a value that it removes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leftover {
+    Nothing,
+    Conflict,
+}
+
+/// One step of the path that doubles share.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SlotName<'a> {
+    Field(&'a str),
+    Element(Digest),
+}
+
+/// Removes what only a second replay of a late change keeps alive.
+pub(super) fn stale_doubles_removal(
+    state: &mut DocumentState,
+    may_correct: &dyn Fn(&Actor) -> bool,
+) -> Option<Correction> {
+    let drafted = take_correction(state, |value| may_correct(&Actor(value.author.to_vec().into())))?;
+    let plan = Some(Plan::from_draft(drafted));
+    Some(Correction { edit: Edit::empty(), plan, key: None, editor: None, wall: Wall::default() })
+}
+
+/// Returns the correction that is due, as far as it removes values that `may_remove` selects. It searches only if
+/// something has changed since the last call.
+fn take_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) -> Option<Drafted> {
+    let searches_left = std::mem::take(&mut state.doubles.searches_due).checked_sub(1)?;
+
+    let tree = state.trees.merged();
+    let mut search = StaleSearch { state, tree, found: BTreeMap::new() };
+    search.find_stale_values();
+    search.find_stale_lives();
+    search.find_skipped_writes();
+    search.find_needless_conflicts();
+    search.find_repeated_copies();
+
+    let mut misplaced = misplaced::find(state);
+    misplaced.retain(|found| search.is_in_shown_container(found.stale) && may_remove(tree.id(found.stale)));
+    let mut found = search.found;
+    found.retain(|value, _| may_remove(tree.id(*value)));
+    if found.is_empty() && misplaced.is_empty() {
+        return None;
+    }
+
+    let mut draft = Draft::new(state);
+    for (&value, &leftover) in &found {
+        draft.overwrite(value);
+
+        // The copy of a container has all its contents.
+        let is_in_copy = tree.ancestors(value).any(|around| found.get(&around) == Some(&Leftover::Conflict));
+        if leftover == Leftover::Conflict && !is_in_copy {
+            draft.keep_as_loser(&[value]);
+        }
+    }
+    for element in misplaced {
+        element.correct(tree, &mut draft);
+    }
+    let correction = draft.finish().into_correction();
+
+    if !found.is_empty() {
+        state.doubles.searches_due = searches_left;
+    }
+    Some(correction)
+}
+
+impl<'a> StaleSearch<'a> {
+    fn find_stale_values(&mut self) {
+        let Self { state, tree, .. } = *self;
+        let mut by_place: BTreeMap<_, Vec<Serial>> = BTreeMap::new();
+        for replay in state.doubles.doubled() {
+            for value in values_of(tree, replay).filter(|value| !tree.is_loser(*value)) {
+                by_place.entry((replay.original, path(tree, value))).or_default().push(value);
+            }
+        }
+
+        for doubles in by_place.values() {
+            for &value in doubles {
+                if !tree.is_live(value) || !self.is_in_shown_container(value) {
+                    continue;
+                }
+
+                // A writer that has seen both doubles and left this one has done so on purpose.
+                let equal = doubles.iter().filter(|double| tree.literal(**double) == tree.literal(value));
+                let mut removers: Vec<_> = equal.flat_map(|double| self.removers(*double)).collect();
+                removers.retain(|clock| !state.history.sees(clock, tree.id(value)));
+                if !removers.is_empty() {
+                    self.remove(value, &removers);
+                }
+            }
+        }
+    }
+
+    fn find_stale_lives(&mut self) {
+        let Self { state, tree, .. } = *self;
+        for life in &state.roots.lives {
+            let Some(root) = tree.pool.serial(life.root).filter(|root| state.roots.shown.contains(root)) else {
+                continue;
+            };
+
+            // Two replays of one creation know each other.
+            let replaces = |later: &Life| self.knows_creation(later, life) && !self.knows_creation(life, later);
+            let Some(later) = state.roots.lives.iter().find(|later| replaces(later)) else { continue };
+
+            // A field that was written after the later creation stays, although it may be stored in the earlier life.
+            let creation = Id { counter: later.root.counter.max(1), author: later.root.author };
+            for field in tree.children(root).filter(|field| tree.is_live(*field)) {
+                if !state.history.has_seen(tree.id(field), creation) {
+                    self.remove(field, &[&later.clock]);
+                }
+            }
+        }
+    }
+
+    /// A creation that has joined a life ends none, so it must remove the discarded writes one by one.
+    fn find_skipped_writes(&mut self) {
+        let Self { state, tree, .. } = *self;
+        let doubles = &state.doubles;
+        for creation in doubles.joining_creations.iter().filter_map(|first| doubles.replay_with(*first)) {
+            let Some(clock) = state.history.clock_of(creation.first) else { continue };
+            let skipped = doubles.replays.values().filter(|replay| has_skipped(state, creation, clock, replay));
+            for value in skipped.flat_map(|replay| values_of(tree, replay)) {
+                if tree.is_live(value) && self.is_in_shown_container(value) {
+                    self.remove(value, &[clock]);
+                }
+            }
+        }
+    }
+
+    fn find_needless_conflicts(&mut self) {
+        let Self { state, tree, .. } = *self;
+        let written = state.doubles.doubled().flat_map(|replay| {
+            values_of(tree, replay).chain(replay.incremented.and_then(|counter| tree.find(counter)))
+        });
+        let removed: BTreeSet<Serial> = written.filter_map(|value| self.outermost_removed(value)).collect();
+
+        for value in removed.into_iter().filter(|value| !tree.is_loser(*value)) {
+            let mut removers = self.recreations_of(tree.container(value));
+            let is_listed = self.has_write(value, |id| removers.iter().any(|clock| state.history.sees(clock, id)));
+            if !is_listed {
+                continue;
+            }
+
+            removers.extend(self.removers(value));
+            if !self.has_write(value, |id| self.is_known(id, &removers)) {
+                self.found.insert(value, Leftover::Nothing);
+            }
+        }
+    }
+
+    /// Copies do not read as one, so a client that restores each listed element would insert it twice. Every server
+    /// keeps those of the greatest author.
+    fn find_repeated_copies(&mut self) {
+        let Self { state, tree, .. } = *self;
+        let mut copies = Vec::new();
+        for replay in state.doubles.doubled() {
+            copies.extend(values_of(tree, replay).map(|value| (Some(replay.request), value)));
+        }
+        for &(first, last_op) in &state.doubles.corrections {
+            copies.extend(tree.values_from(first, last_op).map(|value| (None, value)));
+        }
+        copies
+            .retain(|&(_, value)| tree.is_loser(value) && tree.is_stranded(value) && self.is_in_shown_container(value));
+        copies.sort_by_key(|(_, copy)| Reverse(tree.id(*copy).author));
+
+        let mut keepers = BTreeMap::new();
+        for (request, copy) in copies {
+            // The copy of a removed element has a position of its own in each replay.
+            let slot = tree.slot_of(copy);
+            let has_own_position = request.is_some() && tree.is_position(slot) && !tree.has_live_value(slot);
+            let place = path(tree, if has_own_position { tree.container(copy) } else { copy });
+
+            let author = tree.id(copy).author;
+            let keeper = keepers.entry((request, place, Shown::new(tree, &[copy]).shape())).or_insert(author);
+            if *keeper != author {
+                self.found.insert(copy, Leftover::Nothing);
+            }
+        }
+    }
+
+    /// Removes a live value as the changes with these clocks would have.
+    fn remove(&mut self, value: Serial, removers: &[&VectorClock]) {
+        let has_unknown_write = self.has_write(value, |id| self.is_known(id, removers));
+        self.found.insert(value, if has_unknown_write { Leftover::Conflict } else { Leftover::Nothing });
+    }
+
+    /// Whether a value is or holds a write that nothing has overwritten, apart from the `ignored` ones.
+    fn has_write(&self, value: Serial, ignored: impl Fn(Id) -> bool) -> bool {
+        let counts_legacy = true;
+        self.tree.uncovered_at(value, counts_legacy, &ignored).is_some()
+    }
+
+    /// Whether a change with one of these clocks has seen an operation, or another replay of its original.
+    fn is_known(&self, id: Id, clocks: &[&VectorClock]) -> bool {
+        let has_seen = |id: Id| clocks.iter().any(|clock| self.state.history.sees(clock, id));
+        has_seen(id) || self.state.doubles.is_known_by_other_replay(id, has_seen)
+    }
+
+    /// Whether a replay has begun `other`, and the creator of `life` knew that.
+    fn knows_creation(&self, life: &Life, other: &Life) -> bool {
+        self.state.doubles.creations.get(&other.root).is_some_and(|first| self.is_known(*first, &[&life.clock]))
+    }
+
+    /// What reads would list as a conflict for a write: a removed value around it, or its field of a replaced life.
+    fn outermost_removed(&self, write: Serial) -> Option<Serial> {
+        let tree = self.tree;
+        let root = tree.ancestors(write).last()?;
+        let around = std::iter::once(write).chain(tree.ancestors(write)).filter(|value| tree.is_value(*value));
+        if self.state.roots.shown.contains(&root) {
+            around.filter(|value| !tree.is_live(*value)).last()
+        } else if self.recreations_of(root).is_empty() {
+            None
+        } else {
+            around.last()
+        }
+    }
+
+    /// The clocks of the changes that have overwritten a value.
+    fn removers(&self, value: Serial) -> Vec<&'a VectorClock> {
+        self.tree.removers(value).filter_map(|by| self.state.history.clock_of(by)).collect()
+    }
+
+    /// The clocks of the creations that have replaced a life. Empty for any other container.
+    fn recreations_of(&self, root: Serial) -> Vec<&'a VectorClock> {
+        let replaced = self.state.roots.replaced.iter().filter(|life| life.root == root);
+        replaced.flat_map(|life| &life.recreations).map(|recreation| &recreation.clock).collect()
+    }
+
+    fn is_in_shown_container(&self, value: Serial) -> bool {
+        let is_in_shown_life =
+            self.tree.ancestors(value).last().is_some_and(|root| self.state.roots.shown.contains(&root));
+        is_in_shown_life && !self.tree.has(self.tree.container(value), Flag::Hidden)
+    }
+}
+
+fn values_of(tree: TreeRef<'_>, replay: &ReplayedChange) -> impl Iterator<Item = Serial> {
+    tree.values_from(replay.first, replay.last_op)
+}
+
+fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
+    let name = |slot: Serial| {
+        if tree.is_position(slot) { SlotName::Element(tree.identity(slot)) } else { SlotName::Field(tree.name(slot)) }
+    };
+    tree.slots_around(value).map(name).collect()
+}
+
+/// Whether a replayed creation, which has this clock, covers the original of another replay without having seen any
+/// replay of it.
+fn has_skipped(state: &DocumentState, creation: &ReplayedChange, clock: &VectorClock, replay: &ReplayedChange) -> bool {
+    let is_covered = state.doubles.is_known_by_other_replay(replay.first, |id| id == creation.first);
+    if !is_covered || replay.original == creation.original {
+        return false;
+    }
+
+    let is_earlier = |id: Id| id != creation.first && state.history.sees(clock, id);
+    !is_earlier(replay.first) && !state.doubles.is_known_by_other_replay(replay.first, is_earlier)
+}

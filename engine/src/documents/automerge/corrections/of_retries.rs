@@ -1,0 +1,212 @@
+//! Finds the *surplus* array elements: those that retries have doubled or revived.
+//!
+//! A *value* is what one operation has written, and has that operation's id. An *element* is what a client sees at one
+//! index. It *shows* several values if the merge has united equal, concurrent writes.
+//!
+//! The clients meant the values of a [class](super::classes) to exist only once. In each class:
+//!
+//! - A value is revived if a client has removed another one and could not see it.
+//! - Of the rest, the one with the lowest `Precedence` stays, and the others are doubled. That order is the same on
+//!   every replica, so replicas that know different requests do not remove each other's choice.
+//!
+//! An element goes if all its values are revived or doubled, and it has no conflict.
+//!
+//! Values compare by their *shape*, a hash of their contents. The change that removes the elements is a *correction*.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use super::duplicates::ClassSearch;
+use crate::documents::automerge::format::{CORRECTION, Digest, Id, requests};
+use crate::documents::automerge::read::{Array, Content, Item, Object};
+use crate::documents::automerge::state::{DocumentState, Repeat, Source};
+use crate::documents::automerge::trees::{Serial, TreeRef};
+use crate::documents::{Actor, Correction, Edit, IdempotencyKey, pointer_push};
+
+/// Checks pairs of attempts until one has left surplus elements that this server may remove.
+pub(super) fn next_surplus_removal(
+    source: &Source,
+    state: &mut DocumentState,
+    may_correct: &dyn Fn(&Actor) -> bool,
+) -> Option<Correction> {
+    while let Some(repeat) = state.repeats.pop_unchecked() {
+        let mut attempts = source.changes().iter().filter(|change| repeat.has_attempt(&change.header));
+        if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
+            && let Some((edit, key)) = removal(&repeat, state)
+        {
+            let editor = requests::editor(&attempt.chunk);
+            return Some(Correction { edit, plan: None, key: Some(key), editor, wall: attempt.header.wall });
+        }
+    }
+    None
+}
+
+/// Searches all unchecked pairs, and leaves only those queued that need a correction.
+pub(super) fn rule_out_harmless(state: &mut DocumentState) {
+    let with_surplus = state.repeats.unchecked().filter(|(_, repeat)| removal(repeat, state).is_some());
+    let indexes = with_surplus.map(|(index, _)| index).collect();
+    state.repeats.set_unchecked(indexes);
+}
+
+/// The edit that removes the surplus elements, and the key that lets it happen once.
+fn removal(repeat: &Repeat, state: &DocumentState) -> Option<(Edit, IdempotencyKey)> {
+    let mut search = SurplusSearch::new(repeat, state);
+    search.visit_object(&mut state.view());
+    if search.found.is_empty() {
+        return None;
+    }
+
+    // The key depends only on the removed values, so every server derives the same one.
+    let removed_ids: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
+    let removed_ids = postcard::to_vec(&removed_ids).expect("ids have a fixed size");
+    let key =
+        IdempotencyKey::recorded(*blake3::derive_key("knot 2026 correction", &removed_ids).first_chunk()?, CORRECTION);
+    if state.receipts.has_key(key) {
+        return None;
+    }
+
+    // From the end, so that no removal shifts a later one.
+    let operations = search.found.iter().rev().map(|(pointer, _)| json!({ "op": "remove", "path": pointer }));
+    Some((Edit::JsonPatch(operations.collect()), key))
+}
+
+/// The containers around each element that an attempt has written.
+fn paths_to_elements(repeat: &Repeat, tree: TreeRef<'_>) -> BTreeSet<Serial> {
+    let elements = repeat.pair.iter().flat_map(|attempt| attempt.elements(tree));
+    elements.flat_map(|element| tree.ancestors(element)).collect()
+}
+
+/// A walk over a document's view that collects the surplus elements of one pair of attempts.
+struct SurplusSearch<'a> {
+    repeat: &'a Repeat,
+    state: &'a DocumentState,
+    tree: TreeRef<'a>,
+    /// The only containers that the walk enters.
+    paths: BTreeSet<Serial>,
+    pointer: String,
+    /// The pointers of the surplus elements in document order, each with its values.
+    found: Vec<(String, Vec<Id>)>,
+}
+
+impl<'a> SurplusSearch<'a> {
+    fn new(repeat: &'a Repeat, state: &'a DocumentState) -> Self {
+        let tree = state.trees.merged();
+        Self { repeat, state, tree, paths: paths_to_elements(repeat, tree), pointer: String::new(), found: Vec::new() }
+    }
+
+    fn visit_object(&mut self, object: &mut Object<'_>) {
+        object.open_where(|slots| {
+            slots.iter().flat_map(|slot| self.tree.values(*slot)).any(|value| self.paths.contains(&value))
+        });
+        for (name, field) in &mut object.open_fields {
+            if let Some(item) = &mut field.item {
+                self.below(name, |search| search.visit_item(item));
+            }
+        }
+    }
+
+    fn visit_item(&mut self, item: &mut Item<'_>) {
+        // If servers have created an array concurrently, the attempts may have written to different lists. `stored`
+        // has the lists that the array shows, and `rivals` those that it hides.
+        let containers: Vec<Serial> =
+            item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored)).copied().collect();
+        if !containers.iter().any(|container| self.paths.contains(container)) {
+            return;
+        }
+
+        if let Content::Object(object) = item.open() {
+            self.visit_object(object);
+        } else if let Content::Array(array) = item.open() {
+            self.visit_array(&containers, array);
+        }
+    }
+
+    fn visit_array(&mut self, lists: &[Serial], array: &mut Array<'_>) {
+        array.open_where(|_| true);
+        let surplus = self.surplus_in_array(lists, array);
+        for (index, item) in array.open_items_mut().enumerate() {
+            let is_surplus = shown(self.tree, item).all(|id| surplus.contains(&id)) && !item.has_own_conflict();
+            self.below(&index.to_string(), |search| {
+                if is_surplus {
+                    search.found.push((search.pointer.clone(), shown(search.tree, item).collect()));
+                } else {
+                    search.visit_item(item);
+                }
+            });
+        }
+    }
+
+    /// Calls `visit` with the pointer at the field or element `token`.
+    fn below(&mut self, token: &str, visit: impl FnOnce(&mut Self)) {
+        let parent = self.pointer.len();
+        pointer_push(&mut self.pointer, token);
+        visit(self);
+        self.pointer.truncate(parent);
+    }
+
+    /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
+    fn surplus_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
+        let tree = self.tree;
+        let classes = ClassSearch::new(self.state);
+        let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| classes.has_added(attempt, *id));
+        let added: Vec<Id> = self.values_in(lists).filter(is_added).collect();
+        if added.is_empty() {
+            return BTreeSet::new();
+        }
+
+        // A value that is shown compares by its present shape, and any other by the shape that it was written with.
+        let mut shapes: BTreeMap<Id, Digest> = BTreeMap::new();
+        for (_, element) in array.open_elements() {
+            let shape = element.item.as_stored().shape();
+            shapes.extend(shown(tree, &element.item).map(|id| (id, shape)));
+        }
+        let shape_of = |id: Id| shapes.get(&id).copied().or_else(|| tree.first_shape(tree.find(id)?));
+
+        // Only a shown value can be surplus. If later edits have replaced all that was added, the search ends here.
+        let shown_shapes: BTreeSet<&Digest> = shapes.values().collect();
+        let suspects = added.into_iter().filter_map(shape_of).filter(|shape| shown_shapes.contains(shape));
+        let mut equals: BTreeMap<Digest, BTreeSet<Id>> = suspects.map(|shape| (shape, BTreeSet::new())).collect();
+        if equals.is_empty() {
+            return BTreeSet::new();
+        }
+
+        for id in self.values_in(lists) {
+            if let Some(equal) = shape_of(id).and_then(|shape| equals.get_mut(&shape)) {
+                equal.insert(id);
+            }
+        }
+
+        let mut surplus = BTreeSet::new();
+        for equal in equals.values() {
+            for class in classes.among(equal) {
+                surplus.extend(self.surplus_in_class(&class, &|id| shapes.contains_key(&id)));
+            }
+        }
+        surplus
+    }
+
+    /// All values of these lists, including the overwritten ones.
+    fn values_in(&self, lists: &[Serial]) -> impl Iterator<Item = Id> {
+        lists.iter().flat_map(|list| self.tree.children(*list)).map(|value| self.tree.id(value))
+    }
+
+    /// The shown values of a class, except the first that is not revived.
+    fn surplus_in_class(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
+        let DocumentState { history, repeats, .. } = self.state;
+        let removals = class.iter().filter_map(|id| self.tree.find(*id)).flat_map(|value| self.tree.removers(value));
+        let removals: Vec<Id> = removals.filter(|by| !repeats.is_correction(*by)).collect();
+        let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
+
+        let shown = class.iter().copied().filter(|id| is_shown(*id));
+        let kept = shown.clone().filter(|id| !is_revived(*id)).min_by_key(|id| (repeats.precedence(*id), *id));
+        shown.filter(|id| Some(*id) != kept).collect()
+    }
+}
+
+/// The values that an element shows: the winners, and the concurrent losers that have the same JSON.
+fn shown(tree: TreeRef<'_>, item: &Item<'_>) -> impl Iterator<Item = Id> {
+    let Item { stored, rivals, .. } = item;
+    let equal = rivals.iter().filter(|rival| rival.was_equal && rival.removed_by.is_none());
+    stored.iter().chain(equal.flat_map(|rival| &rival.item.stored)).map(move |value| tree.id(*value))
+}

@@ -1,0 +1,33 @@
+//! Records the idempotency key of a request that has no change of its own to hold it.
+//!
+//! A PUT of the present value writes nothing, and a delete can have no note. If a client repeats one after another
+//! write, it must still not undo that write. So the server adds a *key record*: a change with only a note. It counts as
+//! [silent](super::revivals), and so loses against a concurrent delete.
+
+use super::AutomergeDocument;
+use crate::documents::automerge::format::{Receipt, delete_after, direct_request};
+use crate::documents::automerge::write::{Drafted, Plan};
+use crate::documents::{Edit, Editor, IdempotencyKey};
+
+impl Plan {
+    /// The key record of a request. It must be the document's next change.
+    pub(crate) fn key_record(
+        document: &mut AutomergeDocument,
+        edit: &Edit,
+        editor: Option<&Editor>,
+        key: IdempotencyKey,
+    ) -> Self {
+        Self::from_draft(Drafted::key_record(document.built.state(), Receipt::new(key, editor, edit)))
+    }
+}
+
+impl AutomergeDocument {
+    /// Whether a delete's key record has arrived without the delete, which its author may never deliver.
+    pub(super) fn lacks_delete(&self, request: Receipt) -> bool {
+        let source = self.built.source();
+        let headers = || source.changes().iter().map(|change| &change.header);
+        let mut key_records =
+            source.changes().iter().filter(|change| direct_request(&change.chunk) == Some(request)).peekable();
+        key_records.peek().is_some() && key_records.all(|record| delete_after(&record.header, headers()).is_none())
+    }
+}

@@ -1,0 +1,36 @@
+//! Records in a replay which late change and which request it stands for.
+
+use super::old_log::LateChange;
+use crate::documents::automerge::write::Drafted;
+use crate::documents::lineage::{EditHash, ReplayRecord, key_of_elements};
+
+/// Release 0.1.2 recognises a concurrent replay of the same elements by a key of one of its first changes.
+const CHANGES_WITH_ELEMENT_KEYS: usize = 64;
+
+/// Makes a draft the replay of a [branch change](super::branch), which it carries as this text.
+pub(super) fn carry_original(drafted: &mut Drafted, change: &LateChange, text: &str) {
+    name_request(drafted, change);
+    drafted.link_to(change.name());
+    drafted.carry(text);
+}
+
+/// Makes a draft the replay of a late change, and an attempt of its request.
+pub(super) fn name_original(drafted: &mut Drafted, change: &LateChange, record: ReplayRecord) {
+    *drafted.record_mut() = record;
+    name_request(drafted, change);
+
+    if !change.added.is_empty() || change.created.is_some() {
+        drafted.link_to(change.name());
+    }
+    if drafted.has_insertions() && change.index < CHANGES_WITH_ELEMENT_KEYS {
+        drafted.record_mut().keys.push((key_of_elements(&change.actor(), change.seq()), EditHash::default()));
+    }
+}
+
+fn name_request(drafted: &mut Drafted, change: &LateChange) {
+    if change.keeps_receipt {
+        drafted.set_receipt(change.receipt);
+    } else {
+        drafted.record_mut().keys.insert(0, change.receipt.hashes());
+    }
+}

@@ -1,0 +1,32 @@
+//! The top-level maps of the merged tree.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::history::Life;
+use super::pool::Serial;
+
+/// The top-level maps that a read uses. Each creation of the document is a *life* with its own.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Roots {
+    /// The lives that the document shows or has conflicts in.
+    pub(crate) lives: Vec<Arc<Life>>,
+    /// The maps that unite to the document, the greatest first.
+    pub(crate) shown: Vec<Serial>,
+    pub(crate) replaced: Vec<ReplacedLife>,
+}
+
+/// A life that was deleted and replaced, but that a concurrent edit has continued.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplacedLife {
+    pub(crate) root: Serial,
+    /// The lives that replace it, ascending.
+    pub(crate) recreations: Vec<Arc<Life>>,
+}
+
+impl Roots {
+    pub(crate) fn are_those_of(&self, lives: &[Arc<Life>]) -> bool {
+        self.lives.iter().map(|life| life.root).eq(lives.iter().map(|life| life.root))
+    }
+}

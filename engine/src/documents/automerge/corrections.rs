@@ -43,7 +43,7 @@ mod of_retries;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub(crate) use self::duplicates::equivalents;
+pub(crate) use self::duplicates::duplicates;
 use crate::documents::automerge::state::{DocumentState, Source};
 use crate::documents::{Actor, Correction};
 
@@ -53,19 +53,18 @@ pub(super) fn next(
     state: &mut DocumentState,
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
-    if let Some(delete) = state.revivals.take_undone(&state.history, &state.doubles)
-        && let Some(repeated_delete) = deletes::repetition(&delete, source.changes(), may_correct)
+    if let Some(delete) = state.revivals.take_undone(&state.history, &state.replays)
+        && let Some(correction) = deletes::delete_again(&delete, source.changes(), may_correct)
     {
-        return Some(repeated_delete);
+        return Some(correction);
     }
-    of_replays::stale_doubles_removal(state, may_correct)
-        .or_else(|| of_retries::next_surplus_removal(source, state, may_correct))
+    of_replays::next_correction(state, may_correct).or_else(|| of_retries::next_correction(source, state, may_correct))
 }
 
 /// Does the slow part of [`next`] ahead, in a job.
 pub(super) fn prepare(state: &mut DocumentState) {
     // The pairs of a deleted document wait, because a concurrent edit may yet revive its elements.
-    if state.repeats.has_unchecked() && state.history.head_stamps().iter().any(|head| !head.is_delete) {
+    if state.attempts.has_unchecked() && state.history.head_stamps().iter().any(|head| !head.is_delete) {
         // After a panic, all pairs are still queued.
         let _ = catch_unwind(AssertUnwindSafe(|| of_retries::rule_out_harmless(state)));
     }

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use crate::documents::automerge::corrections;
 use crate::documents::automerge::format::{Encoded, Receipt, chunk, genesis, requests};
-use crate::documents::automerge::legacy::{self, Joined};
+use crate::documents::automerge::legacy::{self, LegacyValue};
 use crate::documents::automerge::state::{
     Built, DocumentState, HeldChange, Source, StateImage, provenance, single, snapshot,
 };
@@ -41,7 +41,7 @@ pub struct AutomergeDocument {
     /// The changes, and the state that is built from them.
     pub(super) built: Built,
     /// The value and conflicts by the rules of an earlier release. Present only while those rules apply.
-    pub(super) joined: Option<Box<Joined>>,
+    pub(super) legacy_value: Option<Box<LegacyValue>>,
     /// Whether the document has decoded its snapshot, and the image of that was not taken yet.
     has_new_image: bool,
 }
@@ -98,7 +98,7 @@ impl Document for AutomergeDocument {
 
         let mut built = Built::from_changes(&Source::new(genesis, image), changes.collect::<Option<_>>()?)?;
         let (source, state) = built.parts();
-        (!legacy::may_join(source, state)).then(|| Self::from_built(built))
+        (!legacy::may_have_value(source, state)).then(|| Self::from_built(built))
     }
 
     fn take_image(&mut self, bytes_min: usize) -> Option<Bytes> {
@@ -140,7 +140,7 @@ impl Document for AutomergeDocument {
     }
 
     fn edit_unapplied(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Authored> {
-        self.seal_planned(by, edit, deleted)
+        self.encode_planned(by, edit, deleted)
     }
 
     fn plan(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Option<Plan> {
@@ -151,7 +151,7 @@ impl Document for AutomergeDocument {
     }
 
     fn is_slow(&mut self, edit: Option<&Edit>) -> bool {
-        !matches!(edit, Some(Edit::Delete)) && cost::takes_long(&mut self.built, self.joined.is_some(), edit)
+        !matches!(edit, Some(Edit::Delete)) && cost::takes_long(&mut self.built, self.legacy_value.is_some(), edit)
     }
 
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
@@ -174,8 +174,8 @@ impl Document for AutomergeDocument {
     }
 
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
-        // A correction names array elements by their indexes in the view, which a joined value does not share.
-        if self.joined.is_some() || self.built.is_unbuilt() {
+        // A correction names array elements by their indexes in the view, which a legacy value does not share.
+        if self.legacy_value.is_some() || self.built.is_unbuilt() {
             return None;
         }
         let (source, state) = self.built.parts();
@@ -183,29 +183,29 @@ impl Document for AutomergeDocument {
     }
 
     fn prepare_corrections(&mut self) {
-        if self.joined.is_some() || self.built.is_unbuilt() {
+        if self.legacy_value.is_some() || self.built.is_unbuilt() {
             return;
         }
         corrections::prepare(self.built.state());
     }
 
     fn value(&mut self) -> Value {
-        match &self.joined {
-            Some(joined) => Value::Object(joined.value.clone()),
+        match &self.legacy_value {
+            Some(legacy_value) => Value::Object(legacy_value.value.clone()),
             None => self.built.state().shown().value(),
         }
     }
 
     fn value_at(&mut self, pointer: &str) -> Option<Value> {
-        if self.joined.is_some() {
+        if self.legacy_value.is_some() {
             return self.value().pointer_mut(pointer).map(Value::take);
         }
         self.built.state().value_at(pointer)
     }
 
     fn json(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
-        if let Some(joined) = &self.joined {
-            return serde_json::to_vec(&joined.value).ok();
+        if let Some(legacy_value) = &self.legacy_value {
+            return serde_json::to_vec(&legacy_value.value).ok();
         }
         let state = self.built.state();
         let is_too_long = !state.is_contested() && state.size_max().json_bytes_min() > bytes_max;
@@ -226,8 +226,8 @@ impl Document for AutomergeDocument {
     }
 
     fn conflicts(&mut self) -> Vec<Conflict> {
-        match &self.joined {
-            Some(joined) => joined.conflicts.clone(),
+        match &self.legacy_value {
+            Some(legacy_value) => legacy_value.conflicts.clone(),
             None if self.built.is_unbuilt() => Vec::new(),
             None => self.built.state().view().conflicts(),
         }
@@ -269,12 +269,12 @@ impl Document for AutomergeDocument {
     }
 
     fn may_have_conflicts(&self) -> bool {
-        self.joined.is_some() || self.built.state_if_built().is_some_and(DocumentState::is_contested)
+        self.legacy_value.is_some() || self.built.state_if_built().is_some_and(DocumentState::is_contested)
     }
 
     fn weight(&self) -> usize {
-        let joined_weight = if self.joined.is_some() { self.built.source().weight() } else { 0 };
-        self.built.weight() + joined_weight
+        let legacy_weight = if self.legacy_value.is_some() { self.built.source().weight() } else { 0 };
+        self.built.weight() + legacy_weight
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
@@ -305,8 +305,8 @@ impl AutomergeDocument {
 
     /// Whether reads follow the rules of an earlier release. An ordinary edit must then precede a drafted change, to
     /// preserve the value.
-    pub(crate) const fn is_joined(&self) -> bool {
-        self.joined.is_some()
+    pub(crate) const fn has_legacy_value(&self) -> bool {
+        self.legacy_value.is_some()
     }
 
     /// The change that lets release 0.1.0 read a replay. `None` if it needs none, or if that would take long. The next
@@ -326,7 +326,7 @@ impl AutomergeDocument {
     }
 
     pub(super) const fn from_built(built: Built) -> Self {
-        Self { built, joined: None, has_new_image: false }
+        Self { built, legacy_value: None, has_new_image: false }
     }
 
     fn from_snapshot(genesis: ChangeHash, cut: &Cut, snapshot_bytes: &Bytes) -> Option<Self> {
@@ -338,8 +338,8 @@ impl AutomergeDocument {
     /// Decides which rules serve reads. Call it after applying the changes of others.
     fn choose_rules(&mut self) {
         let (source, state) = self.built.parts();
-        self.joined =
-            catch_unwind(AssertUnwindSafe(|| legacy::joined(source, state).map(Box::new))).unwrap_or_default();
+        self.legacy_value =
+            catch_unwind(AssertUnwindSafe(|| legacy::value(source, state).map(Box::new))).unwrap_or_default();
     }
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
@@ -374,8 +374,8 @@ fn snapshot_at(whole: &Source, cut: &Cut) -> Option<(Bytes, Vec<Bytes>)> {
 
     let (source, state) = whole.rebuilt(is_before).ok()?;
     let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
-    // A snapshot cannot hold a joined value.
-    if !is_at_cut || legacy::joined(&source, &state).is_some() {
+    // A snapshot cannot hold a legacy value.
+    if !is_at_cut || legacy::value(&source, &state).is_some() {
         return None;
     }
 

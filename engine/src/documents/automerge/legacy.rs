@@ -12,7 +12,7 @@
 
 mod align;
 mod counters;
-mod joined;
+mod merge;
 mod moved;
 mod read;
 mod refill;
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use automerge::{ActorId, Automerge, Change, ExpandedChange};
 
-pub(crate) use self::joined::Joined;
+pub(crate) use self::merge::LegacyValue;
 use crate::documents::Cut;
 use crate::documents::automerge::state::{DocumentState, HeldChange, Rules, Source, snapshot};
 use crate::documents::automerge::trees::all_lives;
@@ -41,9 +41,9 @@ const OPERATIONS_MAX: u64 = 200_000;
 /// | `shared` | every head has seen | the others are concurrent, and decide whether to guess |
 /// | `common` | every change outside `shared` has seen | the guesses compare the others |
 /// | `earlier` | every change outside `common` has seen | they collapse into one state; the others are copied onto it |
-pub(crate) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
+pub(crate) fn value(source: &Source, state: &DocumentState) -> Option<LegacyValue> {
     let heads = state.history.heads();
-    if !may_join(source, state) {
+    if !may_have_value(source, state) {
         return None;
     }
 
@@ -69,11 +69,11 @@ pub(crate) fn joined(source: &Source, state: &DocumentState) -> Option<Joined> {
     let later: Vec<&HeldChange> =
         source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
     let (_, base) = source.rebuilt(|header| earlier.contains(&header.hash)).ok()?;
-    join(snapshot::plain_changes(&base, &later)?, &later, &common)
+    merge(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 
-/// False if [`joined()`] returns at once.
-pub(crate) fn may_join(source: &Source, state: &DocumentState) -> bool {
+/// False if [`value()`] returns at once.
+pub(crate) fn may_have_value(source: &Source, state: &DocumentState) -> bool {
     state.history.heads().len() > 1 && source.has_legacy_changes()
 }
 
@@ -91,7 +91,7 @@ fn is_within_limits(changes: &[HeldChange], common: &BTreeSet<&ChangeHash>) -> b
     compared().count() <= CHANGES_MAX && ops <= OPERATIONS_MAX
 }
 
-/// Whether a snapshot would hide part of the history that [`joined()`] needs.
+/// Whether a snapshot would hide part of the history that [`value()`] needs.
 pub(crate) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
     if !later.iter().any(|change| change.rules == Rules::Legacy) {
         return false;
@@ -116,7 +116,7 @@ pub(crate) fn forbids_cut(cut: &Cut, later: &[&HeldChange]) -> bool {
 /// Builds an Automerge document, and runs the guesses on it.
 ///
 /// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
-fn join(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<Joined> {
+fn merge(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>) -> Option<LegacyValue> {
     let last = base.last()?.hash();
     let mut sequences: BTreeMap<ActorId, u64> =
         base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
@@ -147,7 +147,7 @@ fn join(base: Vec<Change>, later: &[&HeldChange], common: &BTreeSet<&ChangeHash>
     let mut doc = Automerge::new();
     doc.apply_changes(changes).ok()?;
     common_heads.sort_unstable();
-    joined::join(&doc, &common_heads, &originals)
+    merge::merge(&doc, &common_heads, &originals)
 }
 
 /// The dependencies of the changes after the snapshot.

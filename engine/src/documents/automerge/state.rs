@@ -31,7 +31,7 @@ pub(super) mod single;
 pub(super) mod snapshot;
 mod source;
 
-pub(crate) use self::attempts::{KeyedChange, Repeat};
+pub(crate) use self::attempts::{Attempt, AttemptPair};
 pub(crate) use self::built::Built;
 pub(crate) use self::document_state::{DocumentState, Invalid, Rules};
 pub(crate) use self::held::HeldChange;

@@ -76,11 +76,12 @@ impl<D: Document> Replica<D> {
 
     /// Preserves a value that clients have read by the rules of an earlier release. Returns whether that took a change.
     fn adopt_joined_value(&mut self, input: EditInput<'_>, now: Instant, stats: &mut Stats) -> Result<bool, EditError> {
-        let is_joined = self.automerge(&input.key).is_some_and(|document| document.is_joined() && document.exists());
-        if is_joined {
+        let has_legacy_value =
+            self.automerge(&input.key).is_some_and(|document| document.has_legacy_value() && document.exists());
+        if has_legacy_value {
             self.write_without_effect(input, None, now, stats)?;
         }
-        Ok(is_joined)
+        Ok(has_legacy_value)
     }
 
     /// Writes a change in the name of the request that alters neither the value nor the deadline.

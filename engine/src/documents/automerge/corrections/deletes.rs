@@ -6,7 +6,7 @@ use crate::documents::automerge::trees::Stamp;
 use crate::documents::{Actor, Correction, Edit, Editor};
 
 /// Repeats one of the `changes`, a delete, in the name of its editor. An expired document expires again by itself.
-pub(super) fn repetition(
+pub(super) fn delete_again(
     delete: &Stamp,
     changes: &[HeldChange],
     may_correct: &dyn Fn(&Actor) -> bool,

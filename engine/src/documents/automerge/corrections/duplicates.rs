@@ -6,25 +6,25 @@
 //!
 //! The search links two equal values if two attempts of a request have each added one, like the two `c`. It also links
 //! a copy with its original, like the two `b`. The retries of other requests can copy these again. All values that are
-//! connected by links form a *class*, and are *equivalents* of each other.
+//! connected by links form a *class*, and are *duplicates* of each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::documents::automerge::format::Id;
-use crate::documents::automerge::state::{DocumentState, KeyedChange};
+use crate::documents::automerge::state::{Attempt, DocumentState};
 use crate::documents::automerge::trees::{Serial, TreeRef};
 
-pub(super) struct ClassSearch<'a> {
+pub(super) struct DuplicateSearch<'a> {
     state: &'a DocumentState,
     tree: TreeRef<'a>,
 }
 
-/// The equivalents of each value that has any, by the contents that they were written with. They can be in rival arrays
-/// of one field. Two values of which a client has chosen one are no equivalents.
-pub(crate) fn equivalents(state: &DocumentState) -> BTreeMap<Serial, Vec<Serial>> {
-    let search = ClassSearch::new(state);
+/// The duplicates of each value that has any, by the contents that they were written with. They can be in rival arrays
+/// of one field. Two values of which a client has chosen one do not count.
+pub(crate) fn duplicates(state: &DocumentState) -> BTreeMap<Serial, Vec<Serial>> {
+    let search = DuplicateSearch::new(state);
     let tree = search.tree;
-    let written = state.repeats.pairs.iter().flatten().flat_map(|attempt| attempt.elements(tree));
+    let written = state.attempts.pairs.iter().flatten().flat_map(|attempt| attempt.elements(tree));
     let lists: BTreeSet<Serial> = written.map(|element| tree.container(element)).collect();
 
     let mut equals: BTreeMap<_, BTreeSet<Id>> = BTreeMap::new();
@@ -33,19 +33,19 @@ pub(crate) fn equivalents(state: &DocumentState) -> BTreeMap<Serial, Vec<Serial>
         equals.entry((field, tree.first_shape(value))).or_default().insert(tree.id(value));
     }
 
-    let mut equivalents = BTreeMap::new();
+    let mut duplicates = BTreeMap::new();
     for class in equals.values().filter(|equal| equal.len() > 1).flat_map(|equal| search.among(equal)) {
         let class: Vec<Serial> = class.into_iter().filter_map(|id| tree.find(id)).collect();
         for &value in &class {
             let is_chosen = |other: Serial| search.is_preferred(value, other) || search.is_preferred(other, value);
-            equivalents
+            duplicates
                 .insert(value, class.iter().copied().filter(|other| *other != value && !is_chosen(*other)).collect());
         }
     }
-    equivalents
+    duplicates
 }
 
-impl<'a> ClassSearch<'a> {
+impl<'a> DuplicateSearch<'a> {
     pub(super) const fn new(state: &'a DocumentState) -> Self {
         Self { state, tree: state.trees.merged() }
     }
@@ -54,7 +54,7 @@ impl<'a> ClassSearch<'a> {
     pub(super) fn among(&self, equal: &BTreeSet<Id>) -> Vec<Vec<Id>> {
         let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
         for (one, other) in
-            self.state.repeats.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
+            self.state.attempts.pairs.iter().flat_map(|[one, other]| self.links_between(one, other, equal))
         {
             links.entry(one).or_default().push(other);
             links.entry(other).or_default().push(one);
@@ -79,7 +79,7 @@ impl<'a> ClassSearch<'a> {
     ///
     /// For example, the holder had `x1` and has added `x2`, and the copier has added `x3` and `x4`. Then `x3` links to
     /// the added `x2`, and `x4` to the held `x1`.
-    fn links_between(&self, one: &KeyedChange, other: &KeyedChange, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
+    fn links_between(&self, one: &Attempt, other: &Attempt, equal: &BTreeSet<Id>) -> Vec<(Id, Id)> {
         let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
         let mut sides = [(one, added(one)), (other, added(other))];
         sides.sort_by_key(|(_, added)| added.len());
@@ -90,14 +90,14 @@ impl<'a> ClassSearch<'a> {
     }
 
     /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
-    pub(super) fn has_added(&self, attempt: &KeyedChange, id: Id) -> bool {
+    pub(super) fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
         // Only an insertion creates a list position.
         let is_insertion = || self.tree.find(id).and_then(|value| self.tree.position_of(value)).is_some();
         attempt.wrote(id) && (attempt.is_difference || is_insertion())
     }
 
     /// Whether the holder's server had this value, so that only the copier's difference had to add it.
-    fn was_copied(&self, id: Id, holder: &KeyedChange, copier: &KeyedChange) -> bool {
+    fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
         if !holder.is_difference || !copier.is_difference {
             return false;
         }
@@ -112,16 +112,16 @@ impl<'a> ClassSearch<'a> {
 
     /// Whether a client has seen both values, and has removed only the `other`.
     fn is_preferred(&self, value: Serial, other: Serial) -> bool {
-        let DocumentState { history, repeats, .. } = self.state;
-        let mut removals = self.tree.removers(other).filter(|by| !repeats.is_correction(*by));
+        let DocumentState { history, attempts, .. } = self.state;
+        let mut removals = self.tree.removers(other).filter(|by| !attempts.is_correction(*by));
         self.tree.is_live(value) && removals.any(|by| history.has_seen(by, self.tree.id(value)))
     }
 
-    fn has_seen(&self, attempt: &KeyedChange, operation: Id) -> bool {
+    fn has_seen(&self, attempt: &Attempt, operation: Id) -> bool {
         self.state.history.sees(&attempt.stamp.clock, operation)
     }
 
-    fn has_seen_removal(&self, attempt: &KeyedChange, value: Id) -> bool {
+    fn has_seen_removal(&self, attempt: &Attempt, value: Id) -> bool {
         let Some(value) = self.tree.find(value) else { return true };
         self.tree.removers(value).any(|by| self.has_seen(attempt, by))
     }

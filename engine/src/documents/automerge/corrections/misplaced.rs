@@ -36,7 +36,7 @@ struct ElementPositions {
     markers: Vec<Serial>,
 }
 
-struct Element {
+struct PlacedElement {
     positions: ElementPositions,
     /// The place that ought to show it.
     right: Serial,
@@ -48,22 +48,24 @@ struct ListSearch<'a> {
     state: &'a DocumentState,
     tree: TreeRef<'a>,
     /// The positions that two concurrent replays have written.
-    doubled: &'a BTreeSet<Serial>,
+    duplicated: &'a BTreeSet<Serial>,
     index_of: BTreeMap<Serial, usize>,
 }
 
 pub(super) fn find(state: &DocumentState) -> Vec<Misplaced> {
     let tree = state.trees.merged();
-    let doubled: BTreeSet<Serial> = state.doubles.doubled().flat_map(|replay| positions_of(tree, replay)).collect();
-    let lists: BTreeSet<Serial> = doubled.iter().map(|position| tree.container(*position)).collect();
+    let duplicated: BTreeSet<Serial> =
+        state.replays.duplicated().flat_map(|replay| positions_of(tree, replay)).collect();
+    let lists: BTreeSet<Serial> = duplicated.iter().map(|position| tree.container(*position)).collect();
 
     let mut found = Vec::new();
     for list in lists {
-        let search = ListSearch { state, tree, doubled: &doubled, index_of: tree.slots(list).zip(0..).collect() };
-        let mut elements: Vec<Element> = elements_of(tree, list).map(|positions| search.place(positions)).collect();
+        let search = ListSearch { state, tree, duplicated: &duplicated, index_of: tree.slots(list).zip(0..).collect() };
+        let mut elements: Vec<PlacedElement> =
+            elements_of(tree, list).map(|positions| search.place(positions)).collect();
         search.restore_order(&mut elements);
 
-        for Element { positions, right, stale } in elements {
+        for PlacedElement { positions, right, stale } in elements {
             found.extend(stale.map(|stale| Misplaced { stale, right, positions }));
         }
     }
@@ -90,19 +92,19 @@ impl ElementPositions {
 
 impl<'a> ListSearch<'a> {
     /// Chooses the first place that is not stale.
-    fn place(&self, positions: ElementPositions) -> Element {
+    fn place(&self, positions: ElementPositions) -> PlacedElement {
         let is_stale = |place: &Serial| {
-            self.doubled.contains(place) && positions.markers.iter().any(|later| self.knows(*later, *place))
+            self.duplicated.contains(place) && positions.markers.iter().any(|later| self.knows(*later, *place))
         };
         let (stale, current): (Vec<Serial>, Vec<Serial>) = positions.places().iter().copied().partition(is_stale);
 
         let right = current.first().copied().unwrap_or(positions.places()[0]);
-        Element { positions, right, stale: stale.first().copied() }
+        PlacedElement { positions, right, stale: stale.first().copied() }
     }
 
-    /// If a writer would not find its order in the list, gives each doubled element the place that this writer has
+    /// If a writer would not find its order in the list, gives each duplicated element the place that this writer has
     /// seen.
-    fn restore_order(&self, elements: &mut [Element]) {
+    fn restore_order(&self, elements: &mut [PlacedElement]) {
         elements.sort_by_key(|element| self.index_of[&element.right]);
         let is_reordered = |writer: &&VectorClock| {
             let seen = elements.iter().filter_map(|element| self.place_seen_by(writer, element));
@@ -121,7 +123,7 @@ impl<'a> ListSearch<'a> {
     }
 
     /// The clock of each author's last change that has placed an element, the latest first.
-    fn last_writers(&self, elements: &[Element]) -> impl Iterator<Item = &'a VectorClock> + use<'a> {
+    fn last_writers(&self, elements: &[PlacedElement]) -> impl Iterator<Item = &'a VectorClock> + use<'a> {
         let places = elements.iter().flat_map(|element| element.positions.places());
         let mut ids: Vec<Id> = places.map(|place| self.tree.id(*place)).collect();
         ids.sort_unstable();
@@ -131,8 +133,8 @@ impl<'a> ListSearch<'a> {
         ids.into_iter().rev().filter(move |id| authors.insert(id.author)).filter_map(|id| history.clock_of(id))
     }
 
-    /// The element's right place, or else a double of it, if a change with this clock has seen that.
-    fn place_seen_by(&self, clock: &VectorClock, element: &Element) -> Option<Serial> {
+    /// The element's right place, or else a duplicate of it, if a change with this clock has seen that.
+    fn place_seen_by(&self, clock: &VectorClock, element: &PlacedElement) -> Option<Serial> {
         let is_seen = |place: &Serial| self.state.history.sees(clock, self.tree.id(*place));
         if is_seen(&element.right) {
             return Some(element.right);
@@ -143,20 +145,20 @@ impl<'a> ListSearch<'a> {
         places.filter(is_seen).find(|place| self.original_of(*place) == Some(original))
     }
 
-    /// Whether `later` comes from another request, which has seen a double of the place `earlier`.
+    /// Whether `later` comes from another request, which has seen a duplicate of the place `earlier`.
     fn knows(&self, later: Serial, earlier: Serial) -> bool {
         if self.original_of(later) == self.original_of(earlier) {
             return false;
         }
 
-        let DocumentState { doubles, history, .. } = self.state;
+        let DocumentState { replays, history, .. } = self.state;
         let Some(clock) = history.clock_of(self.tree.id(later)) else { return false };
-        doubles.is_known_by_other_replay(self.tree.id(earlier), |id| history.sees(clock, id))
+        replays.is_known_by_other_replay(self.tree.id(earlier), |id| history.sees(clock, id))
     }
 
     /// The late change whose replay has written a position.
     fn original_of(&self, position: Serial) -> Option<(Author, u64)> {
-        self.state.doubles.replay_with(self.tree.id(position)).map(|replay| replay.original)
+        self.state.replays.replay_with(self.tree.id(position)).map(|replay| replay.original)
     }
 }
 

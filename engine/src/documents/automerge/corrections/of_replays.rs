@@ -23,7 +23,7 @@ use crate::documents::automerge::write::{Draft, Drafted, Plan};
 use crate::documents::{Actor, Correction, Edit};
 use crate::time::Wall;
 
-struct StaleSearch<'a> {
+struct ReplaySearch<'a> {
     state: &'a DocumentState,
     tree: TreeRef<'a>,
     /// The values to remove.
@@ -37,7 +37,7 @@ enum Leftover {
     Conflict,
 }
 
-/// One step of the path that doubles share.
+/// One step of the path that duplicates share.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum SlotName<'a> {
     Field(&'a str),
@@ -45,27 +45,24 @@ enum SlotName<'a> {
 }
 
 /// Removes what only a second replay of a late change keeps alive.
-pub(super) fn stale_doubles_removal(
-    state: &mut DocumentState,
-    may_correct: &dyn Fn(&Actor) -> bool,
-) -> Option<Correction> {
-    let drafted = take_correction(state, |value| may_correct(&Actor(value.author.to_vec().into())))?;
+pub(super) fn next_correction(state: &mut DocumentState, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+    let drafted = draft_correction(state, |value| may_correct(&Actor(value.author.to_vec().into())))?;
     let plan = Some(Plan::from_draft(drafted));
     Some(Correction { edit: Edit::empty(), plan, key: None, editor: None, wall: Wall::default() })
 }
 
 /// Returns the correction that is due, as far as it removes values that `may_remove` selects. It searches only if
 /// something has changed since the last call.
-fn take_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) -> Option<Drafted> {
-    let searches_left = std::mem::take(&mut state.doubles.searches_due).checked_sub(1)?;
+fn draft_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) -> Option<Drafted> {
+    let searches_left = std::mem::take(&mut state.replays.searches_due).checked_sub(1)?;
 
     let tree = state.trees.merged();
-    let mut search = StaleSearch { state, tree, found: BTreeMap::new() };
+    let mut search = ReplaySearch { state, tree, found: BTreeMap::new() };
     search.find_stale_values();
     search.find_stale_lives();
     search.find_skipped_writes();
     search.find_needless_conflicts();
-    search.find_repeated_copies();
+    search.find_duplicate_copies();
 
     let mut misplaced = misplaced::find(state);
     misplaced.retain(|found| search.is_in_shown_container(found.stale) && may_remove(tree.id(found.stale)));
@@ -91,30 +88,30 @@ fn take_correction(state: &mut DocumentState, may_remove: impl Fn(Id) -> bool) -
     let correction = draft.finish().into_correction();
 
     if !found.is_empty() {
-        state.doubles.searches_due = searches_left;
+        state.replays.searches_due = searches_left;
     }
     Some(correction)
 }
 
-impl<'a> StaleSearch<'a> {
+impl<'a> ReplaySearch<'a> {
     fn find_stale_values(&mut self) {
         let Self { state, tree, .. } = *self;
         let mut by_place: BTreeMap<_, Vec<Serial>> = BTreeMap::new();
-        for replay in state.doubles.doubled() {
+        for replay in state.replays.duplicated() {
             for value in values_of(tree, replay).filter(|value| !tree.is_loser(*value)) {
                 by_place.entry((replay.original, path(tree, value))).or_default().push(value);
             }
         }
 
-        for doubles in by_place.values() {
-            for &value in doubles {
+        for duplicates in by_place.values() {
+            for &value in duplicates {
                 if !tree.is_live(value) || !self.is_in_shown_container(value) {
                     continue;
                 }
 
-                // A writer that has seen both doubles and left this one has done so on purpose.
-                let equal = doubles.iter().filter(|double| tree.literal(**double) == tree.literal(value));
-                let mut removers: Vec<_> = equal.flat_map(|double| self.removers(*double)).collect();
+                // A writer that has seen both duplicates and left this one has done so on purpose.
+                let equal = duplicates.iter().filter(|duplicate| tree.literal(**duplicate) == tree.literal(value));
+                let mut removers: Vec<_> = equal.flat_map(|duplicate| self.removers(*duplicate)).collect();
                 removers.retain(|clock| !state.history.sees(clock, tree.id(value)));
                 if !removers.is_empty() {
                     self.remove(value, &removers);
@@ -147,10 +144,10 @@ impl<'a> StaleSearch<'a> {
     /// A creation that has joined a life ends none, so it must remove the discarded writes one by one.
     fn find_skipped_writes(&mut self) {
         let Self { state, tree, .. } = *self;
-        let doubles = &state.doubles;
-        for creation in doubles.joining_creations.iter().filter_map(|first| doubles.replay_with(*first)) {
+        let replays = &state.replays;
+        for creation in replays.joining_creations.iter().filter_map(|first| replays.replay_with(*first)) {
             let Some(clock) = state.history.clock_of(creation.first) else { continue };
-            let skipped = doubles.replays.values().filter(|replay| has_skipped(state, creation, clock, replay));
+            let skipped = replays.by_operation.values().filter(|replay| has_skipped(state, creation, clock, replay));
             for value in skipped.flat_map(|replay| values_of(tree, replay)) {
                 if tree.is_live(value) && self.is_in_shown_container(value) {
                     self.remove(value, &[clock]);
@@ -161,7 +158,7 @@ impl<'a> StaleSearch<'a> {
 
     fn find_needless_conflicts(&mut self) {
         let Self { state, tree, .. } = *self;
-        let written = state.doubles.doubled().flat_map(|replay| {
+        let written = state.replays.duplicated().flat_map(|replay| {
             values_of(tree, replay).chain(replay.incremented.and_then(|counter| tree.find(counter)))
         });
         let removed: BTreeSet<Serial> = written.filter_map(|value| self.outermost_removed(value)).collect();
@@ -182,13 +179,13 @@ impl<'a> StaleSearch<'a> {
 
     /// Copies do not read as one, so a client that restores each listed element would insert it twice. Every server
     /// keeps those of the greatest author.
-    fn find_repeated_copies(&mut self) {
+    fn find_duplicate_copies(&mut self) {
         let Self { state, tree, .. } = *self;
         let mut copies = Vec::new();
-        for replay in state.doubles.doubled() {
+        for replay in state.replays.duplicated() {
             copies.extend(values_of(tree, replay).map(|value| (Some(replay.request), value)));
         }
-        for &(first, last_op) in &state.doubles.corrections {
+        for &(first, last_op) in &state.replays.corrections {
             copies.extend(tree.values_from(first, last_op).map(|value| (None, value)));
         }
         copies
@@ -225,12 +222,12 @@ impl<'a> StaleSearch<'a> {
     /// Whether a change with one of these clocks has seen an operation, or another replay of its original.
     fn is_known(&self, id: Id, clocks: &[&VectorClock]) -> bool {
         let has_seen = |id: Id| clocks.iter().any(|clock| self.state.history.sees(clock, id));
-        has_seen(id) || self.state.doubles.is_known_by_other_replay(id, has_seen)
+        has_seen(id) || self.state.replays.is_known_by_other_replay(id, has_seen)
     }
 
     /// Whether a replay has begun `other`, and the creator of `life` knew that.
     fn knows_creation(&self, life: &Life, other: &Life) -> bool {
-        self.state.doubles.creations.get(&other.root).is_some_and(|first| self.is_known(*first, &[&life.clock]))
+        self.state.replays.creations.get(&other.root).is_some_and(|first| self.is_known(*first, &[&life.clock]))
     }
 
     /// What reads would list as a conflict for a write: a removed value around it, or its field of a replaced life.
@@ -279,11 +276,11 @@ fn path(tree: TreeRef<'_>, value: Serial) -> Vec<SlotName<'_>> {
 /// Whether a replayed creation, which has this clock, covers the original of another replay without having seen any
 /// replay of it.
 fn has_skipped(state: &DocumentState, creation: &ReplayedChange, clock: &VectorClock, replay: &ReplayedChange) -> bool {
-    let is_covered = state.doubles.is_known_by_other_replay(replay.first, |id| id == creation.first);
+    let is_covered = state.replays.is_known_by_other_replay(replay.first, |id| id == creation.first);
     if !is_covered || replay.original == creation.original {
         return false;
     }
 
     let is_earlier = |id: Id| id != creation.first && state.history.sees(clock, id);
-    !is_earlier(replay.first) && !state.doubles.is_known_by_other_replay(replay.first, is_earlier)
+    !is_earlier(replay.first) && !state.replays.is_known_by_other_replay(replay.first, is_earlier)
 }

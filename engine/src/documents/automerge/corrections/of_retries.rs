@@ -1,4 +1,4 @@
-//! Finds the *surplus* array elements: those that retries have doubled or revived.
+//! Finds the *unwanted* array elements: those that retries have duplicated or revived.
 //!
 //! A *value* is what one operation has written, and has that operation's id. An *element* is what a client sees at one
 //! index. It *shows* several values if the merge has united equal, concurrent writes.
@@ -6,10 +6,10 @@
 //! The clients meant the values of a [class](super::classes) to exist only once. In each class:
 //!
 //! - A value is revived if a client has removed another one and could not see it.
-//! - Of the rest, the one with the lowest `Precedence` stays, and the others are doubled. That order is the same on
+//! - Of the rest, the one with the lowest `Precedence` stays, and the others are duplicated. That order is the same on
 //!   every replica, so replicas that know different requests do not remove each other's choice.
 //!
-//! An element goes if all its values are revived or doubled, and it has no conflict.
+//! An element goes if all its values are revived or duplicated, and it has no conflict.
 //!
 //! Values compare by their *shape*, a hash of their contents. The change that removes the elements is a *correction*.
 
@@ -17,23 +17,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::duplicates::ClassSearch;
+use super::duplicates::DuplicateSearch;
 use crate::documents::automerge::format::{CORRECTION, Digest, Id, requests};
 use crate::documents::automerge::read::{Array, Content, Item, Object};
-use crate::documents::automerge::state::{DocumentState, Repeat, Source};
+use crate::documents::automerge::state::{AttemptPair, DocumentState, Source};
 use crate::documents::automerge::trees::{Serial, TreeRef};
 use crate::documents::{Actor, Correction, Edit, IdempotencyKey, pointer_push};
 
-/// Checks pairs of attempts until one has left surplus elements that this server may remove.
-pub(super) fn next_surplus_removal(
+/// Checks pairs of attempts until one has left unwanted elements that this server may remove.
+pub(super) fn next_correction(
     source: &Source,
     state: &mut DocumentState,
     may_correct: &dyn Fn(&Actor) -> bool,
 ) -> Option<Correction> {
-    while let Some(repeat) = state.repeats.pop_unchecked() {
-        let mut attempts = source.changes().iter().filter(|change| repeat.has_attempt(&change.header));
+    while let Some(pair) = state.attempts.pop_unchecked() {
+        let mut attempts = source.changes().iter().filter(|change| pair.has_attempt(&change.header));
         if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
-            && let Some((edit, key)) = removal(&repeat, state)
+            && let Some((edit, key)) = removal(&pair, state)
         {
             let editor = requests::editor(&attempt.chunk);
             return Some(Correction { edit, plan: None, key: Some(key), editor, wall: attempt.header.wall });
@@ -44,14 +44,14 @@ pub(super) fn next_surplus_removal(
 
 /// Searches all unchecked pairs, and leaves only those queued that need a correction.
 pub(super) fn rule_out_harmless(state: &mut DocumentState) {
-    let with_surplus = state.repeats.unchecked().filter(|(_, repeat)| removal(repeat, state).is_some());
-    let indexes = with_surplus.map(|(index, _)| index).collect();
-    state.repeats.set_unchecked(indexes);
+    let to_correct = state.attempts.unchecked().filter(|(_, pair)| removal(pair, state).is_some());
+    let indexes = to_correct.map(|(index, _)| index).collect();
+    state.attempts.set_unchecked(indexes);
 }
 
-/// The edit that removes the surplus elements, and the key that lets it happen once.
-fn removal(repeat: &Repeat, state: &DocumentState) -> Option<(Edit, IdempotencyKey)> {
-    let mut search = SurplusSearch::new(repeat, state);
+/// The edit that removes the unwanted elements, and the key that lets it happen once.
+fn removal(pair: &AttemptPair, state: &DocumentState) -> Option<(Edit, IdempotencyKey)> {
+    let mut search = RetrySearch::new(pair, state);
     search.visit_object(&mut state.view());
     if search.found.is_empty() {
         return None;
@@ -72,27 +72,27 @@ fn removal(repeat: &Repeat, state: &DocumentState) -> Option<(Edit, IdempotencyK
 }
 
 /// The containers around each element that an attempt has written.
-fn paths_to_elements(repeat: &Repeat, tree: TreeRef<'_>) -> BTreeSet<Serial> {
-    let elements = repeat.pair.iter().flat_map(|attempt| attempt.elements(tree));
+fn paths_to_elements(pair: &AttemptPair, tree: TreeRef<'_>) -> BTreeSet<Serial> {
+    let elements = pair.attempts.iter().flat_map(|attempt| attempt.elements(tree));
     elements.flat_map(|element| tree.ancestors(element)).collect()
 }
 
-/// A walk over a document's view that collects the surplus elements of one pair of attempts.
-struct SurplusSearch<'a> {
-    repeat: &'a Repeat,
+/// A walk over a document's view that collects the unwanted elements of one pair of attempts.
+struct RetrySearch<'a> {
+    pair: &'a AttemptPair,
     state: &'a DocumentState,
     tree: TreeRef<'a>,
     /// The only containers that the walk enters.
     paths: BTreeSet<Serial>,
     pointer: String,
-    /// The pointers of the surplus elements in document order, each with its values.
+    /// The pointers of the unwanted elements in document order, each with its values.
     found: Vec<(String, Vec<Id>)>,
 }
 
-impl<'a> SurplusSearch<'a> {
-    fn new(repeat: &'a Repeat, state: &'a DocumentState) -> Self {
+impl<'a> RetrySearch<'a> {
+    fn new(pair: &'a AttemptPair, state: &'a DocumentState) -> Self {
         let tree = state.trees.merged();
-        Self { repeat, state, tree, paths: paths_to_elements(repeat, tree), pointer: String::new(), found: Vec::new() }
+        Self { pair, state, tree, paths: paths_to_elements(pair, tree), pointer: String::new(), found: Vec::new() }
     }
 
     fn visit_object(&mut self, object: &mut Object<'_>) {
@@ -124,11 +124,11 @@ impl<'a> SurplusSearch<'a> {
 
     fn visit_array(&mut self, lists: &[Serial], array: &mut Array<'_>) {
         array.open_where(|_| true);
-        let surplus = self.surplus_in_array(lists, array);
+        let unwanted = self.unwanted_in_array(lists, array);
         for (index, item) in array.open_items_mut().enumerate() {
-            let is_surplus = shown(self.tree, item).all(|id| surplus.contains(&id)) && !item.has_own_conflict();
+            let is_unwanted = shown(self.tree, item).all(|id| unwanted.contains(&id)) && !item.has_own_conflict();
             self.below(&index.to_string(), |search| {
-                if is_surplus {
+                if is_unwanted {
                     search.found.push((search.pointer.clone(), shown(search.tree, item).collect()));
                 } else {
                     search.visit_item(item);
@@ -145,11 +145,11 @@ impl<'a> SurplusSearch<'a> {
         self.pointer.truncate(parent);
     }
 
-    /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
-    fn surplus_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
+    /// The revived and duplicated values of an array. Considers only values that equal one which the request has added.
+    fn unwanted_in_array(&self, lists: &[Serial], array: &Array<'_>) -> BTreeSet<Id> {
         let tree = self.tree;
-        let classes = ClassSearch::new(self.state);
-        let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| classes.has_added(attempt, *id));
+        let classes = DuplicateSearch::new(self.state);
+        let is_added = |id: &Id| self.pair.attempts.iter().any(|attempt| classes.has_added(attempt, *id));
         let added: Vec<Id> = self.values_in(lists).filter(is_added).collect();
         if added.is_empty() {
             return BTreeSet::new();
@@ -163,7 +163,7 @@ impl<'a> SurplusSearch<'a> {
         }
         let shape_of = |id: Id| shapes.get(&id).copied().or_else(|| tree.first_shape(tree.find(id)?));
 
-        // Only a shown value can be surplus. If later edits have replaced all that was added, the search ends here.
+        // Only a shown value can be unwanted. If later edits have replaced all that was added, the search ends here.
         let shown_shapes: BTreeSet<&Digest> = shapes.values().collect();
         let suspects = added.into_iter().filter_map(shape_of).filter(|shape| shown_shapes.contains(shape));
         let mut equals: BTreeMap<Digest, BTreeSet<Id>> = suspects.map(|shape| (shape, BTreeSet::new())).collect();
@@ -177,13 +177,13 @@ impl<'a> SurplusSearch<'a> {
             }
         }
 
-        let mut surplus = BTreeSet::new();
+        let mut unwanted = BTreeSet::new();
         for equal in equals.values() {
             for class in classes.among(equal) {
-                surplus.extend(self.surplus_in_class(&class, &|id| shapes.contains_key(&id)));
+                unwanted.extend(self.unwanted_in_class(&class, &|id| shapes.contains_key(&id)));
             }
         }
-        surplus
+        unwanted
     }
 
     /// All values of these lists, including the overwritten ones.
@@ -192,14 +192,14 @@ impl<'a> SurplusSearch<'a> {
     }
 
     /// The shown values of a class, except the first that is not revived.
-    fn surplus_in_class(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
-        let DocumentState { history, repeats, .. } = self.state;
+    fn unwanted_in_class(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
+        let DocumentState { history, attempts, .. } = self.state;
         let removals = class.iter().filter_map(|id| self.tree.find(*id)).flat_map(|value| self.tree.removers(value));
-        let removals: Vec<Id> = removals.filter(|by| !repeats.is_correction(*by)).collect();
+        let removals: Vec<Id> = removals.filter(|by| !attempts.is_correction(*by)).collect();
         let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
 
         let shown = class.iter().copied().filter(|id| is_shown(*id));
-        let kept = shown.clone().filter(|id| !is_revived(*id)).min_by_key(|id| (repeats.precedence(*id), *id));
+        let kept = shown.clone().filter(|id| !is_revived(*id)).min_by_key(|id| (attempts.precedence(*id), *id));
         shown.filter(|id| Some(*id) != kept).collect()
     }
 }

@@ -78,7 +78,7 @@ impl AutomergeDocument {
 
     /// Whether the operations do not fit into one change.
     ///
-    /// Only sealing shows the size, so this seals a long list as a test. Otherwise the engine's task would
+    /// Only encoding shows the size, so this encodes a long list as a test. Otherwise the engine's task would
     /// meet the failure, and have to write the next style itself.
     fn is_too_large(&mut self, by: Signature<'_>, written: &Result<Written, EditRefused>) -> bool {
         let Ok(written) = written else { return matches!(written, Err(EditRefused::TooLarge)) };
@@ -89,12 +89,12 @@ impl AutomergeDocument {
         let by = Signature { actor: &Actor(Bytes::from_static(&ANY_AUTHOR)), ..by };
         let recreates = false;
         let message = "";
-        self.seal(by, message, &written.encode_by(ANY_AUTHOR, recreates, None)).is_err()
+        self.encode(by, message, &written.encode_by(ANY_AUTHOR, recreates, None)).is_err()
     }
 
-    /// Seals a plan with many operations, without applying it. `None` leaves the edit to the usual path. See
+    /// Encodes a plan with many operations, without applying it. `None` leaves the edit to the usual path. See
     /// [`Document::edit_unapplied`](crate::documents::Document::edit_unapplied).
-    pub(super) fn seal_planned(&mut self, by: Signature<'_>, edit: &Edit, recreates: bool) -> Option<Authored> {
+    pub(super) fn encode_planned(&mut self, by: Signature<'_>, edit: &Edit, recreates: bool) -> Option<Authored> {
         let (_style, written) = self.planned(by)?;
         let written = written.as_ref().ok()?;
         let is_large = written.len() > QUICK_OPS_MAX || by.faults.prepares_all();
@@ -108,7 +108,7 @@ impl AutomergeDocument {
 
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let operations = written.encode_by(op::author(&by.actor.0)?, recreates, receipt);
-        self.seal(by, &by.message().unwrap_or_default(), &operations).ok()
+        self.encode(by, &by.message().unwrap_or_default(), &operations).ok()
     }
 
     /// Bundles an edit with the id of its first operation.
@@ -139,16 +139,16 @@ impl AutomergeDocument {
         }
 
         let state = self.built.state();
-        RequestWriter { state, joined: self.joined.as_deref() }.write(by, request, style)
+        RequestWriter { state, legacy_value: self.legacy_value.as_deref() }.write(by, request, style)
     }
 
-    /// Whether the edit is a first change that can be [encoded](encode) straight from its JSON, without a state.
+    /// Whether the edit is a first change that can be encoded straight from its JSON, without a state.
     fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
         let has_note = by.key.is_some() || by.replays.is_some();
         self.built.source().is_empty() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
     }
 
-    /// Encodes the first change straight from its JSON, and leaves the document unbuilt.
+    /// Encodes the first change straight from its JSON, without building a state.
     fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let creation = plan::creation(by, edit)?;
         if creation.is_empty() && !deleted {
@@ -159,7 +159,7 @@ impl AutomergeDocument {
         let deps = vec![self.built.source().genesis()];
         let envelope =
             Envelope { deps, actor: by.actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
-        let authored = envelope.seal(&creation)?;
+        let authored = envelope.encode_checked(&creation)?;
         self.built.push_unbuilt(authored.clone());
         Ok(Some(authored))
     }
@@ -198,7 +198,7 @@ impl AutomergeDocument {
             wall: by.wall,
             message,
         };
-        let authored = envelope.seal(&Operations::default())?;
+        let authored = envelope.encode_checked(&Operations::default())?;
         self.built.push_unbuilt(authored.clone());
         Ok(authored)
     }
@@ -238,19 +238,19 @@ impl AutomergeDocument {
     }
 
     /// Encodes the next local change, without applying it.
-    fn seal(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
+    fn encode(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
         let history = &self.built.state().history;
         let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
         let start_op = u64::from(history.last_op()) + 1;
-        Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.seal(operations)
+        Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.encode_checked(operations)
     }
 
     /// Encodes a local change and applies it. On error, the document is unchanged.
     fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
         let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
-        let authored = self.seal(by, message, &operations)?;
+        let authored = self.encode(by, message, &operations)?;
         self.built.apply_local(authored.clone());
-        self.joined = None;
+        self.legacy_value = None;
         Ok(authored)
     }
 }

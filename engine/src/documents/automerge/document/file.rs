@@ -71,8 +71,8 @@ impl AutomergeDocument {
     }
 
     fn wanted(&self) -> WantedValue<'_> {
-        match &self.joined {
-            Some(joined) => WantedValue::from_fields(&joined.value),
+        match &self.legacy_value {
+            Some(legacy_value) => WantedValue::from_fields(&legacy_value.value),
             None => WantedValue::from_shown(&self.built.state_if_built().expect("the caller has built it").shown()),
         }
     }

@@ -103,7 +103,7 @@ impl Operations {
 
 impl Envelope<'_> {
     /// Returns the change, unless peers would refuse it for its size.
-    pub(crate) fn seal(self, operations: &Operations) -> Result<Authored, EditRefused> {
+    pub(crate) fn encode_checked(self, operations: &Operations) -> Result<Authored, EditRefused> {
         let Operations { count: ops, others, columns, is_excessive } = operations;
         let fits = *ops <= CHANGE_OPS_MAX
             && self.deps.len() <= CHANGE_DEPS_MAX

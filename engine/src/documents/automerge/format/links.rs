@@ -24,7 +24,8 @@ use crate::documents::lineage::{DERIVED_KEY, KeyHash, derived_key};
 
 type NameHash = [u8; 4];
 
-/// The name to which a [correction](super::doubles) links its moves. No change has the sequence number 0.
+/// The name to which a [correction](crate::documents::automerge::corrections) links its moves. No change has the
+/// sequence number 0.
 pub(crate) const CORRECTED_MOVES: (Author, u64) = ([0; size_of::<Author>()], 0);
 
 /// Ends the actor of every [branch change](super::replay::branch).

@@ -5,7 +5,7 @@
 //! and the merge must count the two as one:
 //!
 //! - A JSON Patch derives the identity of a new array element from the receipt, so both insert the same element.
-//! - Of two concurrent increments, the one with the greater id is a *repeat*. It adds nothing if both went to one
+//! - Of two concurrent increments, the one with the greater id is a *duplicate*. It adds nothing if both went to one
 //!   counter. For example, A and B each add 5 to 10 under one key, and the merged value is 15.
 //!
 //! Replays of late edits use receipts too. If a late change had no key, the replay gives it one. Such an attempt is
@@ -33,13 +33,13 @@ pub(crate) struct Receipt {
 /// The requests that a document remembers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Receipts {
-    attempts: BTreeMap<KeyHash, Vec<Attempt>>,
+    attempts: BTreeMap<KeyHash, Vec<KeyUse>>,
     /// How many attempts were ever recorded.
     recorded: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Attempt {
+struct KeyUse {
     edit: EditHash,
     /// The local order of arrival.
     number: u64,
@@ -104,7 +104,7 @@ impl Receipt {
     }
 }
 
-impl Attempt {
+impl KeyUse {
     fn is_unkeyed(&self) -> bool {
         self.edit == DERIVED_KEY
     }
@@ -149,7 +149,7 @@ impl Receipts {
         self.attempts.contains_key(&Receipt::new(key, None, &Edit::Delete).key)
     }
 
-    /// Records an attempt without looking for repeats, as a replay does.
+    /// Records an attempt without looking for duplicates, as a replay does.
     pub(crate) fn remember(&mut self, key: KeyHash, edit: EditHash) {
         self.record(&Receipt { key, edit }, None, &|_| true);
     }
@@ -158,13 +158,14 @@ impl Receipts {
     /// is renewed for months would otherwise consist mostly of keys.
     pub(crate) fn remember_renewal(&mut self, receipt: &Receipt) {
         self.recorded += 1;
-        let attempt = Attempt { edit: receipt.edit, number: self.recorded, increment: None, is_renewal: true };
+        let attempt = KeyUse { edit: receipt.edit, number: self.recorded, increment: None, is_renewal: true };
         self.attempts.entry(receipt.key).or_default().push(attempt);
     }
 
     /// Records an attempt. `has_seen` tells whether its author knew an operation.
     ///
-    /// Returns a pair for each concurrent increment of the same request: the repeat, and the counter of the original.
+    /// Returns a pair for each concurrent increment of the same request: the duplicate, and the counter of the
+    /// original.
     pub(crate) fn record(
         &mut self,
         receipt: &Receipt,
@@ -173,30 +174,30 @@ impl Receipts {
     ) -> Vec<(Increment, Id)> {
         let attempts = self.attempts.entry(receipt.key).or_default();
 
-        let mut repeats = Vec::new();
+        let mut duplicates = Vec::new();
         for attempt in attempts.iter().filter(|attempt| attempt.edit == receipt.edit) {
             if let Some(new) = increment
                 && let Some(other) = attempt.increment
                 && !has_seen(other.id)
             {
-                let (original, repeat) = if other.id > new.id { (new, other) } else { (other, new) };
-                repeats.push((repeat, original.counter));
+                let (original, duplicate) = if other.id > new.id { (new, other) } else { (other, new) };
+                duplicates.push((duplicate, original.counter));
             }
         }
 
         self.recorded += 1;
-        attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment, is_renewal: false });
-        repeats
+        attempts.push(KeyUse { edit: receipt.edit, number: self.recorded, increment, is_renewal: false });
+        duplicates
     }
 
     /// Forgets all but the latest [`IDEMPOTENCY_KEYS_KEPT`] attempts of clients, and as many unkeyed ones.
     ///
-    /// An increment stays until it `is_settled`: all later changes have seen it. Until then a repeat can arrive, which
-    /// would count twice on a server that had forgotten the increment.
+    /// An increment stays until it `is_settled`: all later changes have seen it. Until then a duplicate can arrive,
+    /// which would count twice on a server that had forgotten the increment.
     pub(crate) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
         // A long replay must not push out the keys of clients.
         let last_of_clients = self.last_forgotten(|attempt| !attempt.is_unkeyed() && !attempt.is_renewal);
-        let last_of_replays = self.last_forgotten(Attempt::is_unkeyed);
+        let last_of_replays = self.last_forgotten(KeyUse::is_unkeyed);
 
         self.attempts.retain(|_, attempts| {
             attempts.retain_mut(|attempt| {
@@ -209,7 +210,7 @@ impl Receipts {
     }
 
     /// Among the selected attempts, the number of the latest that is too old to keep. Zero if all stay.
-    fn last_forgotten(&self, is_selected: fn(&Attempt) -> bool) -> u64 {
+    fn last_forgotten(&self, is_selected: fn(&KeyUse) -> bool) -> u64 {
         let attempts = self.attempts.values().flatten().filter(|attempt| is_selected(attempt));
         let mut numbers: Vec<u64> = attempts.map(|attempt| attempt.number).collect();
 

@@ -1,7 +1,7 @@
 //! Carries concurrent writes over to moved array elements.
 //!
 //! Automerge expresses a move as a delete and an insert, which would lose writes to the deleted element.
-//! [`Moves`] guesses which deletes and inserts were moves. [`carry`] then merges what was written to the deleted
+//! [`MoveSearch`] guesses which deletes and inserts were moves. [`carry`] then merges what was written to the deleted
 //! element (*theirs*) into the inserted one (*ours*).
 //!
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
@@ -10,7 +10,7 @@
 //! For example, A moves the element `{"n": 1}` while B sets its `n` to 2. Automerge shows only A's inserted copy.
 //! A three-way merge of `before` (1), theirs (2) and ours (1) gives that copy the 2.
 //!
-//! Call [`Moves::find_in`] for each change in order, then [`Moves::common`], and then [`carry`].
+//! Call [`MoveSearch::find_in`] for each change in order, then [`MoveSearch::common`], and then [`carry`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use automerge::transaction::{Transactable, Transaction};
 use automerge::{ActorId, Automerge, ChangeHash, ExpandedChange, ObjId, ObjType, PatchLog, Prop, ReadDoc, ValueRef};
 use serde_json::Value;
 
-use super::joined::id_of;
+use super::merge::id_of;
 use super::{align, counters, read, refill};
 use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
@@ -54,7 +54,7 @@ struct DeletedElement {
 }
 
 /// Finds the moves in a sequence of changes.
-pub(super) struct Moves<'a> {
+pub(super) struct MoveSearch<'a> {
     doc: &'a Automerge,
     /// A lazy clone for historical reads.
     copy: Option<Automerge>,
@@ -63,7 +63,7 @@ pub(super) struct Moves<'a> {
     gone: BTreeMap<ListId, Vec<DeletedElement>>,
 }
 
-impl<'a> Moves<'a> {
+impl<'a> MoveSearch<'a> {
     pub(super) fn new(doc: &'a Automerge) -> Self {
         Self { doc, copy: None, elements_read: 0, gone: BTreeMap::new() }
     }
@@ -201,7 +201,8 @@ fn pair(deleted: Vec<(OpId, Value)>, mut inserted: Vec<(OpId, Value)>, moves: &m
 /// Merges concurrent writes into moved elements and removes duplicates. Returns the conflicts, or `None` if nothing
 /// changed.
 ///
-/// `common` comes from [`Moves::common`]. `representative` maps equal concurrent operations to the one that `doc` has.
+/// `common` comes from [`MoveSearch::common`]. `representative` maps equal concurrent operations to the one that `doc`
+/// has.
 pub(super) fn carry(
     doc: &mut Automerge,
     moves: &[Move],

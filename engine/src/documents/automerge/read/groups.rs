@@ -80,7 +80,7 @@ pub(super) fn counter_total(tree: TreeRef<'_>, group: &[Serial]) -> i64 {
 
         // A retried increment does not count if another attempt of its request went to a counter of this group.
         let Some(tally) = tree.tally(number) else { continue };
-        for (amount, other_counters) in tally.repeats.values() {
+        for (amount, other_counters) in tally.duplicates.values() {
             if group.iter().any(|member| other_counters.contains(&tree.id(*member))) {
                 total = total.wrapping_sub(*amount);
             }

@@ -4,14 +4,14 @@
 //!
 //! | The other attempt | What shows that it has inserted an element |
 //! |---|---|
-//! | is in the old log too | An [equivalent](super::OldLog::equivalents) of the element has reached the document. |
+//! | is in the old log too | An [duplicate](super::OldLog::duplicates) of the element has reached the document. |
 //! | is only in the present document | The document has the request's receipt. |
 //! | belongs to a [later PUT](super::retried_puts) | The array has an equal element that the old log does not know. |
 //!
 //! The replay then leaves its own element out. It does not insert both and remove one: a concurrent replay or
 //! correction could remove the other. [`OtherAttempts::overtaking_copy`] is the one exception.
 
-use super::aliases::Candidates;
+use super::adopted::Candidates;
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
 use super::retried_puts::RetriedPuts;
@@ -46,16 +46,16 @@ impl<'a> OtherAttempts<'a> {
         self.is_retried && (self.change.has_other_attempt || !found.is_fresh(container))
     }
 
-    /// Whether an equivalent or a retry stands for this insertion.
+    /// Whether a duplicate or a retry stands for this insertion.
     pub(super) fn has_inserted(&self, value: Serial, found: &mut Counterparts<'_>) -> bool {
-        found.adopt_equivalent(value)
+        found.adopt_duplicate(value)
             || self.is_written_by_retry(value, found)
             || self.is_removed_from_rival(value, found)
     }
 
     /// Whether any attempt has inserted the value with which the change replaces an element.
     pub(super) fn has_inserted_instead(&self, value: Serial, found: &mut Counterparts<'_>) -> bool {
-        if found.adopt_equivalent(value) {
+        if found.adopt_duplicate(value) {
             return true;
         }
         if self.is_written_by_retry(value, found) {
@@ -77,7 +77,7 @@ impl<'a> OtherAttempts<'a> {
     /// If the retry of a later PUT has overtaken that of this JSON Patch, each has inserted the element. Returns the
     /// values of the PUT's copy, unless a client has edited it.
     ///
-    /// A [correction](crate::documents::automerge::repeats) also prefers the element of a JSON Patch, so it cannot
+    /// A [correction](crate::documents::automerge::corrections) also prefers the element of a JSON Patch, so it cannot
     /// remove the one that remains.
     pub(super) fn overtaking_copy(&self, value: Serial, found: &mut Counterparts<'_>) -> Serials {
         let old = found.old.tree();

@@ -27,9 +27,9 @@ use super::fate::{self, Fate};
 use super::naming;
 use super::old_log::{LateChange, OldLog};
 use super::permit::Permit;
-use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
+use super::unseen_duplicates::KnownDuplicates;
 use crate::documents::automerge::document::AutomergeDocument;
 pub(crate) use crate::documents::automerge::format::requests::is_silent;
 use crate::documents::automerge::format::{Encoded, Receipt, branch_request, delete_after, direct_request, links};
@@ -62,8 +62,8 @@ pub struct Branch {
     /// The branch before its last change, unless that is its only one.
     previous: Option<DocumentState>,
     seen_attempts: SeenAttempts,
-    repetitions: Repetitions,
-    /// The changes that the client's first version lacks, until an edit needs the repetitions among them.
+    duplicates: KnownDuplicates,
+    /// The changes that the client's first version lacks, until an edit needs the duplicates among them.
     unsearched: Vec<Bytes>,
 }
 
@@ -91,8 +91,8 @@ pub(crate) struct ClientVersion {
     /// What the previous edit of the branch has computed, if that was kept.
     log: Option<OldLog>,
     seen_attempts: SeenAttempts,
-    repetitions: Repetitions,
-    /// The changes that the client's first version lacks, until an edit needs the repetitions among them.
+    duplicates: KnownDuplicates,
+    /// The changes that the client's first version lacks, until an edit needs the duplicates among them.
     unsearched: Vec<Bytes>,
 }
 
@@ -118,7 +118,7 @@ impl ClientVersion {
     pub(crate) fn new(document: AutomergeDocument, unseen: Vec<Bytes>) -> Self {
         let seen_attempts = SeenAttempts::default();
         let unsearched = unseen.clone();
-        Self { document, unseen, log: None, seen_attempts, repetitions: Repetitions::default(), unsearched }
+        Self { document, unseen, log: None, seen_attempts, duplicates: KnownDuplicates::default(), unsearched }
     }
 
     pub(crate) fn exists(&mut self) -> bool {
@@ -155,7 +155,7 @@ impl ClientVersion {
             return Ok(None);
         };
 
-        let Self { mut document, log, seen_attempts, mut repetitions, mut unsearched, .. } = self;
+        let Self { mut document, log, seen_attempts, mut duplicates, mut unsearched, .. } = self;
         let log = match log {
             Some(log) => log.with_last_change_of(&document),
             None => OldLog::new(&document, &is_of_branch),
@@ -163,9 +163,9 @@ impl ClientVersion {
         let log = log.expect("the changes have just been applied");
 
         if log.changes().last().is_some_and(|change| !change.removed_elements(log.tree()).is_empty()) {
-            repetitions.search_log(&mut document, &std::mem::take(&mut unsearched));
+            duplicates.search_log(&mut document, &std::mem::take(&mut unsearched));
         }
-        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, repetitions, unsearched }))
+        Ok(Some(Branch { document, log, last, receipt, previous, seen_attempts, duplicates, unsearched }))
     }
 }
 
@@ -187,8 +187,8 @@ impl Branch {
 
     /// The version for the client's next edit, which must be no delete. The log has gained the `newer` changes.
     pub(crate) fn into_version(self, newer: Vec<Bytes>) -> ClientVersion {
-        let Self { document, log, seen_attempts, repetitions, unsearched, .. } = self;
-        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, repetitions, unsearched }
+        let Self { document, log, seen_attempts, duplicates, unsearched, .. } = self;
+        ClientVersion { document, unseen: newer, log: Some(log), seen_attempts, duplicates, unsearched }
     }
 
     /// Whether the last change creates the document.
@@ -236,7 +236,7 @@ impl Branch {
 
         let retried_puts = RetriedPuts::default();
         let mut translation = Translation::new(change, counterparts, &permit, &retried_puts);
-        translation.remove_repetitions(&self.repetitions_in(present, change));
+        translation.remove_duplicates(&self.duplicates_in(present, change));
         let (mut drafted, copied) = translation.with_previous(self.previous.as_ref()).run();
         naming::carry_original(
             &mut drafted,
@@ -249,15 +249,15 @@ impl Branch {
         })
     }
 
-    /// The repetitions that matter to `change`. A second attempt may have arrived since the log was read.
-    fn repetitions_in(&self, present: &DocumentState, change: &LateChange) -> Repetitions {
+    /// The duplicates that matter to `change`. A second attempt may have arrived since the log was read.
+    fn duplicates_in(&self, present: &DocumentState, change: &LateChange) -> KnownDuplicates {
         if change.removed_elements(self.log.tree()).is_empty() {
-            return Repetitions::default();
+            return KnownDuplicates::default();
         }
 
-        let mut repetitions = self.repetitions.clone();
-        repetitions.add_those_of(present);
-        repetitions
+        let mut duplicates = self.duplicates.clone();
+        duplicates.add_those_of(present);
+        duplicates
     }
 
     /// The edit was checked only against the client's version, which stays small however many clients add to it.

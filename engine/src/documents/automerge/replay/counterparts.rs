@@ -14,7 +14,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::aliases::{Aliases, Candidates, UnknownElements};
+use super::adopted::{AdoptedDuplicates, Candidates, UnknownElements};
 use super::old_log::{LateChange, OldLog};
 use crate::documents::automerge::format::{Author, Id, Link, links};
 use crate::documents::automerge::read;
@@ -26,7 +26,7 @@ use crate::documents::automerge::trees::{Datum, Flag, Layout, Serial, Serials, T
 pub(super) struct Traces {
     /// By the index of the late change.
     changes: BTreeMap<usize, Trace>,
-    aliases: Aliases,
+    adopted: AdoptedDuplicates,
     /// The old values that the document shows as conflicts.
     copied: BTreeSet<Serial>,
     seen_attempts: SeenAttempts,
@@ -47,7 +47,7 @@ struct Trace {
     /// Some of its values have arrived without a link.
     has_unlinked_values: bool,
     /// Its elements may have arrived with other identities.
-    has_aliases: bool,
+    may_have_other_identities: bool,
     /// The running replay has written it.
     is_fresh: bool,
 }
@@ -103,8 +103,13 @@ impl Traces {
         }
 
         let is_retried = present.receipts.attempts_of(&change.receipt) > links.len();
-        let has_aliases = links.is_empty() || (is_retried && change.inserts_difference);
-        let trace = Trace { has_unlinked_values: links.is_empty() || is_retried, has_aliases, is_fresh: false, links };
+        let may_have_other_identities = links.is_empty() || (is_retried && change.inserts_difference);
+        let trace = Trace {
+            has_unlinked_values: links.is_empty() || is_retried,
+            may_have_other_identities,
+            is_fresh: false,
+            links,
+        };
         self.changes.insert(change.index, trace);
     }
 
@@ -112,7 +117,7 @@ impl Traces {
     pub(super) fn note_retried(&mut self, change: &LateChange) {
         let trace = self.changes.entry(change.index).or_default();
         trace.has_unlinked_values = true;
-        trace.has_aliases = change.inserts_difference;
+        trace.may_have_other_identities = change.inserts_difference;
     }
 
     pub(super) fn note_replayed(&mut self, change: &LateChange, present: &DocumentState, copied: BTreeSet<Serial>) {
@@ -234,7 +239,7 @@ impl<'a> Counterparts<'a> {
         for list in &containers {
             slots.extend(self.insertions_in(*list, slot));
         }
-        if slots.is_empty() && self.trace_of(slot).is_some_and(|trace| trace.has_aliases) {
+        if slots.is_empty() && self.trace_of(slot).is_some_and(|trace| trace.may_have_other_identities) {
             slots.extend(self.adopt_equal(slot, Candidates::All));
         }
         slots
@@ -307,25 +312,25 @@ impl<'a> Counterparts<'a> {
     /// Takes an equal element that the old log does not know as the counterpart of the one with this value.
     pub(super) fn adopt_equal(&mut self, written: Serial, candidates: Candidates) -> Option<Serial> {
         let lists = self.containers(self.old.tree().container(written));
-        let adopted = self.traces.aliases.reserve_equal(self.old, written, candidates, &lists, &mut self.unknown)?;
+        let adopted = self.traces.adopted.reserve_equal(self.old, written, candidates, &lists, &mut self.unknown)?;
         self.adopt(written, adopted);
         Some(adopted)
     }
 
-    /// Returns whether an [equivalent](OldLog::equivalents) of an old value has reached its array. If so, and that
+    /// Returns whether a [duplicate](OldLog::duplicates) of an old value has reached its array. If so, and that
     /// element still exists, it becomes the counterpart.
-    pub(super) fn adopt_equivalent(&mut self, value: Serial) -> bool {
+    pub(super) fn adopt_duplicate(&mut self, value: Serial) -> bool {
         let log = self.old;
         let old = log.tree();
         let mut has_arrived = false;
-        for &equivalent in log.equivalents(value) {
-            let [own, theirs] = [value, equivalent].map(|value| self.containers(old.container(value)));
-            if !log.has_reached(old.id(equivalent), self.present) || !own.iter().any(|list| theirs.contains(list)) {
+        for &duplicate in log.duplicates(value) {
+            let [own, theirs] = [value, duplicate].map(|value| self.containers(old.container(value)));
+            if !log.has_reached(old.id(duplicate), self.present) || !own.iter().any(|list| theirs.contains(list)) {
                 continue;
             }
 
             has_arrived = true;
-            if let Some(&element) = self.live_slots(old.slot_of(equivalent)).first() {
+            if let Some(&element) = self.live_slots(old.slot_of(duplicate)).first() {
                 self.adopt(value, element);
                 break;
             }
@@ -334,17 +339,17 @@ impl<'a> Counterparts<'a> {
     }
 
     /// Adopts again what an earlier replay of this change has adopted, because no link records that.
-    pub(super) fn adopt_equivalents_of(&mut self, change: &LateChange) {
+    pub(super) fn adopt_duplicates_of(&mut self, change: &LateChange) {
         for &value in &change.added {
-            if !self.old.equivalents(value).is_empty() && self.values(value).is_empty() {
-                self.adopt_equivalent(value);
+            if !self.old.duplicates(value).is_empty() && self.values(value).is_empty() {
+                self.adopt_duplicate(value);
             }
         }
     }
 
     /// Takes a present element as the counterpart of the one with this old value.
     fn adopt(&mut self, written: Serial, element: Serial) {
-        self.traces.aliases.set(self.old.tree().slot_of(written), self.tree().id(element));
+        self.traces.adopted.set(self.old.tree().slot_of(written), self.tree().id(element));
         if let Some(change) = self.old.change_of(written) {
             self.traces.changes.entry(change.index).or_default().has_unlinked_values = true;
         }
@@ -442,7 +447,7 @@ impl<'a> Counterparts<'a> {
     fn insertions_in(&mut self, list: Serial, insertion: Serial) -> BTreeSet<Serial> {
         let old = self.old.tree();
         let tree = self.tree();
-        let id = self.traces.aliases.get(insertion).unwrap_or_else(|| old.id(insertion));
+        let id = self.traces.adopted.get(insertion).unwrap_or_else(|| old.id(insertion));
         let by_id = tree.pool.serial(id).and_then(|operation| tree.position_of(operation));
         let mut found: BTreeSet<Serial> = by_id.into_iter().filter(|slot| tree.container(*slot) == list).collect();
         for identity in self.old.identities(insertion) {

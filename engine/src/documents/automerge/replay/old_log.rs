@@ -29,7 +29,7 @@ pub(crate) struct OldLog {
     /// The slots and values of the elements that a change has replaced although it [keeps its receipt](receipts). If a
     /// replay has to bring such an element back, it uses an identity that no other request has.
     private: BTreeSet<(Serial, Serial)>,
-    equivalents: BTreeMap<Serial, Vec<Serial>>,
+    duplicates: BTreeMap<Serial, Vec<Serial>>,
     /// How many removed values of each shape a list has, once a replay has asked.
     removed_shapes: Mutex<BTreeMap<Serial, BTreeMap<Digest, usize>>>,
 }
@@ -80,7 +80,7 @@ impl OldLog {
             by_operation: BTreeMap::new(),
             lives: BTreeMap::new(),
             private: BTreeSet::new(),
-            equivalents: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
             removed_shapes: Mutex::default(),
         };
         for stamp in log.state.history.head_stamps() {
@@ -161,9 +161,9 @@ impl OldLog {
     }
 
     /// The other values that attempts of one request have written for the same array element; see
-    /// [`corrections::equivalents`].
-    pub(super) fn equivalents(&self, value: Serial) -> &[Serial] {
-        self.equivalents.get(&value).map_or(&[], Vec::as_slice)
+    /// [`corrections::duplicates`].
+    pub(super) fn duplicates(&self, value: Serial) -> &[Serial] {
+        self.duplicates.get(&value).map_or(&[], Vec::as_slice)
     }
 
     /// Whether the list of a value has another, equal one that is removed.
@@ -266,13 +266,13 @@ impl OldLog {
 
     /// Derives all else from the state and the changes.
     fn index_changes(&mut self) {
-        self.equivalents = corrections::equivalents(&self.state);
+        self.duplicates = corrections::duplicates(&self.state);
         self.removed_shapes = Mutex::default();
 
         // An empty change shares its counter with its successors, and must stay before them.
         self.changes.sort_by_key(|change| (change.first.counter, change.has_operations().then_some(change.actor())));
 
-        let mut concurrent_attempts = self.state.repeats.concurrent_attempts();
+        let mut concurrent_attempts = self.state.attempts.concurrent_attempts();
         for (index, change) in self.changes.iter_mut().enumerate() {
             change.index = index;
             change.has_other_attempt = self.state.receipts.attempts_of(&change.receipt) > 1;

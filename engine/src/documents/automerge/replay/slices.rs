@@ -6,9 +6,9 @@ use super::counterparts::{Counterparts, Traces};
 use super::fate::{self, Fate};
 use super::old_log::{LateChange, OldLog};
 use super::permit::Permit;
-use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
 use super::translation::Translation;
+use super::unseen_duplicates::KnownDuplicates;
 use super::{fields, naming};
 use crate::documents::automerge::document::AutomergeDocument;
 use crate::documents::automerge::state::DocumentState;
@@ -103,7 +103,7 @@ struct Slice<'a> {
     /// The time of the latest edit, late or not.
     latest: Wall,
     /// Those of the present document, once a removal has needed them. A replay adds none, as it sees all attempts.
-    repetitions: Option<Repetitions>,
+    duplicates: Option<KnownDuplicates>,
 }
 
 impl Permit {
@@ -139,7 +139,7 @@ impl Replay {
         }
 
         let latest = destination.modified();
-        Slice { old, cursor, destination, permit, latest, repetitions: None }.run()
+        Slice { old, cursor, destination, permit, latest, duplicates: None }.run()
     }
 }
 
@@ -150,7 +150,7 @@ impl Slice<'_> {
         let written_before = self.cursor.written;
 
         // A replay can become late itself, with the silent change that closes each of its slices. If those shared the
-        // room of the edits, they would fill further slices, and every repetition would write more than the last.
+        // room of the edits, they would fill further slices, and every further replay would write more than the last.
         let mut room_for_edits = self.permit.slice_changes();
         let mut room_for_silent = SLICE_CHANGES;
         while let Some(change) = changes.get(self.cursor.next) {
@@ -184,7 +184,7 @@ impl Slice<'_> {
             Fate::Replayed { may_be_listed } => {
                 sometimes!("late change found replayed");
                 self.cursor.traces.follow_links(change, present);
-                Counterparts::new(self.old, present, &mut self.cursor.traces).adopt_equivalents_of(change);
+                Counterparts::new(self.old, present, &mut self.cursor.traces).adopt_duplicates_of(change);
                 if may_be_listed {
                     self.cursor.outcome.listed.extend(fields::differing(self.old, change, present));
                 }
@@ -215,7 +215,7 @@ impl Slice<'_> {
         let by = ReplayWrite { wall: change.wall, editor: change.editor.as_ref(), renews, ..ReplayWrite::default() };
 
         // Clients have read the document by the rules of an earlier release. An ordinary edit preserves that value.
-        if self.destination.document()?.joined.is_some() {
+        if self.destination.document()?.legacy_value.is_some() {
             self.write(ReplayWrite { record: Some(&ReplayRecord::default()), ..by });
         }
 
@@ -233,7 +233,7 @@ impl Slice<'_> {
         let counterparts = Counterparts::new(self.old, present, &mut self.cursor.traces);
         let mut translation = Translation::new(change, counterparts, self.permit, &self.cursor.retried_puts);
         if !change.removed_elements(self.old.tree()).is_empty() {
-            translation.remove_repetitions(self.repetitions.get_or_insert_with(|| Repetitions::from_state(present)));
+            translation.remove_duplicates(self.duplicates.get_or_insert_with(|| KnownDuplicates::from_state(present)));
         }
         let (mut drafted, copied) = translation.run();
         naming::name_original(&mut drafted, change, record);
@@ -273,7 +273,7 @@ impl Slice<'_> {
         let record = std::mem::take(&mut self.cursor.unrecorded);
         let editor = self.old.changes()[..self.cursor.next].iter().rev().find_map(LateChange::user);
         let by = ReplayWrite { wall: self.latest, editor, ..ReplayWrite::default() };
-        if document.joined.is_some() {
+        if document.legacy_value.is_some() {
             self.write(ReplayWrite { record: Some(&record), ..by });
             return Some(());
         }

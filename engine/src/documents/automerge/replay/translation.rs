@@ -13,9 +13,9 @@ use super::attempts::OtherAttempts;
 use super::counterparts::Counterparts;
 use super::old_log::LateChange;
 use super::permit::Permit;
-use super::repetitions::Repetitions;
 use super::retried_puts::RetriedPuts;
-use super::unseen::UnseenSearch;
+use super::unseen_duplicates::KnownDuplicates;
+use super::unseen_writes::UnseenWrites;
 use crate::documents::automerge::format::{Atom, Id, Literal, OpKey, Target};
 use crate::documents::automerge::read::{Equality, Shown};
 use crate::documents::automerge::state::DocumentState;
@@ -70,10 +70,10 @@ impl<'a> Translation<'a> {
         Self { previous, ..self }
     }
 
-    /// Removes the [repetitions](super::repetitions) of the elements that the change removes or replaces.
-    pub(super) fn remove_repetitions(&mut self, repetitions: &Repetitions) {
-        for repetition in repetitions.removed_by(self.change, &mut self.found) {
-            self.draft.overwrite(repetition);
+    /// Removes the [duplicates](super::unseen_duplicates) of the elements that the change removes or replaces.
+    pub(super) fn remove_duplicates(&mut self, duplicates: &KnownDuplicates) {
+        for duplicate in duplicates.removed_by(self.change, &mut self.found) {
+            self.draft.overwrite(duplicate);
         }
     }
 
@@ -118,7 +118,7 @@ impl<'a> Translation<'a> {
 
         sometimes!("late recreation replaces");
         self.draft.begin_life();
-        let mut search = UnseenSearch::new(&mut self.found, &replaced);
+        let mut search = UnseenWrites::new(&mut self.found, &replaced);
         let roots = present.roots.lives.iter().filter_map(|life| self.present.pool.serial(life.root));
         let fields = roots.flat_map(|root| self.present.tree.children(root));
         for value in fields.filter(|value| search.finds_at(*value)).collect::<Vec<_>>() {
@@ -137,7 +137,7 @@ impl<'a> Translation<'a> {
             return;
         }
 
-        let mut search = UnseenSearch::new(&mut self.found, &[value]);
+        let mut search = UnseenWrites::new(&mut self.found, &[value]);
         if counterparts.iter().any(|counterpart| search.finds_at(*counterpart)) {
             // A counterpart that is a conflict already can simply stay one.
             sometimes!("late removal strands a write");

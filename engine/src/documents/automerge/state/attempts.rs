@@ -4,8 +4,8 @@
 //! both receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. Two things can go
 //! wrong:
 //!
-//! - The elements are *doubled*: the servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry each
-//!   append one element.
+//! - The elements are *duplicated*: the servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry
+//!   each append one element.
 //! - An element is *revived*: a client removes `c` on A, and B's `c` stays.
 //!
 //! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So a
@@ -37,12 +37,12 @@ type RequestHashes = (KeyHash, EditHash);
 /// The attempts since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
 /// two concurrent attempts are both here when they meet.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repeats {
-    attempts: BTreeMap<RequestHashes, Vec<Arc<KeyedChange>>>,
+pub(crate) struct ConcurrentAttempts {
+    by_request: BTreeMap<RequestHashes, Vec<Arc<Attempt>>>,
     /// The attempts by the author and counter of their first operation.
     by_operation: BTreeMap<(Author, u32), DatedAttempt>,
     /// Every two concurrent attempts of one request.
-    pub(crate) pairs: Vec<[Arc<KeyedChange>; 2]>,
+    pub(crate) pairs: Vec<[Arc<Attempt>; 2]>,
     /// The first operation of each correction. What a correction removes, no client has removed.
     corrections: BTreeSet<Id>,
     /// The indexes of the pairs that have to be searched.
@@ -51,20 +51,20 @@ pub(crate) struct Repeats {
 
 #[derive(Clone, Debug)]
 struct DatedAttempt {
-    attempt: Arc<KeyedChange>,
+    attempt: Arc<Attempt>,
     /// When the first of the concurrent attempts was made.
     earliest: Wall,
 }
 
-/// Two concurrent attempts of one request, to be searched for surplus elements.
+/// Two concurrent attempts of one request, to be searched for duplicates.
 #[derive(Clone, Debug)]
-pub(crate) struct Repeat {
-    pub(crate) pair: [Arc<KeyedChange>; 2],
+pub(crate) struct AttemptPair {
+    pub(crate) attempts: [Arc<Attempt>; 2],
 }
 
 /// An attempt: a change that carries out a request with an idempotency key.
 #[derive(Debug)]
-pub(crate) struct KeyedChange {
+pub(crate) struct Attempt {
     /// Its author and sequence number, and the changes that it has seen.
     pub(crate) stamp: Arc<Stamp>,
     /// Its first operation, which also identifies the attempt.
@@ -82,7 +82,8 @@ pub(crate) struct KeyedChange {
     pub(crate) is_difference: bool,
 }
 
-/// Orders doubled values so that an original comes before its copies. The lowest stays. Fields compare in this order.
+/// Orders duplicated values so that an original comes before its copies. The lowest stays. Fields compare in this
+/// order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Precedence {
     /// The time of the PUT that may have copied the value, if any. A later PUT is more likely to have done so.
@@ -92,7 +93,7 @@ pub(crate) struct Precedence {
     tie_break: Reverse<Id>,
 }
 
-impl Repeats {
+impl ConcurrentAttempts {
     /// Records a change if it is an attempt, and pairs it with the concurrent attempts of the same request.
     ///
     /// `first` is its first operation. `seen` tells whether its author had seen an operation.
@@ -105,21 +106,21 @@ impl Repeats {
         wall: Wall,
         seen: &impl Fn(Id) -> bool,
     ) {
-        // The receipt names a client's request. A replay is an attempt of every request whose edit it repeats.
+        // The receipt names a client's request. A replay is an attempt of every request whose edit it writes again.
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
         let Some(&own_request) = requests.peek() else { return };
 
         let request = original.map_or(own_request, |original| original.request.hashes());
-        let attempt = Arc::new(KeyedChange::new(note, original, request, stamp, first, wall));
+        let attempt = Arc::new(Attempt::new(note, original, request, stamp, first, wall));
         let mut concurrent_attempts = BTreeMap::new();
         for (key, edit) in requests {
             if edit == CORRECTION {
                 self.corrections.insert(first);
                 continue;
             }
-            let attempts = self.attempts.entry((key, edit)).or_default();
-            let concurrent = attempts.iter().filter(|other| !seen(other.first) && attempt.may_double(other));
+            let attempts = self.by_request.entry((key, edit)).or_default();
+            let concurrent = attempts.iter().filter(|other| !seen(other.first) && attempt.may_duplicate(other));
             concurrent_attempts.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
             attempts.push(Arc::clone(&attempt));
         }
@@ -127,7 +128,7 @@ impl Repeats {
     }
 
     /// Queues a new attempt for a search with each concurrent one, and lets them share their earliest time.
-    fn pair_with_concurrent(&mut self, attempt: Arc<KeyedChange>, concurrent_attempts: BTreeMap<Id, Arc<KeyedChange>>) {
+    fn pair_with_concurrent(&mut self, attempt: Arc<Attempt>, concurrent_attempts: BTreeMap<Id, Arc<Attempt>>) {
         let mut earliest = attempt.wall;
         for other in concurrent_attempts.into_values() {
             if let Some(theirs) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
@@ -168,17 +169,17 @@ impl Repeats {
     }
 
     /// The queued pairs, each with the index by which [`Self::set_unchecked`] names it.
-    pub(crate) fn unchecked(&self) -> impl Iterator<Item = (usize, Repeat)> {
-        self.unchecked.iter().map(|index| (*index, Repeat { pair: self.pairs[*index].clone() }))
+    pub(crate) fn unchecked(&self) -> impl Iterator<Item = (usize, AttemptPair)> {
+        self.unchecked.iter().map(|index| (*index, AttemptPair { attempts: self.pairs[*index].clone() }))
     }
 
     pub(crate) fn set_unchecked(&mut self, indexes: BTreeSet<usize>) {
         self.unchecked = indexes;
     }
 
-    pub(crate) fn pop_unchecked(&mut self) -> Option<Repeat> {
+    pub(crate) fn pop_unchecked(&mut self) -> Option<AttemptPair> {
         let index = self.unchecked.pop_first()?;
-        Some(Repeat { pair: self.pairs.get(index)?.clone() })
+        Some(AttemptPair { attempts: self.pairs.get(index)?.clone() })
     }
 
     /// The attempts of the same request that are concurrent with each attempt, by its first operation.
@@ -202,7 +203,7 @@ impl Repeats {
         found.attempt.wrote(operation).then_some(found)
     }
 
-    /// Ranks a doubled value. A value that no attempt has written gets `None`, which sorts first.
+    /// Ranks a duplicated value. A value that no attempt has written gets `None`, which sorts first.
     pub(crate) fn precedence(&self, value: Id) -> Option<Precedence> {
         let DatedAttempt { attempt, earliest } = self.attempt_of(value)?;
 
@@ -218,19 +219,19 @@ impl Repeats {
     /// Estimates the memory in use, in bytes.
     pub(crate) fn weight(&self) -> usize {
         const ATTEMPT_BYTES: usize = 140;
-        (self.attempts.len() + self.by_operation.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
+        (self.by_request.len() + self.by_operation.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
     }
 }
 
-impl Repeat {
+impl AttemptPair {
     /// Whether the change is one of the two attempts.
     pub(crate) fn has_attempt(&self, header: &ChangeHeader) -> bool {
-        let mut stamps = self.pair.iter().map(|attempt| &attempt.stamp);
+        let mut stamps = self.attempts.iter().map(|attempt| &attempt.stamp);
         stamps.any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
     }
 }
 
-impl KeyedChange {
+impl Attempt {
     fn new(
         note: &Note,
         original: Option<Original>,
@@ -242,7 +243,7 @@ impl KeyedChange {
         // The note gives each inserted element an identity: derived from its left neighbour, or stated explicitly.
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, OpRole::Follows(_) | OpRole::Identity(_)));
 
-        // The replay of an earlier release does not show what kind of request it repeats.
+        // The replay of an earlier release does not show what kind of request it stands for.
         let is_of_client =
             note.replays.is_none() || original.is_some_and(|original| original.request.hashes().1 != DERIVED_KEY);
         let is_difference = is_of_client && !note.pairs_elements();
@@ -252,7 +253,7 @@ impl KeyedChange {
     }
 
     /// The elements of two replays of one change unite, so only other attempts can insert one twice.
-    fn may_double(&self, other: &Self) -> bool {
+    fn may_duplicate(&self, other: &Self) -> bool {
         self.original.is_none() || self.original != other.original
     }
 

@@ -82,7 +82,7 @@ impl Built {
         }
     }
 
-    /// Adds a creation to an empty document, or an empty change to an unbuilt one.
+    /// Adds a creation to an empty document, or an empty change to one without a state.
     pub(crate) fn push_unbuilt(&mut self, change: Authored) {
         self.state = None;
         self.source.push_unapplied(change);

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::attempts::Repeats;
-use super::replays::{Doubles, ReplayedChange};
+use super::attempts::ConcurrentAttempts;
+use super::replays::{ConcurrentReplays, ReplayedChange};
 use super::revivals::Revivals;
 use crate::documents::automerge::format::{Author, Id, Increment, Note, Original, Receipts, author, links, note};
 use crate::documents::automerge::read::{Object, Shown, ViewReader};
@@ -43,9 +43,9 @@ pub(crate) struct DocumentState {
     pub(crate) edits_without_plain: u32,
     /// The idempotency keys of the applied requests.
     pub(crate) receipts: Receipts,
-    /// The concurrent attempts of one request, which may have doubled array elements.
+    /// The concurrent attempts of one request, which may have duplicated array elements.
     #[serde(skip)]
-    pub(crate) repeats: Repeats,
+    pub(crate) attempts: ConcurrentAttempts,
     /// The engine's own changes that may have undone a delete.
     #[serde(skip)]
     pub(crate) revivals: Revivals,
@@ -53,7 +53,7 @@ pub(crate) struct DocumentState {
     pub(crate) replayed: BTreeMap<Author, Replayed>,
     /// The concurrent replays of one late change.
     #[serde(skip)]
-    pub(crate) doubles: Doubles,
+    pub(crate) replays: ConcurrentReplays,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -102,10 +102,10 @@ impl DocumentState {
             may_drift_anywhere: false,
             edits_without_plain: 0,
             receipts: Receipts::default(),
-            repeats: Repeats::default(),
+            attempts: ConcurrentAttempts::default(),
             revivals: Revivals::default(),
             replayed: BTreeMap::new(),
-            doubles: Doubles::default(),
+            replays: ConcurrentReplays::default(),
             may_lack_notes: false,
         }
     }
@@ -196,7 +196,7 @@ impl DocumentState {
             self.forget_drift();
         }
         self.track_corrections(&change);
-        self.track_doubles(&change);
+        self.track_replays(&change);
         self.remember_request(&change);
 
         if is_valid { Ok(rules) } else { Err(Invalid::Operations(rules)) }
@@ -282,30 +282,30 @@ impl DocumentState {
     /// inserted, and a delete that has lost only to the engine's own changes.
     fn track_corrections(&mut self, change: &AppliedChange<'_>) {
         let AppliedChange { header, stamp, first, steps, note, increment, .. } = *change;
-        let Self { history, repeats, revivals, .. } = self;
+        let Self { history, attempts, revivals, .. } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
 
         // Increments need no correction, because their receipts make them count once.
         if let Some(note) = note
             && increment.is_none()
         {
-            repeats.handle_change(note, change.original, stamp, first, header.wall, &seen);
+            attempts.handle_change(note, change.original, stamp, first, header.wall, &seen);
         }
 
         // An attempt that this change has not seen may bring a removed element back.
         let may_remove_values =
             steps.iter().any(|step| step.preds.len > 0) || note.is_some_and(|note| !note.overwrites.is_empty());
         if may_remove_values {
-            repeats.handle_removal(&seen);
+            attempts.handle_removal(&seen);
         }
 
         // A change that holds no client's write must not keep a deleted document alive.
         let only_records_replay = steps.is_empty() && note.is_some_and(|note| note.replays.is_some());
-        let is_by_engine = only_records_replay || (note.is_some() && repeats.is_correction(first));
+        let is_by_engine = only_records_replay || (note.is_some() && attempts.is_correction(first));
         revivals.handle_change(stamp, header.ops, is_by_engine);
     }
 
-    fn track_doubles(&mut self, change: &AppliedChange<'_>) {
+    fn track_replays(&mut self, change: &AppliedChange<'_>) {
         let AppliedChange { stamp, first, note, increment, .. } = *change;
         if let Some(note) = note
             && let Some(record) = &note.replays
@@ -314,19 +314,19 @@ impl DocumentState {
             let (request, _) = request.hashes();
             let incremented = increment.map(|increment| increment.counter);
             let replay = ReplayedChange { first, last_op: stamp.progress.last_op, request, original, incremented };
-            self.doubles.handle_replay(replay, record, &|id| self.history.sees(&stamp.clock, id));
+            self.replays.handle_replay(replay, record, &|id| self.history.sees(&stamp.clock, id));
             if let Some(life) = stamp.begun_life() {
-                self.doubles.handle_creation(life.root, first);
+                self.replays.handle_creation(life.root, first);
             } else if stamp.lives.iter().any(|life| links::has_link_to(note, life.root)) {
-                self.doubles.handle_joining_creation(first);
+                self.replays.handle_joining_creation(first);
             }
         }
 
-        if self.repeats.is_correction(first) && note.is_some_and(Note::has_losers) {
-            self.doubles.handle_correction(first, stamp.progress.last_op);
+        if self.attempts.is_correction(first) && note.is_some_and(Note::has_losers) {
+            self.replays.handle_correction(first, stamp.progress.last_op);
         }
         if !stamp.clock.has_no_exceptions() {
-            self.doubles.handle_concurrent_change();
+            self.replays.handle_concurrent_change();
         }
     }
 
@@ -347,8 +347,8 @@ impl DocumentState {
         }
 
         // If several attempts increment, the one with the lowest id is the original.
-        for (repeated, original_counter) in receipts.record(receipt, increment, &seen) {
-            trees.merged.repeat(&trees.pool, repeated, original_counter);
+        for (duplicate, original_counter) in receipts.record(receipt, increment, &seen) {
+            trees.merged.mark_duplicate_increment(&trees.pool, duplicate, original_counter);
         }
     }
 
@@ -358,7 +358,7 @@ impl DocumentState {
         const EMPTY_BYTES: usize = 3_000;
         const REPLAYED_BYTES: usize = 120;
 
-        let requests = self.receipts.weight() + self.repeats.weight() + self.revivals.weight() + self.doubles.weight();
+        let requests = self.receipts.weight() + self.attempts.weight() + self.revivals.weight() + self.replays.weight();
         EMPTY_BYTES + self.history.weight() + self.trees.weight() + requests + self.replayed.len() * REPLAYED_BYTES
     }
 }

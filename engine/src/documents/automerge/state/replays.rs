@@ -1,7 +1,7 @@
 //! Removes what only a second replay of one late change keeps alive.
 //!
-//! Two nodes that hold the same late change can replay it at once. Each of its values then has a *double*. Doubles read
-//! as one value, but a write that has seen only one of them leaves the other.
+//! Two nodes that hold the same late change can replay it at once. Each of its values then has a *double*.
+//! ConcurrentReplays read as one value, but a write that has seen only one of them leaves the other.
 //!
 //! For example, B and C both hold the late change `x = 1`, and only C holds its successor `x = 2`. C's replays
 //! overwrite C's 1, and B's 1 remains as a conflict. A merge of the originals has none, so a server removes that
@@ -15,19 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::documents::automerge::format::{Author, Id, links};
 use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 
-/// If a search removes the first double of an element, reads show the element at another place. Only a second search
+/// If a search removes the first duplicate of an element, reads show the element at another place. Only a second search
 /// can check that place.
 const SEARCHES_MAX: u8 = 2;
 
 /// The replays since the snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doubles {
+pub(crate) struct ConcurrentReplays {
     /// By their author and first counter.
-    pub(crate) replays: BTreeMap<(Author, u32), ReplayedChange>,
+    pub(crate) by_operation: BTreeMap<(Author, u32), ReplayedChange>,
     /// The latest replay of each request.
     latest: BTreeMap<KeyHash, Id>,
     /// The replays that have a concurrent one.
-    doubled: BTreeSet<Id>,
+    duplicated: BTreeSet<Id>,
     /// By late actor, and then by replaying author.
     coverage: BTreeMap<Author, BTreeMap<Author, ReplayCoverage>>,
     /// The replays that create the document, by the root of their life.
@@ -59,7 +59,7 @@ struct ReplayCoverage {
     increments: BTreeMap<u64, Id>,
 }
 
-impl Doubles {
+impl ConcurrentReplays {
     pub(super) fn handle_replay(
         &mut self,
         replay: ReplayedChange,
@@ -67,7 +67,7 @@ impl Doubles {
         has_seen: &impl Fn(Id) -> bool,
     ) {
         let first = replay.first;
-        self.replays.insert((first.author, first.counter), replay);
+        self.by_operation.insert((first.author, first.counter), replay);
 
         // The record of a write with a base leaves out its own original.
         let (actor, seq) = replay.original;
@@ -82,7 +82,7 @@ impl Doubles {
         if let Some(earlier) = self.latest.insert(replay.request, first)
             && !has_seen(earlier)
         {
-            self.doubled.extend([earlier, first]);
+            self.duplicated.extend([earlier, first]);
         }
     }
 
@@ -101,12 +101,12 @@ impl Doubles {
         self.corrections.push((first, last_op));
     }
 
-    /// Call for each change that has not seen all others, because only such a change can make a double stale.
+    /// Call for each change that has not seen all others, because only such a change can make a duplicate stale.
     pub(super) fn handle_concurrent_change(&mut self) {
         let has_two_replayers = || self.coverage.values().any(|authors| authors.len() > 1);
         let may_have_skipped = !self.joining_creations.is_empty() && has_two_replayers();
         let may_be_stale =
-            may_have_skipped || !self.doubled.is_empty() || self.creations.len() > 1 || self.corrections.len() > 1;
+            may_have_skipped || !self.duplicated.is_empty() || self.creations.len() > 1 || self.corrections.len() > 1;
         self.searches_due = if may_be_stale { SEARCHES_MAX } else { 0 };
     }
 
@@ -123,11 +123,11 @@ impl Doubles {
     pub(crate) fn weight(&self) -> usize {
         /// A replay has an entry in most of the maps.
         const REPLAY_BYTES: usize = 400;
-        (self.replays.len() + self.corrections.len()) * REPLAY_BYTES
+        (self.by_operation.len() + self.corrections.len()) * REPLAY_BYTES
     }
 
-    pub(crate) fn doubled(&self) -> impl Iterator<Item = &ReplayedChange> {
-        self.doubled.iter().filter_map(|first| self.replay_with(*first))
+    pub(crate) fn duplicated(&self) -> impl Iterator<Item = &ReplayedChange> {
+        self.duplicated.iter().filter_map(|first| self.replay_with(*first))
     }
 
     /// For an operation of a replay: whether `has_seen` selects another author's replay that covers the same late
@@ -143,7 +143,7 @@ impl Doubles {
     }
 
     pub(crate) fn replay_with(&self, Id { author, counter }: Id) -> Option<&ReplayedChange> {
-        let (_, replay) = self.replays.range((author, 0)..=(author, counter)).next_back()?;
+        let (_, replay) = self.by_operation.range((author, 0)..=(author, counter)).next_back()?;
         (counter <= replay.last_op).then_some(replay)
     }
 }

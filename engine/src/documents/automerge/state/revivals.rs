@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::replays::Doubles;
+use super::replays::ConcurrentReplays;
 use crate::documents::automerge::format::{Author, Id};
 use crate::documents::automerge::trees::{History, Stamp};
 
@@ -44,7 +44,7 @@ impl Revivals {
     }
 
     /// A delete that has to be repeated. It is returned once. The document must not be deleted.
-    pub(crate) fn take_undone(&mut self, history: &History, doubles: &Doubles) -> Option<Arc<Stamp>> {
+    pub(crate) fn take_undone(&mut self, history: &History, replays: &ConcurrentReplays) -> Option<Arc<Stamp>> {
         if !self.is_unchecked {
             return None;
         }
@@ -56,7 +56,7 @@ impl Revivals {
         let is_silent = |&Stamp { author, progress, .. }: &Stamp| {
             self.silent.contains(&(author, progress.seq))
                 || self.deleting.contains(&(author, progress.seq))
-                || doubles.is_known_by_other_attempt(Id { author, counter: progress.last_op }, is_seen)
+                || replays.is_known_by_other_attempt(Id { author, counter: progress.last_op }, is_seen)
         };
         let is_undone = history.unseen_by(&deletes).all(is_silent);
         if is_undone { deletes.into_iter().next() } else { None }

@@ -154,7 +154,7 @@ impl Source {
         }
 
         // A retry may have revived an element that its first attempt held, and that was removed and pruned since.
-        if state.repeats.needs_elements_of_first(self.pruned_at) {
+        if state.attempts.needs_elements_of_first(self.pruned_at) {
             return None;
         }
         Some(())
@@ -213,7 +213,7 @@ impl Source {
         let ops_max = ops as usize + ops_per_value as usize * state.size_max().nodes;
 
         // The searches for what a retry or a second replay has revived look at overwritten values.
-        let needs_history = state.doubles.is_unchecked() || state.repeats.has_unchecked();
+        let needs_history = state.replays.is_unchecked() || state.attempts.has_unchecked();
         state.trees.pool.next().index() > ops_max.max(self.next_pruning_ops) && !needs_history
     }
 

@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::copies::Copies;
-use super::legacy_change::Translation;
+use super::legacy_change::LegacyChange;
 use super::pool::{Pool, Serial, Span};
 use super::steps::{Step, StepAction, Steps};
 use super::tree::{Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tag, Tree, TreeRef, Writer};
@@ -96,7 +96,7 @@ impl Trees {
     ) -> MergeOutcome {
         let Self { pool, merged, plain, copies } = self;
         let Some(note) = note else {
-            Translation { merged, plain: plain.with(pool), copies, change, root, seen }.apply();
+            LegacyChange { merged, plain: plain.with(pool), copies, change, root, seen }.apply();
             return MergeOutcome { is_valid: true, increment: None };
         };
 

@@ -21,7 +21,7 @@ use super::steps::{Step, StepAction, Steps};
 use super::tree::{Address, Datum, Flag, FlagSet, Overwrite, Seen, SlotKey, Tree, TreeRef, Writer};
 
 /// Applies one change without a note to the merged tree.
-pub(crate) struct Translation<'a> {
+pub(crate) struct LegacyChange<'a> {
     pub(crate) merged: &'a mut Tree,
     /// The plain tree, which already holds the change.
     pub(crate) plain: TreeRef<'a>,
@@ -32,7 +32,7 @@ pub(crate) struct Translation<'a> {
     pub(crate) seen: Seen<'a>,
 }
 
-impl Translation<'_> {
+impl LegacyChange<'_> {
     pub(crate) fn apply(&mut self) {
         let mut shown_by_list = BTreeMap::new();
         for step in &self.change.steps {

@@ -100,7 +100,7 @@ impl Pool {
     }
 
     /// Gives an id a further serial, which [`Pool::serial`] does not return.
-    pub(super) fn add_alias(&mut self, id: Id) -> Serial {
+    pub(super) fn add_extra_serial(&mut self, id: Id) -> Serial {
         self.last = self.next();
         self.runs.push((self.last, id));
         self.last
@@ -111,7 +111,7 @@ impl Pool {
         if let Some(serial) = self.serial(id).or_else(|| self.absent.get(&id).copied()) {
             return serial;
         }
-        let serial = self.add_alias(id);
+        let serial = self.add_extra_serial(id);
         self.absent.insert(id, serial);
         serial
     }

@@ -22,7 +22,7 @@
 //! |---|---|
 //! | create the list `[a]` in one field | equal *shapes*: hashes of the values as they were written |
 //! | turn `[a]` into `[a, b]` | two positions with one *identity*, a hash that names the element |
-//! | insert an element for one retried request | one identity too, and the values inside as *twins* |
+//! | insert an element for one retried request | one identity too, and the values inside as *duplicates* |
 //! | increment different counters for one retried request | one increment as a *repeat* of the other |
 //!
 //! Each change that carries out a retried request is an *attempt*. A *legacy* write comes from an earlier release.
@@ -37,7 +37,7 @@
 //! | this one | adds values and positions, and finds them |
 //! | [`sequence`] | keeps the slots of a container in order |
 //! | [`overwrites`] | overwrites, covers and increments values, and finds stranded writes |
-//! | [`digests`] | computes shapes and identities when they are needed, and pairs twins |
+//! | [`digests`] | computes shapes and identities when they are needed, and pairs duplicates |
 //! | [`layout`] | turns the positions of lists into the elements of an array |
 
 mod digests;

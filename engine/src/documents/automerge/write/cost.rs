@@ -19,14 +19,14 @@ const QUICK_UNBUILT_BYTES_MAX: usize = 32 << 10;
 pub(super) const BYTES_PER_NODE: usize = 128;
 
 /// Whether an edit, or else a read of the whole document, is too slow for the engine's task.
-pub(crate) fn takes_long(built: &mut Built, is_joined: bool, edit: Option<&Edit>) -> bool {
+pub(crate) fn takes_long(built: &mut Built, has_legacy_value: bool, edit: Option<&Edit>) -> bool {
     if edit.is_some_and(is_large) {
         return true;
     }
     if built.source().is_empty() {
         return false;
     }
-    // An unbuilt document has only its encoded changes, and must apply them first.
+    // A document without a state has only its encoded changes, and must apply them first.
     if built.is_unbuilt() && built.source().weight() > QUICK_UNBUILT_BYTES_MAX {
         return true;
     }
@@ -34,7 +34,7 @@ pub(crate) fn takes_long(built: &mut Built, is_joined: bool, edit: Option<&Edit>
     let state = built.state();
     let Size { nodes, bytes } = state.size_max();
     let is_small = nodes + bytes / BYTES_PER_NODE <= QUICK_NODES_MAX;
-    !is_small && (is_joined || edit.is_none_or(|edit| may_visit_much(state, edit)))
+    !is_small && (has_legacy_value || edit.is_none_or(|edit| may_visit_much(state, edit)))
 }
 
 /// Whether a small edit may have to visit a large part of the document.

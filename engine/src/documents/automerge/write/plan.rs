@@ -5,8 +5,9 @@
 //!
 //! 1. `takes_long` estimates the work in *nodes*, which are fields and elements here.
 //! 2. A job calls `plan_for_any_author`, which writes the edit for a placeholder author and returns a [`Plan`].
-//! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or `seal_planned`
-//!    then only fills in the author. If the document has changed in the meantime, they ignore the plan.
+//! 3. The engine passes the plan back in `by`, the [`Signature`] with the change's metadata. `write` or
+//!    `encode_planned` then only fills in the author. If the document has changed in the meantime, they ignore the
+//!    plan.
 //!
 //! A document has two trees. This release reads the *merged* tree, and earlier releases read the *plain* tree.
 //! To show them a move, a change must also hold a *copy* of the moved value. If a change grows too large, the writer

@@ -7,7 +7,7 @@ use super::edit::Editing;
 use super::written::Written;
 use super::{whole_arrays, writer};
 use crate::documents::automerge::format::{Id, Receipt};
-use crate::documents::automerge::legacy::Joined;
+use crate::documents::automerge::legacy::LegacyValue;
 use crate::documents::automerge::read::{Object, Shown};
 use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::trees::Serial;
@@ -19,7 +19,7 @@ use crate::faults::planted;
 pub(crate) struct RequestWriter<'a> {
     pub(crate) state: &'a DocumentState,
     /// What clients have read instead of the state, if the rules of an earlier release apply.
-    pub(crate) joined: Option<&'a Joined>,
+    pub(crate) legacy_value: Option<&'a LegacyValue>,
 }
 
 /// An edit with all that its operations depend on.
@@ -76,7 +76,9 @@ impl RequestWriter<'_> {
             return Err(EditRefused::TooLarge);
         }
 
-        let old = self.joined.map_or_else(|| self.state.shown().value(), |joined| Value::Object(joined.value.clone()));
+        let old = self
+            .legacy_value
+            .map_or_else(|| self.state.shown().value(), |legacy_value| Value::Object(legacy_value.value.clone()));
         let edit = &whole_arrays::patch(&old, request.edit).ok_or(EditRefused::TooLarge)?;
         self.write_view(by, &EditToWrite { edit, ..*request }, Style::WholeArrays).map_err(|_| EditRefused::TooLarge)
     }
@@ -97,13 +99,13 @@ impl RequestWriter<'_> {
         let state = self.state;
         let reader = state.view_reader();
 
-        // Concurrent changes of an earlier release read as that release merged them, which is `joined`. The client has
-        // seen that value, so the edit starts from it.
+        // Concurrent changes of an earlier release read as that release merged them, which gives the legacy value. The
+        // client has seen that value, so the edit starts from it.
         let start = || {
             let mut root = if recreates { reader.object(&[]) } else { state.view() };
             let mut editing = Editing::new(reader, state.is_contested());
-            if !recreates && let Some(joined) = self.joined {
-                editing.adopt(&mut root, &joined.value, &joined.conflicts);
+            if !recreates && let Some(legacy_value) = self.legacy_value {
+                editing.adopt(&mut root, &legacy_value.value, &legacy_value.conflicts);
             }
             (root, editing)
         };

@@ -155,7 +155,7 @@ impl StoredDocument {
             let actor = Actor(vec![0; ACTOR_BYTES].into());
             let record = ReplayRecord::default();
             let by = Signature { replays: Some(&record), ..Signature::new(&actor, Wall(0)) };
-            if document.is_joined() {
+            if document.has_legacy_value() {
                 document.edit_signed(by, &Edit::empty(), false)?;
             }
 

@@ -30,7 +30,7 @@ pub(super) struct Node {
     pub(super) is_legacy: bool,
     pub(super) shape: Option<Digest>,
     pub(super) tally: Option<Box<IncrementTally>>,
-    pub(super) twins: Vec<Id>,
+    pub(super) duplicates: Vec<Id>,
 }
 
 /// A place in a list, created by an insertion or a move.
@@ -150,8 +150,8 @@ fn add_node(trees: &mut Trees, id: Id, node: Node, position: Option<Position>, h
     if let Some(tally) = node.tally {
         *merged.tally_mut(value) = *tally;
     }
-    for twin in node.twins {
-        merged.add_twin(value, pool.intern(twin));
+    for duplicate in node.duplicates {
+        merged.add_duplicate(value, pool.intern(duplicate));
     }
     for Writer { id, is_legacy } in node.overwritten_by {
         let by = pool.intern(id);

@@ -234,7 +234,7 @@ impl<'a> Pruning<'a> {
             is_legacy: tree.has(value, Flag::Legacy),
             shape: tree.shape(value),
             tally: tree.tally(value).map(|tally| Box::new(self.pruned_tally(tree.id(value), tally.clone()))),
-            twins: tree.pool.ids(&tree.twins(value)),
+            duplicates: tree.pool.ids(&tree.duplicates(value)),
         }
     }
 
@@ -262,12 +262,12 @@ impl<'a> Pruning<'a> {
             tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
         }
 
-        // A retried request can increment twice, and reads subtract the repeat. If the original went to this same
+        // A retried request can increment twice, and reads subtract the duplicate. If the original went to this same
         // counter, they always will, so subtract it for good.
         let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
             (self.is_settled)(*attempt) && originals.contains(&counter)
         };
-        for (_, (amount, _)) in tally.repeats.extract_if(.., is_final) {
+        for (_, (amount, _)) in tally.duplicates.extract_if(.., is_final) {
             tally.sum = tally.sum.wrapping_sub(amount);
         }
         tally

@@ -106,8 +106,8 @@ impl Tree {
         self.index(pool, position);
     }
 
-    /// Pairs a new element with the concurrent insertions of its identity. Each value inside it becomes the twin of
-    /// the corresponding value there, so that a writer that removes one removes both.
+    /// Pairs a new element with the concurrent insertions of its identity. Each value inside it becomes the duplicate
+    /// of the corresponding value there, so that a writer that removes one removes both.
     pub(crate) fn pair_with_attempts(&mut self, pool: &Pool, element: Serial, position: Serial) {
         let mut attempts = self.currently_tagged(self.container(position), self.with(pool).identity(position));
         attempts.retain(|attempt| *attempt != position);
@@ -124,18 +124,19 @@ impl Tree {
         }
 
         for attempt in attempts {
-            // Both attempts write the same run of operations, so twins are equally far from their insertions.
+            // Both attempts write the same run of operations, so duplicates are equally far from their insertions.
             let tree = self.with(pool);
-            let twin = |value: &Serial| {
-                let twin = tree.find(tree.id(attempt).plus(value.0.checked_sub(element.0)?)?)?;
-                let is_equal = tree.literal(*value) == tree.literal(twin) && tree.shape(*value) == tree.shape(twin);
-                is_equal.then_some((*value, twin))
+            let duplicate = |value: &Serial| {
+                let duplicate = tree.find(tree.id(attempt).plus(value.0.checked_sub(element.0)?)?)?;
+                let is_equal =
+                    tree.literal(*value) == tree.literal(duplicate) && tree.shape(*value) == tree.shape(duplicate);
+                is_equal.then_some((*value, duplicate))
             };
 
-            // Either every value has a twin in this attempt, or none is paired.
-            let Some(pairs) = values.iter().map(twin).collect::<Option<Vec<_>>>() else { continue };
-            for (value, twin) in pairs {
-                self.pair(pool, value, twin);
+            // Either every value has a duplicate in this attempt, or none is paired.
+            let Some(pairs) = values.iter().map(duplicate).collect::<Option<Vec<_>>>() else { continue };
+            for (value, duplicate) in pairs {
+                self.pair(pool, value, duplicate);
             }
         }
     }

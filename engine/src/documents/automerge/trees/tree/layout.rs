@@ -95,7 +95,7 @@ impl Tree {
             return None;
         }
         let insertions = insertions.iter().map(|id| pool.intern(*id)).collect();
-        let marker = pool.add_alias(pool.id(operation));
+        let marker = pool.add_extra_serial(pool.id(operation));
         self.grow(pool);
         self.add_position(pool, marker, list, after)?;
 

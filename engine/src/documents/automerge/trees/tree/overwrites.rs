@@ -16,7 +16,7 @@ pub(super) struct Overwrites {
     /// Each overwrite, with one more than the index of the earlier overwrite of its value, or zero.
     chains: Vec<(Overwrite, u32)>,
     /// The same value as other attempts of one request wrote it. They are overwritten and covered together.
-    twins: BTreeMap<Serial, Vec<Serial>>,
+    duplicates: BTreeMap<Serial, Vec<Serial>>,
     tallies: BTreeMap<Serial, IncrementTally>,
     #[serde(skip)]
     journal: Option<Box<Journal>>,
@@ -49,9 +49,10 @@ pub(crate) struct IncrementTally {
     pub(crate) sum: i64,
     /// Each author's latest increment, unless it is covered.
     pub(crate) uncovered: BTreeMap<Author, Writer>,
-    /// The repeats by their ids, each with its amount and the counters that the other attempts have incremented. If
-    /// this counter unites with one of those, a read leaves the amount out, so that the request counts once.
-    pub(crate) repeats: BTreeMap<Id, (i64, Vec<Id>)>,
+    /// The duplicate increments by their ids, each with its amount and the counters that the other attempts have
+    /// incremented. If this counter unites with one of those, a read leaves the amount out, so that the request counts
+    /// once.
+    pub(crate) duplicates: BTreeMap<Id, (i64, Vec<Id>)>,
 }
 
 /// Which operations of the document the author of a change had seen.
@@ -77,10 +78,10 @@ impl Seen<'_> {
 
 impl Overwrites {
     pub(super) fn weight(&self) -> usize {
-        const TWIN_BYTES: usize = 80;
+        const DUPLICATE_BYTES: usize = 80;
         const TALLY_BYTES: usize = 700;
         self.chains.capacity() * size_of::<(Overwrite, u32)>()
-            + self.twins.len() * TWIN_BYTES
+            + self.duplicates.len() * DUPLICATE_BYTES
             + self.tallies.len() * TALLY_BYTES
     }
 }
@@ -114,14 +115,14 @@ impl Tree {
         self.touch(slot);
     }
 
-    /// Overwrites a value and its twins, and covers what the author had `seen` inside it. Returns `None` if the value
-    /// does not exist.
+    /// Overwrites a value and its duplicates, and covers what the author had `seen` inside it. Returns `None` if the
+    /// value does not exist.
     pub(crate) fn remove(&mut self, pool: &Pool, value: Serial, overwrite: Overwrite, seen: Seen<'_>) -> Option<()> {
         if !self.is_value(value) {
             return None;
         }
-        for twin in self.twins(value) {
-            self.remove_uncovered(pool, twin, overwrite);
+        for duplicate in self.duplicates(value) {
+            self.remove_uncovered(pool, duplicate, overwrite);
         }
 
         self.overwrite(pool, value, overwrite);
@@ -141,22 +142,22 @@ impl Tree {
         }
     }
 
-    /// Makes a new value and an earlier one twins. What has overwritten or covered that one applies to both.
-    pub(super) fn pair(&mut self, pool: &Pool, value: Serial, twin: Serial) {
-        self.add_twin(twin, value);
-        self.add_twin(value, twin);
+    /// Records that a new value duplicates an earlier one. What has overwritten or covered that one applies to both.
+    pub(super) fn pair(&mut self, pool: &Pool, value: Serial, duplicate: Serial) {
+        self.add_duplicate(duplicate, value);
+        self.add_duplicate(value, duplicate);
 
-        let overwrites: Vec<Overwrite> = self.overwrites_of(twin).collect();
+        let overwrites: Vec<Overwrite> = self.overwrites_of(duplicate).collect();
         for overwrite in overwrites.into_iter().rev() {
             self.remove_uncovered(pool, value, overwrite);
         }
-        if self.has(twin, Flag::Covered) {
+        if self.has(duplicate, Flag::Covered) {
             self.set(value, Flag::Covered);
         }
     }
 
-    pub(crate) fn add_twin(&mut self, value: Serial, twin: Serial) {
-        self.overwrites.twins.entry(value).or_default().push(twin);
+    pub(crate) fn add_duplicate(&mut self, value: Serial, duplicate: Serial) {
+        self.overwrites.duplicates.entry(value).or_default().push(duplicate);
     }
 
     /// Adds `amount` to a number, and records `by` as an uncovered write. Returns `None` unless the value is an
@@ -173,10 +174,15 @@ impl Tree {
         Some(())
     }
 
-    /// Records an increment as a repeat: another attempt of its request has incremented the counter `original`.
-    pub(crate) fn repeat(&mut self, pool: &Pool, Increment { id, counter, by }: Increment, original: Id) {
+    /// Records an increment as a duplicate: another attempt of its request has incremented the counter `original`.
+    pub(crate) fn mark_duplicate_increment(
+        &mut self,
+        pool: &Pool,
+        Increment { id, counter, by }: Increment,
+        original: Id,
+    ) {
         if let Some(counter) = self.with(pool).find(counter) {
-            let (_, originals) = self.tally_mut(counter).repeats.entry(id).or_insert((by, Vec::new()));
+            let (_, originals) = self.tally_mut(counter).duplicates.entry(id).or_insert((by, Vec::new()));
             originals.push(original);
         }
     }
@@ -198,10 +204,10 @@ impl Tree {
         self.has(value, Flag::Incremented) || matches!(self.datum(value), Datum::Counter(_))
     }
 
-    /// The twins of a value that the tree still holds.
-    pub(crate) fn twins(&self, value: Serial) -> Serials {
-        let Some(twins) = self.overwrites.twins.get(&value) else { return Serials::new() };
-        twins.iter().copied().filter(|twin| self.is_value(*twin)).collect()
+    /// The duplicates of a value that the tree still holds.
+    pub(crate) fn duplicates(&self, value: Serial) -> Serials {
+        let Some(duplicates) = self.overwrites.duplicates.get(&value) else { return Serials::new() };
+        duplicates.iter().copied().filter(|duplicate| self.is_value(*duplicate)).collect()
     }
 
     /// The overwrites of a value, the last to arrive first.
@@ -260,7 +266,7 @@ impl Tree {
                     continue;
                 }
                 self.set(inner, Flag::Covered);
-                self.twins(inner).into_iter().for_each(|twin| self.set(twin, Flag::Covered));
+                self.duplicates(inner).into_iter().for_each(|duplicate| self.set(duplicate, Flag::Covered));
             }
 
             if let Some(tally) = self.overwrites.tallies.get_mut(&inner) {

@@ -10,7 +10,7 @@
 //! This is how release 0.1.0 read concurrent changes. It must stay exactly so, or stored documents would change their
 //! values.
 //!
-//! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`join`]:
+//! For example, A and B each append `"x"` to `[]`, and Automerge reads `["x", "x"]`. Then [`merge`]:
 //!
 //! 1. orders the changes after the common base, and finds both insertions in one class;
 //! 2. applies those changes to the base again without the insertion with the higher id, which gives `["x"]`;
@@ -23,23 +23,27 @@ use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType};
 use automerge::{ActorId, Automerge, Change, ChangeHash, ExpandedChange, ScalarValue};
 use serde_json::{Map, Value};
 
-use super::moved::{self, Move, Moves};
+use super::moved::{self, Move, MoveSearch};
 use super::read;
 use crate::documents::Conflict;
 
 /// What 4847fd2 reads.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Joined {
+pub(crate) struct LegacyValue {
     pub(crate) value: Map<String, Value>,
     pub(crate) conflicts: Vec<Conflict>,
 }
 
 /// `doc` holds the changes up to `base` and the divergent ones. `originals` maps the hashes of the divergent changes to
 /// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.
-pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
+pub(super) fn merge(
+    doc: &Automerge,
+    base: &[ChangeHash],
+    originals: &BTreeMap<ChangeHash, [u8; 32]>,
+) -> Option<LegacyValue> {
     let region = Region::new(doc, base, originals)?;
     let mut copies = CopyClasses::default();
-    let mut finder = Moves::new(doc);
+    let mut finder = MoveSearch::new(doc);
     let mut moves = Vec::new();
     for (index, change) in region.changes.iter().enumerate() {
         let moved = finder.find_in(index, change, |other| region.has_seen(index, other));
@@ -68,7 +72,7 @@ pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<Ch
     let value = read::document(&joined).ok()?;
     let mut conflicts = read::Conflicts::find(&joined);
     conflicts.extend(carried.unwrap_or_default());
-    Some(Joined { value, conflicts })
+    Some(LegacyValue { value, conflicts })
 }
 
 /// The changes after a common base, in a canonical causal order.

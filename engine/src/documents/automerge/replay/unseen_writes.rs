@@ -11,13 +11,13 @@ use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::trees::{Flag, Serial, Serials};
 
 /// A comparison of present values with the old ones that a late change has removed.
-pub(super) struct UnseenSearch<'s, 'a> {
+pub(super) struct UnseenWrites<'s, 'a> {
     found: &'s mut Counterparts<'a>,
     /// The old value of each present one that has another id.
     originals: BTreeMap<Serial, Serial>,
 }
 
-impl<'s, 'a> UnseenSearch<'s, 'a> {
+impl<'s, 'a> UnseenWrites<'s, 'a> {
     /// `removed` are values or top-level maps of the old log.
     pub(super) fn new(found: &'s mut Counterparts<'a>, removed: &[Serial]) -> Self {
         let old = found.old.tree();

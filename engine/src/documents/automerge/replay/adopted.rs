@@ -10,9 +10,9 @@ use super::old_log::OldLog;
 use crate::documents::automerge::format::{Digest, Id};
 use crate::documents::automerge::trees::{Serial, TreeRef};
 
-/// The aliases of one replay, and what it has computed about the old lists.
+/// The elements that one replay has adopted, and what it has computed about the old lists.
 #[derive(Debug, Default)]
-pub(super) struct Aliases {
+pub(super) struct AdoptedDuplicates {
     by_insertion: BTreeMap<Serial, Id>,
     adopted: BTreeSet<Id>,
     /// The identities of the elements of each old list.
@@ -22,10 +22,10 @@ pub(super) struct Aliases {
 /// The elements of one present state that the old log does not know, by their shape and in list order.
 pub(super) struct UnknownElements<'a> {
     present: TreeRef<'a>,
-    by_search: BTreeMap<AliasSearch, BTreeMap<Digest, VecDeque<Serial>>>,
+    by_search: BTreeMap<DuplicateQuery, BTreeMap<Digest, VecDeque<Serial>>>,
 }
 
-/// Which equal elements can be an alias.
+/// Which equal elements can be adopted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Candidates {
     /// The retry's body had the array, so one of them stands for the late element.
@@ -36,12 +36,12 @@ pub(super) enum Candidates {
 
 /// All insertions that agree in this can adopt the same elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct AliasSearch {
+struct DuplicateQuery {
     old_list: Serial,
     candidates: Candidates,
 }
 
-impl Aliases {
+impl AdoptedDuplicates {
     pub(super) fn get(&self, insertion: Serial) -> Option<Id> {
         self.by_insertion.get(&insertion).copied()
     }
@@ -67,7 +67,7 @@ impl Aliases {
             return None;
         }
 
-        let search = AliasSearch { old_list: old.container(insertion), candidates };
+        let search = DuplicateQuery { old_list: old.container(insertion), candidates };
         let known =
             self.known_identities.entry(search.old_list).or_insert_with_key(|list| known_identities(log, *list));
         let by_shape = unknown.by_search.entry(search).or_insert_with(|| unknown_elements(log, present, lists, known));

@@ -7,8 +7,8 @@
 //!
 //! | Both attempts are | What finds the repetition |
 //! |---|---|
-//! | in the log after the snapshot of the present document | [`Repetitions::add_those_of`] |
-//! | in the log that a branch was read from | [`Repetitions::search_log`] |
+//! | in the log after the snapshot of the present document | [`KnownDuplicates::add_those_of`] |
+//! | in the log that a branch was read from | [`KnownDuplicates::search_log`] |
 //! | in the old log of a late change | [`in_old_log`] |
 //! | in no log together, because the cluster has trimmed the second | [`by_identity`] |
 
@@ -26,15 +26,15 @@ use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::state::{Built, DocumentState};
 use crate::documents::automerge::trees::{Datum, Flag, Serial, Serials, TreeRef};
 
-/// The [equivalents](corrections::equivalents) of each value that has any.
+/// The [duplicates](corrections::duplicates) of each value that has any.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Repetitions(BTreeMap<Id, BTreeSet<Id>>);
+pub(super) struct KnownDuplicates(BTreeMap<Id, BTreeSet<Id>>);
 
-impl Repetitions {
+impl KnownDuplicates {
     pub(super) fn from_state(state: &DocumentState) -> Self {
-        let mut repetitions = Self::default();
-        repetitions.add_those_of(state);
-        repetitions
+        let mut duplicates = Self::default();
+        duplicates.add_those_of(state);
+        duplicates
     }
 
     /// Searches the merge of a client's version, without its branch, and the changes that it lacks. The present
@@ -54,47 +54,47 @@ impl Repetitions {
 
     pub(super) fn add_those_of(&mut self, state: &DocumentState) {
         let tree = state.trees.merged();
-        for (value, equivalents) in corrections::equivalents(state) {
-            self.0.entry(tree.id(value)).or_default().extend(equivalents.into_iter().map(|other| tree.id(other)));
+        for (value, duplicates) in corrections::duplicates(state) {
+            self.0.entry(tree.id(value)).or_default().extend(duplicates.into_iter().map(|other| tree.id(other)));
         }
     }
 
-    /// The present values that repeat an element which `change` removes or replaces. As in a correction, a repetition
+    /// The present values that duplicate an element which `change` removes or replaces. As in a correction, a duplicate
     /// that a client has edited stays.
     pub(super) fn removed_by(&self, change: &LateChange, found: &mut Counterparts<'_>) -> BTreeSet<Serial> {
-        let mut repetitions = BTreeSet::new();
+        let mut duplicates = BTreeSet::new();
         for value in change.removed_elements(found.old.tree()) {
-            repetitions.extend(self.outside_old_log(value, found));
+            duplicates.extend(self.outside_old_log(value, found));
             if !links::is_branch_actor(&change.actor()) {
-                repetitions.extend(in_old_log(value, change, found));
-                repetitions.extend(by_identity(value, found));
+                duplicates.extend(in_old_log(value, change, found));
+                duplicates.extend(by_identity(value, found));
             }
         }
 
         let present = found.tree();
         let is_in_shown_life = |value| present.ancestors(value).any(|root| found.present.roots.shown.contains(&root));
-        repetitions.retain(|value| {
+        duplicates.retain(|value| {
             is_in_shown_life(*value) && !present.has(*value, Flag::Hidden) && is_unedited(present, *value)
         });
-        repetitions
+        duplicates
     }
 
-    /// The known equivalents of an old value that the old log lacks.
+    /// The known duplicates of an old value that the old log lacks.
     fn outside_old_log(&self, value: Serial, found: &Counterparts<'_>) -> Serials {
-        let equivalents = self.0.get(&found.old.tree().id(value)).into_iter().flatten();
-        let unseen = equivalents.filter(|id| is_outside_old_log(**id, found));
+        let duplicates = self.0.get(&found.old.tree().id(value)).into_iter().flatten();
+        let unseen = duplicates.filter(|id| is_outside_old_log(**id, found));
         unseen.filter_map(|id| found.tree().find(*id)).collect()
     }
 }
 
-/// The counterparts of the equivalents that the old log has, but that `change` had not seen. A late correction has
+/// The counterparts of the duplicates that the old log has, but that `change` had not seen. A late correction has
 /// removed them there, but a correction gets no replay.
 fn in_old_log(value: Serial, change: &LateChange, found: &mut Counterparts<'_>) -> Serials {
     let log = found.old;
     let mut counterparts = Serials::new();
-    for &equivalent in log.equivalents(value) {
-        if !log.state().history.sees(&change.stamp.clock, log.tree().id(equivalent)) {
-            counterparts.extend(found.values(equivalent));
+    for &duplicate in log.duplicates(value) {
+        if !log.state().history.sees(&change.stamp.clock, log.tree().id(duplicate)) {
+            counterparts.extend(found.values(duplicate));
         }
     }
     counterparts
@@ -105,7 +105,7 @@ fn by_identity(value: Serial, found: &mut Counterparts<'_>) -> Serials {
     let log = found.old;
     let old = log.tree();
     let present = found.tree();
-    let Some(request) = log.state().repeats.request_of(old.id(value)) else { return Serials::new() };
+    let Some(request) = log.state().attempts.request_of(old.id(value)) else { return Serials::new() };
 
     // If the cluster has removed the element, an equal one is a later write.
     let counterparts = found.values(value);

@@ -70,7 +70,7 @@ impl Cause {
 /// Defines [`Cause`] from rows of the form `Variant "code": "summary" => "remedy"`.
 macro_rules! causes {
     ($($name:ident $code:literal: $summary:literal => $remedy:literal,)*) => {
-        /// Sorted so that a cause precedes its possible effects. docs/operate/netcheck.md lists the evidence for each.
+        /// Sorted so that a cause precedes its possible effects. docs/reference/network-checks.md describes each.
         #[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
         #[non_exhaustive]

@@ -208,7 +208,8 @@ fn a_healthy_verdict_needs_proof() {
 
 #[test]
 fn every_cause_is_tested_and_documented() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/netcheck.md")).unwrap();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/network-checks.md");
+    let manual = std::fs::read_to_string(path).unwrap();
     let tested: Vec<_> = rows().map(|row| row.0).chain(SILENCES.iter().map(|row| row.0)).collect();
     for cause in Cause::ALL {
         assert!(tested.contains(cause) && manual.contains(&format!("`{}`", cause.code())), "{cause:?}");

@@ -9,7 +9,8 @@
 //! |---|---|
 //! | [`store`] | the row formats, the batches, the index and its sums, and the outbox of effects |
 //! | [`open`] | the documents in memory, their state machine and their queues |
-//! | [`readers`] | repair responses, history listings and earlier versions |
+//! | [`readers`] | repair responses, history listings, earlier versions and Automerge files |
+//! | [`rebase`] | nothing; it makes a client's edit on the version that the client has read |
 //! | [`retention`] | stability rounds, expiry, trimming and purging |
 //! | [`recovery`] | rebuilds, unplaced edits and their replay, healing, and the scrub |
 //! | [`leaf`] | a leaf's unsent changes, and its transfers |
@@ -44,18 +45,21 @@ pub mod archive;
 mod leaf;
 mod open;
 mod readers;
+mod rebase;
 mod recovery;
 mod replica;
 mod retention;
 mod store;
 
+pub use self::leaf::Transfer;
+pub use self::leaf::check::Rejection;
 pub use self::leaf::discard::Discard;
-pub use self::leaf::export::{
-    AutomergeFile, BasedEdit, Continuation, Export, HistoryOmission, Holding, Preview, Rebase, Rebased, Rejection,
-    Scan, SharedHistory, SharedLog, StoredDocument,
-};
-pub use self::leaf::{Transfer, Unsent};
+pub use self::leaf::export::{Export, Holding};
+pub use self::leaf::shared::{SharedHistory, SharedLog};
 pub(crate) use self::open::queue::QueuedEdit;
+pub use self::readers::automerge_file::{AutomergeFile, HistoryOmission};
+pub use self::readers::stored_document::{Scan, StoredDocument, Unsent};
+pub use self::rebase::{BasedEdit, Continuation, Preview, Rebase, Rebased};
 pub(crate) use self::replica::counts::CountRows;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;

@@ -189,7 +189,8 @@ fn simulated_code_selects_in_a_fixed_order() {
 
 #[test]
 fn the_parts_of_the_replica_import_in_one_direction() {
-    const PARTS: [&str; 8] = ["store", "open", "readers", "retention", "recovery", "leaf", "archive", "replica"];
+    const PARTS: [&str; 9] =
+        ["store", "open", "readers", "rebase", "retention", "recovery", "leaf", "archive", "replica"];
     check(|source, complaints| {
         let Ok(inside) = source.path.strip_prefix("engine/src/replication") else { return };
         let (depth, first) = (inside.components().count(), inside.iter().next().unwrap().to_string_lossy());

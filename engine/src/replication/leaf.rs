@@ -22,19 +22,21 @@
 //! 2. With [`Transfer::PurgeCreator`], a server purges the creator. An old copy of the leaf's folder still has the
 //!    dropped change, and would otherwise replay it a second time.
 
+pub(crate) mod check;
 pub(crate) mod discard;
 pub(crate) mod export;
+pub(crate) mod shared;
+mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use self::discard::{BegunDiscard, Discard};
-use self::export::StoredDocument;
 use super::open::Documents;
 use super::open::queue::Cause;
 use super::open::rewrite::Clearance;
+use super::readers::stored_document::{StoredDocument, Unsent};
 use super::recovery::{Recovery, RecoveryContext};
 use super::retention::actors::number_of;
 use super::store::batch::{Completion, RecordRemoval};
@@ -75,17 +77,6 @@ pub enum Transfer {
     /// On a leaf: replaces the document's unplaced edit of this number with these rows, in one batch.
     #[doc(hidden)]
     Relist(u64, Vec<Write>),
-}
-
-/// A leaf's unconfirmed changes of one document. Stored in the same batch as each change.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Unsent {
-    /// How many there are.
-    pub changes: u32,
-    /// The heads before the first change.
-    pub before: Vec<ChangeHash>,
-    /// The latest of them.
-    pub last: ChangeHash,
 }
 
 /// The unsent changes of a leaf. On a server it stays empty.

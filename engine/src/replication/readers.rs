@@ -1,12 +1,20 @@
-//! Reads of stored rows that open no document, so that they evict nothing and wait for no edit.
+//! Reads of stored rows that open no document, so that they evict nothing and wait for no edit. No reader writes a row.
 //!
-//! [`serve`] answers the repair requests of peers, [`history`] lists changes, and [`version`] builds an earlier value.
-//! [`ancestors`] looks for a peer's heads in a log. No reader writes a row.
+//! | Module | Reads | Driven by |
+//! |---|---|---|
+//! | [`serve`] | the changes that a peer's repair asks for | the engine |
+//! | [`ancestors`] | whether a log has a peer's heads | the engine |
+//! | [`history`] | the list of a document's changes | the engine |
+//! | [`version`] | a document's earlier value | the engine |
+//! | [`stored_document`] | a log and its content, for the parts `rebase` and `leaf` | the driver, on any thread |
+//! | [`automerge_file`] | a document as a file for the Automerge library | the driver, on any thread |
 
 pub(crate) mod ancestors;
+pub(crate) mod automerge_file;
 pub(crate) mod history;
 mod missing;
 pub(crate) mod serve;
+pub(crate) mod stored_document;
 pub(crate) mod version;
 
 use self::ancestors::Searches;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::export::{Scan, StoredDocument};
 use crate::replication::open::queue::EditLister;
+use crate::replication::readers::stored_document::{Scan, StoredDocument};
 use crate::storage::{Query, Table, Write};
 
 type ListEdits = dyn Fn(&StoredDocument, Scan<'_>) -> Vec<Write> + Send + Sync + RefUnwindSafe;

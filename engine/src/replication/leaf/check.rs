@@ -11,12 +11,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Scan, ScannedLog, StoredDocument};
 use crate::documents::{
     CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Document, Editor, JSON_NODES_MAX, Judgement, Log, Malformed,
     Quarantine, judge,
 };
 use crate::identity::NodeId;
+use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::{Base, Fit};
 use crate::replication::store::records::Snapshot;
 use crate::replication::store::stored::Chunks;

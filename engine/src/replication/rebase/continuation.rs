@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BasedEdit, Rebase, Rebased, Scan, ScannedLog, StoredDocument};
+use super::{BasedEdit, Rebase, Rebased};
 use crate::api::VERSION_BYTES_MAX;
 use crate::documents::{Branch, Edit};
 use crate::identity::ChangeHash;
+use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::Rank;
 
 /// A branch with all that [`StoredDocument::rebase`] would otherwise read from the log again.
@@ -67,14 +68,14 @@ impl StoredDocument {
             return None;
         }
 
-        let export = self.export_from(scan, read_until.position, VERSION_BYTES_MAX)?;
-        let (known, newer) = export.changes.split_first()?;
-        if *known != read_until.chunk || export.next.is_some() {
+        let (changes, next) = self.page(scan, read_until.position, VERSION_BYTES_MAX)?;
+        let (known, newer) = changes.split_first()?;
+        if *known != read_until.chunk || next.is_some() {
             return None;
         }
 
         let version = Arc::into_inner(branch)?.into_version(newer.to_vec());
-        let read_until = LogEnd { position: self.changes() - 1, chunk: export.changes.last()?.clone(), ..read_until };
+        let read_until = LogEnd { position: self.changes() - 1, chunk: changes.last()?.clone(), ..read_until };
         Some(Rebase { trunk, outcome: edit.apply_to(version, false), read_until: Some(read_until) })
     }
 

@@ -15,8 +15,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 
-use super::{Export, Holding, Scan, ScannedLog, StoredDocument, window};
+use super::export::{Export, Holding, window};
 use crate::documents::{Cut, Document, Log};
+use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::Base;
 use crate::replication::store::records::{Snapshot, StoredChange};
 use crate::replication::store::stored::{Chunks, StoredLog};

@@ -20,7 +20,6 @@ use serde_json::Value;
 
 pub use self::continuation::Continuation;
 use self::continuation::LogEnd;
-use super::{Scan, ScannedLog, StoredDocument};
 use crate::api::{BaseVersion, EditError, Etag, VERSION_BYTES_MAX};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::replay::branch::{ClientVersion, KeyedEdit, carried_change, is_silent};
@@ -30,6 +29,7 @@ use crate::documents::{
 };
 use crate::identity::ChangeHash;
 use crate::replication::open::edit::check_existence;
+use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::Snapshot;
 use crate::replication::store::stored::Chunks;

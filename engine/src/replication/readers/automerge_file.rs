@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{Scan, StoredDocument};
+use super::stored_document::{Scan, StoredDocument};
 use crate::documents::AutomergeDocument;
 use crate::replication::store::records::changes_between;
 use crate::time::Wall;

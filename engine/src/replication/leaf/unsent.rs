@@ -12,10 +12,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::Value;
 
-use super::{Scan, ScannedLog, StoredDocument};
 use crate::documents::replay::{Additions, OldLog};
 use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect, Document};
 use crate::identity::{ChangeHash, NodeId};
+use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::recovery::losers::Losers;
 use crate::replication::store::stored::Chunks;
 

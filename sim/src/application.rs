@@ -1,5 +1,5 @@
-//! Tests your own application on simulated clusters. Implement [`Workload`] and pass it to [`rehearse`], which has an
-//! example.
+//! Tests your own application on simulated clusters. Implement [`EditWorkload`] and pass it to [`rehearse`], which has
+//! an example.
 //!
 //! The simulator checks its own invariants too.
 
@@ -18,13 +18,13 @@ pub use self::rehearsal::{Rehearsal, SEED_VARIABLE, rehearse};
 use crate::draw::Draw;
 pub use crate::models::workload::custom::Outcome;
 
-/// An application that keeps its data in documents.
-pub trait Workload {
+/// An application whose commands become edits of documents, which the simulator passes straight to the engines.
+pub trait EditWorkload {
     /// A client request.
     type Command: Clone + Debug;
 
     /// The commands of one run, in any order. Take all randomness from `draws` to keep runs reproducible.
-    fn generate(&self, draws: &mut Draws, cluster: &Cluster) -> Vec<Planned<Self::Command>>;
+    fn generate(&self, draws: &mut Draws, setup: &RunSetup) -> Vec<Planned<Self::Command>>;
 
     /// The document that a command targets.
     fn document(&self, command: &Self::Command) -> DocumentId;
@@ -39,20 +39,27 @@ pub trait Workload {
     fn check(&self, finished: &Finished<Self::Command>) -> Result<(), String>;
 }
 
+/// The earlier name of [`EditWorkload`]. Rust cannot mark a re-export as deprecated.
+pub use self::EditWorkload as Workload;
+
+/// The earlier name of [`RunSetup`].
+#[deprecated = "use `RunSetup`"]
+pub type Cluster = RunSetup;
+
 /// A scheduled command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned<C> {
     /// Time since the start of the run.
     pub at: Duration,
-    /// An index into [`Cluster::servers`].
+    /// An index into [`RunSetup::servers`].
     pub server: usize,
     /// What the client asks for.
     pub command: C,
 }
 
-/// What a [`Workload`] knows about a run when it plans its commands.
+/// What an [`EditWorkload`] knows about a run when it plans its commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster {
+pub struct RunSetup {
     /// The servers to which commands can be sent.
     pub servers: Vec<Server>,
     /// When commands and faults stop.
@@ -99,7 +106,7 @@ impl Draws {
 /// A command after the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done<C> {
-    /// The command as [`Workload::generate`] returned it.
+    /// The command as [`EditWorkload::generate`] returned it.
     pub planned: Planned<C>,
     /// What its client saw.
     pub outcome: Outcome,

@@ -7,34 +7,34 @@ use std::time::Duration;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use serde_json::Value;
 
-use super::{Cluster, Done, Draws, Finished, Outcome, Planned, Server, Workload};
+use super::{Done, Draws, EditWorkload, Finished, Outcome, Planned, RunSetup, Server};
 use crate::draw::Draw;
 use crate::models::workload::custom::Application;
 use crate::scenario::{Action, Operation, Scenario, Target};
 
 /// A workload and the commands of one run.
-pub(crate) struct BoundWorkload<W: Workload> {
+pub(crate) struct BoundWorkload<W: EditWorkload> {
     workload: Rc<W>,
     /// The commands, by the id of the operation that stands for each.
     commands: Rc<BTreeMap<u32, Planned<W::Command>>>,
 }
 
-impl<W: Workload> Clone for BoundWorkload<W> {
+impl<W: EditWorkload> Clone for BoundWorkload<W> {
     fn clone(&self) -> Self {
         Self { workload: Rc::clone(&self.workload), commands: Rc::clone(&self.commands) }
     }
 }
 
-impl<W: Workload> BoundWorkload<W> {
+impl<W: EditWorkload> BoundWorkload<W> {
     /// Replaces the scenario's operations with the workload's commands.
     pub(crate) fn new(workload: Rc<W>, scenario: &mut Scenario) -> Self {
         let servers = scenario.nodes.iter().map(|node| Server { name: node.name.clone(), zone: node.zone.clone() });
-        let cluster = Cluster { servers: servers.collect(), until: Duration::from_millis(scenario.quiet_at_ms) };
+        let setup = RunSetup { servers: servers.collect(), until: Duration::from_millis(scenario.quiet_at_ms) };
         let mut draws = Draws::new(Draw::new(scenario.seed, "application"));
-        let mut planned = workload.generate(&mut draws, &cluster);
+        let mut planned = workload.generate(&mut draws, &setup);
 
         // Drop the commands that cannot run: their server does not exist, or they come after writes have stopped.
-        planned.retain(|planned| planned.server < cluster.servers.len() && planned.at < cluster.until);
+        planned.retain(|planned| planned.server < setup.servers.len() && planned.at < setup.until);
         planned.sort_by_key(|planned| planned.at);
         let commands: BTreeMap<u32, Planned<W::Command>> = (0..).zip(planned).collect();
 
@@ -74,7 +74,7 @@ fn target(document: &DocumentId) -> Target {
     }
 }
 
-impl<W: Workload> Application for BoundWorkload<W> {
+impl<W: EditWorkload> Application for BoundWorkload<W> {
     fn edit(&self, id: u32, document: Option<&Value>) -> Option<Edit> {
         self.workload.apply(&self.commands.get(&id)?.command, document)
     }

@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use knot_engine::Faults;
 
-use super::{BoundWorkload, Workload};
+use super::{BoundWorkload, EditWorkload};
 use crate::analysis::page::{Page, default_folder, file_name};
 use crate::engines::play;
 use crate::observation::watch::Watch;
@@ -40,22 +40,22 @@ pub struct Rehearsal<W> {
 /// use std::time::Duration;
 ///
 /// use knot_engine::documents::{DocumentId, Edit, Scope};
-/// use knot_sim::application::{Cluster, Draws, Finished, Outcome, Planned, Workload, rehearse};
+/// use knot_sim::application::{Draws, EditWorkload, Finished, Outcome, Planned, RunSetup, rehearse};
 /// use serde_json::{Value, json};
 ///
 /// struct ShoppingList;
 ///
-/// impl Workload for ShoppingList {
+/// impl EditWorkload for ShoppingList {
 ///     /// The item to add.
 ///     type Command = String;
 ///
-///     fn generate(&self, draws: &mut Draws, cluster: &Cluster) -> Vec<Planned<String>> {
+///     fn generate(&self, draws: &mut Draws, setup: &RunSetup) -> Vec<Planned<String>> {
 ///         let plan = |server| Planned {
 ///             at: Duration::from_millis(draws.between(1_000, 5_000)),
 ///             server,
 ///             command: draws.pick(&["milk", "bread", "tea"]).to_string(),
 ///         };
-///         (0..cluster.servers.len()).map(plan).collect()
+///         (0..setup.servers.len()).map(plan).collect()
 ///     }
 ///
 ///     fn document(&self, _: &String) -> DocumentId {
@@ -81,7 +81,7 @@ pub struct Rehearsal<W> {
 ///
 /// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the
 /// complete example, and `docs/simulate/testing-your-application.md` explains its failure report.
-pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
+pub fn rehearse<W: EditWorkload + 'static>(workload: W) -> Rehearsal<W> {
     Rehearsal {
         workload: Rc::new(workload),
         seeds: 0..100,
@@ -91,7 +91,7 @@ pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
     }
 }
 
-impl<W: Workload + 'static> Rehearsal<W> {
+impl<W: EditWorkload + 'static> Rehearsal<W> {
     /// Sets the seeds to run. Defaults to `0..100`.
     pub fn seeds(mut self, seeds: Range<u64>) -> Self {
         self.seeds = seeds;
@@ -217,7 +217,7 @@ fn seed_from_environment() -> Option<u64> {
 }
 
 /// Lists the faults and commands of a minimized failure in time order, and then its violation.
-fn reproduction<W: Workload>(shrunk: &Shrunk, bound: &BoundWorkload<W>) -> String {
+fn reproduction<W: EditWorkload>(shrunk: &Shrunk, bound: &BoundWorkload<W>) -> String {
     let scenario = &shrunk.scenario;
     let mut events: Vec<(u64, String)> = Vec::new();
     for fault in &scenario.faults {

@@ -3,8 +3,8 @@
 //! A *swarm* is a scenario whose workloads, request options and faults are drawn from a seed. A run plants its bugs,
 //! lets the clients record what they see in a *history*, and then has the checkers judge that history.
 //!
-//! A [`Workload`] sends HTTP requests to whole servers and leaves while they suffer faults, and checks the result once
-//! they are in sync. `docs/simulate/swarm.md` has an example.
+//! An [`HttpWorkload`] sends HTTP requests to whole servers and leaves while they suffer faults, and checks the result
+//! once they are in sync. `docs/simulate/swarm.md` has an example.
 
 mod campaign;
 mod site;
@@ -29,12 +29,19 @@ use crate::results::report::Report;
 use crate::scenario::bugs::{Bugs, PlantedBug};
 use crate::scenario::{Scenario, Tuning};
 use crate::swarm::clients::{self, DynWorkload};
-pub use crate::swarm::clients::{Cluster, Response, Workload};
+pub use crate::swarm::clients::{HttpWorkload, Response, RunningCluster};
 use crate::swarm::history::History;
 use crate::swarm::history::members::MemberChange;
 use crate::swarm::outcome::Outcome;
 use crate::swarm::scenario::{Settings, Swarm};
 use crate::swarm::{checkers, draw};
+
+/// The earlier name of [`HttpWorkload`]. Rust cannot mark a re-export as deprecated.
+pub use self::HttpWorkload as Workload;
+
+/// The earlier name of [`RunningCluster`].
+#[deprecated = "use `RunningCluster`"]
+pub type Cluster = RunningCluster;
 
 const ILLEGAL_START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

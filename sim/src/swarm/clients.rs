@@ -45,7 +45,7 @@ use tokio::time::sleep;
 
 use self::operator::Operator;
 pub(crate) use self::own::DynWorkload;
-pub use self::own::{Cluster, Response, Workload};
+pub use self::own::{HttpWorkload, Response, RunningCluster};
 use self::set_up::User;
 use super::history::{History, MemberView};
 use super::scenario::{ACCOUNTS, CREDENTIALS, Credential, RIGHTS, SET_UP_MS, SPACES, Step, Swarm, Verb, View};

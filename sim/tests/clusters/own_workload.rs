@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use knot_sim::l2::swarm::{Campaign, Cluster, Workload};
+use knot_sim::l2::swarm::{Campaign, HttpWorkload, RunningCluster};
 use serde_json::json;
 
 const PAGE: &str = "/api/documents/pages/home";
@@ -15,11 +15,11 @@ struct Visits {
     counted: Cell<u64>,
 }
 
-impl Workload for Visits {
+impl HttpWorkload for Visits {
     const NAME: &str = "visits";
     const COLLECTIONS: &[&str] = &["pages"];
 
-    async fn run(&self, cluster: &Cluster) -> Result<(), String> {
+    async fn run(&self, cluster: &RunningCluster) -> Result<(), String> {
         let (path, body) = (format!("{PAGE}?w=1&timeout=300"), json!({ "pointer": "/visits", "by": 1 }));
         let servers: Vec<usize> = (0..cluster.machines()).filter(|machine| !cluster.is_leaf(*machine)).collect();
         while !cluster.is_quiet() {
@@ -39,7 +39,7 @@ impl Workload for Visits {
         Ok(())
     }
 
-    async fn check(&self, cluster: &Cluster) -> Result<(), String> {
+    async fn check(&self, cluster: &RunningCluster) -> Result<(), String> {
         let (page, counted) = (cluster.get(0, PAGE).await?, self.counted.get());
         if page["visits"] == counted { Ok(()) } else { Err(format!("{counted} visits read as {page}")) }
     }

@@ -36,7 +36,7 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
 
     let model = Model::default();
     let readings = BTreeMap::new();
-    let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
+    let mut cluster = RandomHistory { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
     cluster.run(edits).map_err(|rejection| match rejection {
         // A message of one line does not show the history yet.
         Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
@@ -51,7 +51,7 @@ struct Replica {
     writes: Vec<usize>,
 }
 
-struct Cluster {
+struct RandomHistory {
     draw: Draw,
     /// Indexes into [`board::KINDS`]; empty for arbitrary edits.
     kinds: Vec<usize>,
@@ -65,7 +65,7 @@ struct Cluster {
     readings: BTreeMap<Vec<usize>, Reading>,
 }
 
-impl Cluster {
+impl RandomHistory {
     fn run(&mut self, edits: usize) -> Result<(), Rejection> {
         let count = self.replicas.len();
         let pulls_per_mille = *self.draw.pick(&[200, 450, 650]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit};
-use knot_sim::application::{Cluster, Draws, Finished, Outcome, Planned, Workload, rehearse};
+use knot_sim::application::{Draws, EditWorkload, Finished, Outcome, Planned, RunSetup, rehearse};
 use serde_json::Value;
 use shopping_list::{Change, document, edit, edit_as_array, items};
 
@@ -17,15 +17,15 @@ struct Household {
     items: fn(Option<&Value>) -> Vec<String>,
 }
 
-impl Workload for Household {
+impl EditWorkload for Household {
     type Command = Change;
 
-    fn generate(&self, draws: &mut Draws, cluster: &Cluster) -> Vec<Planned<Change>> {
-        let until = u64::try_from(cluster.until.as_millis()).unwrap_or(u64::MAX);
+    fn generate(&self, draws: &mut Draws, setup: &RunSetup) -> Vec<Planned<Change>> {
+        let until = u64::try_from(setup.until.as_millis()).unwrap_or(u64::MAX);
         (0..draws.between(20, 60))
             .map(|_| {
                 let item = (*draws.pick(&ITEMS)).to_owned();
-                let server = draws.between(0, cluster.servers.len() as u64);
+                let server = draws.between(0, setup.servers.len() as u64);
                 Planned {
                     at: Duration::from_millis(draws.between(1_000, until)),
                     server: usize::try_from(server).expect("few servers"),

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use knot_engine::Faults;
 
-use super::{Workload, run_with};
+use super::{HttpWorkload, run_with};
 use crate::primitives::jobs::{each, into_inner, lock};
 use crate::scenario::{FaultKind, ScenarioError};
 use crate::swarm::clients::DynWorkload;
@@ -49,14 +49,14 @@ impl Campaign {
     }
 
     /// Adds a workload. `new` is called for each run.
-    pub fn with<W: Workload>(mut self, new: impl Fn() -> W + Send + Sync + 'static) -> Self {
+    pub fn with<W: HttpWorkload>(mut self, new: impl Fn() -> W + Send + Sync + 'static) -> Self {
         self.workloads.push(Box::new(move || Box::new(new())));
         self.collections.extend(W::COLLECTIONS.iter().map(|name| (*name).to_owned()));
         self
     }
 
     /// Also loses and restores disks, and trims history. An acknowledged write can then be
-    /// [lost](super::Cluster::has_lost), or be listed instead of merged.
+    /// [lost](super::RunningCluster::has_lost), or be listed instead of merged.
     pub fn with_losses(self) -> Self {
         Self { has_losses: true, ..self }
     }

@@ -14,23 +14,24 @@ use crate::harness::{Answer, Request};
 use crate::primitives::shared::Shared;
 use crate::swarm::history::WorkloadResult;
 
-/// Clients and their checker. Each run has a value of its own, which can remember what the clients did.
-pub trait Workload: 'static {
+/// Clients that send HTTP requests, and their checker. Each run has a value of its own, which can remember what the
+/// clients did.
+pub trait HttpWorkload: 'static {
     /// Names the workload in a failure.
     const NAME: &'static str;
     /// The global collections that it writes. Leaves sync them, and the run waits until all machines agree on them.
     const COLLECTIONS: &'static [&'static str];
 
-    /// Sends requests while the faults last. It must return soon after [`Cluster::is_quiet`].
-    fn run(&self, cluster: &Cluster) -> impl Future<Output = Result<(), String>>;
+    /// Sends requests while the faults last. It must return soon after [`RunningCluster::is_quiet`].
+    fn run(&self, cluster: &RunningCluster) -> impl Future<Output = Result<(), String>>;
 
-    /// Runs once all machines are in sync. An error, here or in [`Workload::run`], fails the seed.
-    fn check(&self, cluster: &Cluster) -> impl Future<Output = Result<(), String>>;
+    /// Runs once all machines are in sync. An error, here or in [`HttpWorkload::run`], fails the seed.
+    fn check(&self, cluster: &RunningCluster) -> impl Future<Output = Result<(), String>>;
 }
 
 /// The machines of one run, which have the numbers from 0 on. Take all time and randomness from here, or a seed does
 /// not repeat.
-pub struct Cluster {
+pub struct RunningCluster {
     client: Client,
     draw: Shared<Draw>,
 }
@@ -46,31 +47,31 @@ pub struct Response {
     answer: Answer,
 }
 
-/// The boxed future of [`Workload::run`] or [`Workload::check`].
+/// The boxed future of [`HttpWorkload::run`] or [`HttpWorkload::check`].
 type WorkloadFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + 'a>>;
 
-/// A [`Workload`] as a trait object, so that one run can have workloads of several types.
+/// An [`HttpWorkload`] as a trait object, so that one run can have workloads of several types.
 pub(crate) trait DynWorkload {
     fn name(&self) -> &'static str;
-    fn run<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a>;
-    fn check<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a>;
+    fn run<'a>(&'a self, cluster: &'a RunningCluster) -> WorkloadFuture<'a>;
+    fn check<'a>(&'a self, cluster: &'a RunningCluster) -> WorkloadFuture<'a>;
 }
 
-impl<W: Workload> DynWorkload for W {
+impl<W: HttpWorkload> DynWorkload for W {
     fn name(&self) -> &'static str {
         W::NAME
     }
 
-    fn run<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a> {
-        Box::pin(Workload::run(self, cluster))
+    fn run<'a>(&'a self, cluster: &'a RunningCluster) -> WorkloadFuture<'a> {
+        Box::pin(HttpWorkload::run(self, cluster))
     }
 
-    fn check<'a>(&'a self, cluster: &'a Cluster) -> WorkloadFuture<'a> {
-        Box::pin(Workload::check(self, cluster))
+    fn check<'a>(&'a self, cluster: &'a RunningCluster) -> WorkloadFuture<'a> {
+        Box::pin(HttpWorkload::check(self, cluster))
     }
 }
 
-impl Cluster {
+impl RunningCluster {
     /// The number of servers and leaves.
     #[must_use]
     pub fn machines(&self) -> usize {
@@ -151,15 +152,15 @@ impl Cluster {
         }
     }
 
-    /// `stream` names the random stream of [`Cluster::random`].
+    /// `stream` names the random stream of [`RunningCluster::random`].
     fn new(client: &Client, stream: &str) -> Self {
         Self { client: client.clone(), draw: Shared::new(Draw::new(client.swarm.scenario.seed, stream)) }
     }
 }
 
-impl fmt::Debug for Cluster {
+impl fmt::Debug for RunningCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("machines", &self.machines()).finish_non_exhaustive()
+        f.debug_struct("RunningCluster").field("machines", &self.machines()).finish_non_exhaustive()
     }
 }
 
@@ -173,7 +174,8 @@ impl Response {
 
 /// Runs the workloads concurrently, and returns their results in the order in which they end.
 pub(super) async fn run_all(client: &Client, workloads: &[Box<dyn DynWorkload>]) -> Vec<WorkloadResult> {
-    let clusters: Vec<Cluster> = workloads.iter().map(|workload| Cluster::new(client, workload.name())).collect();
+    let clusters: Vec<RunningCluster> =
+        workloads.iter().map(|workload| RunningCluster::new(client, workload.name())).collect();
     let mut running: Vec<_> =
         workloads.iter().zip(&clusters).map(|(workload, cluster)| (workload.name(), workload.run(cluster))).collect();
 
@@ -194,7 +196,7 @@ pub(super) async fn run_all(client: &Client, workloads: &[Box<dyn DynWorkload>])
 /// Runs the check of each workload in turn, and adds its result to `results`.
 pub(super) async fn check_all(client: &Client, workloads: &[Box<dyn DynWorkload>], results: &mut Vec<WorkloadResult>) {
     for workload in workloads {
-        let result = workload.check(&Cluster::new(client, "checks")).await;
+        let result = workload.check(&RunningCluster::new(client, "checks")).await;
         results.push(WorkloadResult { name: workload.name(), result });
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! An *accusation* is a peer's gossip that a member has left a probe unanswered, or has refused a connection.
 //!
-//! Each seed runs one check on a `Cluster`: one real server among scripted peers. Its `silent` peers answer nothing,
+//! Each seed runs one check on a `ProbedPeers`: one real server among scripted peers. Its `silent` peers answer nothing,
 //! and its `ended` peer refuses connections. It records the server's pending dials in `tries`, and each change of a
 //! member's status in `changes`. Chances are per mille.
 
@@ -14,7 +14,7 @@ use knot_engine::membership::{
 };
 use knot_engine::{Boot, Incarnation, NodeId};
 
-use super::probes::Cluster;
+use super::probes::ProbedPeers;
 use super::table::record;
 use crate::components::{Checked, check};
 use crate::draw::Draw;
@@ -203,7 +203,7 @@ fn check_mass_suspicion(draw: &mut Draw) -> Checked {
 
 /// Force-leave and eviction are reported as such.
 fn check_operator(draw: &mut Draw) -> Checked {
-    let (Cluster { mut server, now, .. }, member, _) = cluster(draw, FEW_PEERS);
+    let (ProbedPeers { mut server, now, .. }, member, _) = cluster(draw, FEW_PEERS);
     let expected = if draw.chance(500) {
         server.evict(member, now);
         Evidence::ShutOut
@@ -220,8 +220,8 @@ fn check_operator(draw: &mut Draw) -> Checked {
 }
 
 /// Returns a warmed-up cluster, one random peer, and the remaining peers.
-fn cluster(draw: &mut Draw, peers: usize) -> (Cluster, NodeId, Vec<NodeId>) {
-    let mut cluster = Cluster::new(draw, peers);
+fn cluster(draw: &mut Draw, peers: usize) -> (ProbedPeers, NodeId, Vec<NodeId>) {
+    let mut cluster = ProbedPeers::new(draw, peers);
     cluster.run_for(Duration::from_secs(5));
     cluster.changes.clear();
     let one = cluster.any(draw);
@@ -229,7 +229,7 @@ fn cluster(draw: &mut Draw, peers: usize) -> (Cluster, NodeId, Vec<NodeId>) {
     (cluster, one, others)
 }
 
-fn accuse(cluster: &mut Cluster, accused: NodeId, accuser: NodeId, symptom: Symptom) {
+fn accuse(cluster: &mut ProbedPeers, accused: NodeId, accuser: NodeId, symptom: Symptom) {
     let updates = cluster.accusation(accused, accuser, symptom == Symptom::Refused).into_iter().collect();
     cluster.server.handle_message(accuser, Via::Stream, Message::Gossip { updates }, cluster.now);
 }
@@ -237,7 +237,7 @@ fn accuse(cluster: &mut Cluster, accused: NodeId, accuser: NodeId, symptom: Symp
 /// Checks that the last change gave the member `of` this `status`. Its evidence must name exactly the servers that were
 /// `refused`, and those whose probes went `unanswered`.
 fn check_evidence<const REFUSED: usize>(
-    cluster: &Cluster,
+    cluster: &ProbedPeers,
     of: NodeId,
     status: Status,
     mut refused: [NodeId; REFUSED],

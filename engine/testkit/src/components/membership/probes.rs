@@ -44,7 +44,7 @@ const NEWS: usize = 60;
 const LOG_ERROR_PER_MILLE: u32 = 45;
 
 /// The server under test and its scripted peers.
-pub(super) struct Cluster {
+pub(super) struct ProbedPeers {
     pub(super) server: Membership,
     pub(super) config: Config,
     pub(super) now: Instant,
@@ -73,7 +73,7 @@ pub(super) struct Cluster {
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     let peers = usize::try_from(draw.between(PEERS[0], PEERS[1])).unwrap_or(0);
-    let mut cluster = Cluster::new(draw, peers);
+    let mut cluster = ProbedPeers::new(draw, peers);
     cluster.run_for(Duration::from_secs(5));
     cluster.outbox.clear();
     cluster.check_rounds()?;
@@ -101,7 +101,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     cluster.check_pace()
 }
 
-impl Cluster {
+impl ProbedPeers {
     pub(super) fn new(draw: &mut Draw, count: usize) -> Self {
         let config = Config::default();
         let random = Random::new(&draw.bytes(), "membership");

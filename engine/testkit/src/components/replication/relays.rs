@@ -45,7 +45,7 @@ const SLOW: Duration = Duration::from_millis(1_500);
 const QUEUED_MAX: usize = 1_024;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
-struct Cluster {
+struct RelayPeers {
     server: TestNode,
     members: BTreeMap<Address, Peer>,
     /// This member never answers a dial.
@@ -63,7 +63,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         _ => {}
     }
 
-    let (mut cluster, near) = Cluster::new(draw);
+    let (mut cluster, near) = RelayPeers::new(draw);
     let me = cluster.server.engine.me().record.node;
     let zone = draw.chance(300).then_some(ZONE);
     let document = Generated::by_two(draw, &note(zone, "k"), 3);
@@ -85,7 +85,7 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
 }
 
 /// The server's own edit reaches every member, or every member of the document's `zone`.
-fn check_own_edit(draw: &mut Draw, cluster: &mut Cluster, document: &Generated, zone: Option<&str>) -> Checked {
+fn check_own_edit(draw: &mut Draw, cluster: &mut RelayPeers, document: &Generated, zone: Option<&str>) -> Checked {
     let replicas = draw.index(4);
     let edit = EditRequest::new(document.id.clone(), Edit::Put(json!({ "k": 1 })));
     let now = cluster.server.now;
@@ -174,7 +174,7 @@ fn server_in_large_cluster(draw: &mut Draw) -> (TestNode, Vec<Peer>) {
     (server, peers)
 }
 
-impl Cluster {
+impl RelayPeers {
     /// Connects the server to some of the members. Also returns the session of one peer in its zone.
     fn new(draw: &mut Draw) -> (Self, SessionId) {
         let (mut server, peers) = server_in_large_cluster(draw);

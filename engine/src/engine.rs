@@ -402,7 +402,7 @@ impl<D: Document> Engine<D> {
         self.retire_absent_members(is_joining, now);
 
         // Release the requests that have waited long enough for the replay of a late edit.
-        self.replica.end_holds(now, &mut self.stats);
+        self.replica.end_replay_waits(now, &mut self.stats);
         self.close_idle_sessions(now);
         self.run_broadcast(broadcast::InEvent::Timeout, now);
         self.run_circuits(circuits::InEvent::Timeout, now);
@@ -458,7 +458,7 @@ impl<D: Document> Engine<D> {
             self.scrub_at.map(|at| (at, TimeoutReason::Retention)),
             self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
             absences.map(|absences| (absences.poll_timeout(), TimeoutReason::Absences)),
-            self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
+            self.replica.poll_wait_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
             self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
             self.save_members_at.map(|at| (at, TimeoutReason::SaveMembers)),
             self.idle_check_at.map(|at| (at, TimeoutReason::IdleSessions)),

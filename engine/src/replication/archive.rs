@@ -20,13 +20,13 @@ use super::recovery::damage::{Damage, is_lost_commits};
 use super::retention::first_sync::Newcomer;
 use super::store::base::Rank;
 use super::store::countdowns::{Countdown, Countdowns};
+use super::store::decode::{Chunks, StoredLog};
 use super::store::meta::{DAMAGED, KEPT, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
     DocKey, DocumentRecord, Image, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode,
     prefix_end,
 };
-use super::store::stored::{Chunks, StoredLog};
 use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
@@ -90,7 +90,7 @@ pub enum Salvaged {
     Certain(ArchiveEntry),
     /// It is intact, but a lost commit may have changed or deleted it.
     Doubtful(Box<ArchivedDocument>),
-    /// The store has a report of lost commits.
+    /// The store has a damage entry of lost commits.
     LostCommits,
 }
 
@@ -119,7 +119,7 @@ pub fn salvage<E>(
         records: RowCursor::new(scan, Table::Documents, &[]),
         changes: RowCursor::new(scan, Table::Changes, &[]),
         snapshots: RowCursor::new(scan, Table::Meta, SNAPSHOTS[0]),
-        reports: RowCursor::new(scan, Table::Meta, DAMAGED),
+        damage: RowCursor::new(scan, Table::Meta, DAMAGED),
     };
     while let Some(key) = documents.peek()? {
         if let Some(salvaged) = documents.take(key, doubted_until)? {
@@ -282,14 +282,14 @@ struct DocumentCursor<'a, E> {
     records: RowCursor<'a, E>,
     changes: RowCursor<'a, E>,
     snapshots: RowCursor<'a, E>,
-    /// The damage reports.
-    reports: RowCursor<'a, E>,
+    /// The damage entries.
+    damage: RowCursor<'a, E>,
 }
 
 impl<E> DocumentCursor<'_, E> {
-    /// The next document. A damaged one may be left with only its changes, or only its report.
+    /// The next document. A damaged one may be left with only its changes, or only its damage entry.
     fn peek(&mut self) -> Result<Option<DocKey>, E> {
-        let keys = [self.records.peek_document()?, self.changes.peek_document()?, self.reports.peek_document()?];
+        let keys = [self.records.peek_document()?, self.changes.peek_document()?, self.damage.peek_document()?];
         Ok(keys.into_iter().flatten().min())
     }
 
@@ -300,19 +300,19 @@ impl<E> DocumentCursor<'_, E> {
         while let Some(row) = self.changes.next_if(|row| row.starts_with(&key.0))? {
             rows.push(row);
         }
-        let report_row = self.reports.next_if(|row| row.starts_with(&key.0))?;
+        let damage_row = self.damage.next_if(|row| row.starts_with(&key.0))?;
         if is_lost_commits(&key) {
             return Ok(Some(Salvaged::LostCommits));
         }
 
-        let report = report_row.map(|(_, value)| Damage::read(&value).unwrap_or_default());
-        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable());
-        let is_only_doubtful = report.as_ref().is_some_and(Damage::is_only_doubtful);
+        let damage = damage_row.map(|(_, value)| Damage::read(&value).unwrap_or_default());
+        let is_hidden = damage.as_ref().is_some_and(|damage| !damage.is_readable());
+        let is_only_doubtful = damage.as_ref().is_some_and(Damage::is_only_doubtful);
 
-        // Without a record, only the report can name the document.
+        // Without a record, only the damage entry can name the document.
         let Some(Ok((_, record))) = record_row.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
             if is_hidden || record_row.is_some() || !rows.is_empty() {
-                return Ok(Some(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(Damage::into_document)))));
+                return Ok(Some(Salvaged::Certain(ArchiveEntry::Damaged(damage.and_then(Damage::into_document)))));
             }
             return Ok(None);
         };

@@ -198,7 +198,7 @@ impl Leaf {
 
     pub(crate) fn cancel_discard(&mut self, store: &mut Store, ticket: Ticket) {
         self.discards.remove(&ticket);
-        store.outbox.fail_part(Some(ticket));
+        store.outbox.fail_item(Some(ticket));
     }
 
     /// Runs [`Transfer::Discard`], as a rebuild that leaves no log.
@@ -210,7 +210,7 @@ impl Leaf {
         ticket: Ticket,
     ) {
         let Some((discard, open)) = self.discards.remove(&ticket).zip(cx.open.get(&key)) else {
-            return cx.store.outbox.fail_part(Some(ticket));
+            return cx.store.outbox.fail_item(Some(ticket));
         };
         let stored = self.stored(cx.store, cx.open, open.id());
         recovery.start_rebuild(cx, key, Cause::Discard(Box::new(BegunDiscard { discard, stored }), ticket));
@@ -227,10 +227,10 @@ impl Leaf {
     ) {
         // With another etag, the document has changes that the caller has not decided to drop.
         if cx.store.index().heads(&key).map(etag) != expected {
-            return cx.store.outbox.fail_part(Some(ticket));
+            return cx.store.outbox.fail_item(Some(ticket));
         }
         let Some(open) = cx.open.get(&key) else {
-            return cx.store.outbox.fail_part(Some(ticket));
+            return cx.store.outbox.fail_item(Some(ticket));
         };
 
         self.set_unsent(cx.store, key, open.id().clone(), None);
@@ -255,7 +255,7 @@ pub(crate) fn recreate(
     let purged = cx.open.get(&key).and_then(|open| actors_before_recreation(open.log()?, open.id(), node, creator));
     match purged {
         Some(purged) => recovery.start_rebuild(cx, key, Cause::Purged(purged, Some(ticket))),
-        None => cx.store.outbox.fail_part(Some(ticket)),
+        None => cx.store.outbox.fail_item(Some(ticket)),
     }
 }
 
@@ -279,10 +279,10 @@ fn actors_before_recreation(log: &Log, id: &DocumentId, leaf: NodeId, creator: &
 pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, ticket: Ticket, creator: &Actor) {
     // A damaged log cannot prove that the actor is unused.
     if cx.store.index().is_hidden(&key) {
-        return cx.store.outbox.fail_part(Some(ticket));
+        return cx.store.outbox.fail_item(Some(ticket));
     }
     let Some((scope, log)) = cx.open.get(&key).and_then(|open| Some((open.id().scope(), open.log()?))) else {
-        return cx.store.outbox.fail_part(Some(ticket));
+        return cx.store.outbox.fail_item(Some(ticket));
     };
 
     // Purging an actor of this log would drop its changes on every server.
@@ -290,7 +290,7 @@ pub(crate) fn purge_creator(cx: &mut RecoveryContext<'_, impl Document>, key: Do
     planted!(cx.store.faults(), CreatorKept, let is_unused = false);
     let number = match number_of(creator) {
         Some(number) if is_unused => number,
-        Some(_) | None => return cx.store.outbox.complete_part(Some(ticket)),
+        Some(_) | None => return cx.store.outbox.complete_item(Some(ticket)),
     };
 
     cx.retained.purge_actors(cx.store, scope, vec![number], None);

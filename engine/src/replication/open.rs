@@ -228,7 +228,7 @@ impl<D: Document> Documents<D> {
         let Some(open) = self.cache.get_mut(key) else { return };
         for change in std::mem::take(&mut open.incoming) {
             self.incoming_bytes -= change.chunk.len();
-            store.outbox.fail_part(change.ticket);
+            store.outbox.fail_item(change.ticket);
         }
     }
 

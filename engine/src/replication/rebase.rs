@@ -30,9 +30,9 @@ use crate::documents::{
 use crate::identity::ChangeHash;
 use crate::replication::open::edit::check_existence;
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
+use crate::replication::store::decode::Chunks;
 use crate::replication::store::index::etag;
 use crate::replication::store::records::Snapshot;
-use crate::replication::store::stored::Chunks;
 use crate::time::Wall;
 
 /// An edit with a base, from [`Engine::based_edit`](crate::Engine::based_edit).

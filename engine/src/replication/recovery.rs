@@ -15,18 +15,18 @@
 //! 2. B has the lower rank. It [fetches the base](late) and queues a rebuild of the document.
 //! 3. The [`rebuild`] writes a new log that begins at the base. The same batch [keeps](kept) the old log, and adds an
 //!    [`unplaced`] edit that describes what was [left out](left_out). A crash loses none of them.
-//! 4. Requests for the document [wait](holds) while B fetches the rest in a full sync.
+//! 4. Requests for the document [wait](replay_waits) while B fetches the rest in a full sync.
 //! 5. B [replays](crate::documents::replay) each late change as a new one, which replicates like any other. That
 //!    releases the old log. What cannot be merged stays listed, until an operator applies or dismisses it.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;
-mod holds;
 pub(crate) mod kept;
 pub(crate) mod late;
 mod left_out;
 pub(crate) mod losers;
 pub(crate) mod rebuild;
+mod replay_waits;
 pub(crate) mod scrub;
 pub(crate) mod unplaced;
 
@@ -87,8 +87,8 @@ impl Recovery {
         self.healing.rewrite(store, key);
     }
 
-    /// The greatest number among the unplaced edits and damage reports.
-    pub(crate) fn last_report(&self) -> Option<u64> {
+    /// The greatest number among the unplaced edits and damage entries.
+    pub(crate) fn last_entry_number(&self) -> Option<u64> {
         self.unplaced.last_number().max(self.healing.last_number())
     }
 

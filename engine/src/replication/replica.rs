@@ -109,7 +109,7 @@ impl<D: Document> Replica<D> {
         let mut replica = Self {
             open: Documents::new(store.limits(), faults),
             readers: Readers::default(),
-            retained: retained.open(&mut store, recovery.last_report()),
+            retained: retained.open(&mut store, recovery.last_entry_number()),
             recovery,
             leaf,
             store,

@@ -2,7 +2,7 @@
 //!
 //! 1. [`rounds`] find the index position up to which every member holds this node's changes.
 //! 2. The [`timeline`] finds the position that is older than the retention.
-//! 3. After each round, [`expiry`] sweeps for documents behind both positions, and queues a task for each.
+//! 3. After each round, [`sweep`] sweeps for documents behind both positions, and queues a task for each.
 //! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its
 //!    [`actors`].
 //!
@@ -26,10 +26,10 @@
 //! 3. The engine passes the number to `on_synced`. A request made meanwhile has a greater one, and needs another sync.
 
 pub(crate) mod actors;
-mod expiry;
 pub(crate) mod first_sync;
 pub(crate) mod purge;
 pub(crate) mod rounds;
+mod sweep;
 mod timeline;
 pub(crate) mod trim;
 
@@ -38,14 +38,14 @@ use std::ops::RangeBounds;
 use std::time::Duration;
 
 use self::actors::{OwnActors, PurgedActors};
-use self::expiry::{Marks, Sweep};
 use self::first_sync::FirstSync;
 use self::rounds::{Report, Rounds};
+use self::sweep::{PastLengths, Sweep};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
 use super::open::rewrite::Clearance;
-use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
+use super::store::meta::{HISTORY, JUMPED, PAST_LENGTHS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
 use super::store::{LocalAuthor, Store};
@@ -73,15 +73,15 @@ pub(crate) struct Retained<D> {
     retention: Option<Retention>,
     timeline: Timeline,
     scopes: BTreeMap<Scope, ScopeState>,
-    /// The marks of the documents that are long enough to trim.
-    marks: BTreeMap<DocKey, Marks>,
-    /// The index position up to which `marks` is complete.
-    marked: u64,
-    /// Whether the sweep must bring `marks` up to the index.
-    is_marking: bool,
+    /// The past lengths of the documents that are long enough to trim.
+    lengths: BTreeMap<DocKey, PastLengths>,
+    /// The index position up to which `lengths` is complete.
+    sampled: u64,
+    /// Whether the sweep must bring `lengths` up to the index.
+    is_sampling: bool,
     /// The running trim. One document is trimmed at a time.
     trim: Option<Trim<D>>,
-    /// The documents whose last trim in this run has failed. All of them have `marks`.
+    /// The documents whose last trim in this run has failed. All of them have `lengths`.
     failed_trims: BTreeMap<DocKey, TrimFailure>,
     /// Documents purged by peers, awaiting a local check.
     announced: VecDeque<DocKey>,
@@ -133,7 +133,7 @@ pub(crate) struct StoredRetained {
     rounds: BTreeMap<Scope, Rounds>,
     sources: BTreeMap<Scope, BTreeSet<NodeId>>,
     purged: BTreeMap<Scope, PurgedActors>,
-    marks: BTreeMap<DocKey, Marks>,
+    lengths: BTreeMap<DocKey, PastLengths>,
     last_problem_number: u64,
     clock_trusted_from_ms: Option<u64>,
 }
@@ -150,8 +150,8 @@ impl StoredRetained {
         } else if key.starts_with(PURGED) {
             let (scope, range): (Scope, ActorRange) = decode(Table::Meta, value)?;
             self.purged.entry(scope).or_default().insert(range);
-        } else if let Some(document) = document_in(key, MARKS) {
-            self.marks.insert(document, decode(Table::Meta, value)?);
+        } else if let Some(document) = document_in(key, PAST_LENGTHS) {
+            self.lengths.insert(document, decode(Table::Meta, value)?);
         }
         self.first_sync.recover(key, value)
     }
@@ -189,9 +189,9 @@ impl StoredRetained {
             first_sync: self.first_sync,
             retention: None,
             timeline: self.timeline,
-            marks: self.marks,
-            marked: 0,
-            is_marking: false,
+            lengths: self.lengths,
+            sampled: 0,
+            is_sampling: false,
             trim: None,
             failed_trims: BTreeMap::new(),
             announced: VecDeque::new(),
@@ -339,7 +339,7 @@ impl<D: Document> Retained<D> {
     pub(crate) fn advance_rounds(&mut self, store: &mut Store, has_all_data: bool, now: Instant) {
         let position = store.index().sequence();
         self.timeline.tick(position, now);
-        self.is_marking = D::COMPACTS && self.marked < position;
+        self.is_sampling = D::COMPACTS && self.sampled < position;
 
         if has_all_data {
             let clock_ms = self.timeline.clock_ms(now);
@@ -380,8 +380,8 @@ impl<D: Document> Retained<D> {
                 state.purged.save_again([u128::from_be_bytes(*first_actor)]);
             }
             self.save_purged(store);
-        } else if let Some(document) = document_in(key, MARKS) {
-            store.write(meta_write(key, &[], self.marks.get(&document)));
+        } else if let Some(document) = document_in(key, PAST_LENGTHS) {
+            store.write(meta_write(key, &[], self.lengths.get(&document)));
         }
         self.first_sync.rewrite(store, key);
     }
@@ -390,8 +390,8 @@ impl<D: Document> Retained<D> {
     /// record.
     pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey, clearance: Clearance) {
         open.clear(store, key, clearance);
-        if self.marks.remove(&key).is_some() {
-            store.write(meta_removal(MARKS, &key.0));
+        if self.lengths.remove(&key).is_some() {
+            store.write(meta_removal(PAST_LENGTHS, &key.0));
         }
         self.trim.take_if(|trim| trim.key == key);
         self.failed_trims.remove(&key);
@@ -399,11 +399,11 @@ impl<D: Document> Retained<D> {
 
     /// The first document in the range that is long enough to trim.
     pub(crate) fn first_long_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
-        self.marks.range(keys).next().map(|(key, _)| *key)
+        self.lengths.range(keys).next().map(|(key, _)| *key)
     }
 
     /// The number for a new unplaced edit or damage report. It is unrelated to the reports of peers.
-    pub(crate) fn next_report_number(&mut self) -> u64 {
+    pub(crate) fn next_entry_number(&mut self) -> u64 {
         self.last_problem_number += 1;
         self.last_problem_number
     }

@@ -33,13 +33,13 @@ pub(crate) mod author;
 pub(crate) mod base;
 pub(crate) mod batch;
 pub(crate) mod countdowns;
+pub(crate) mod decode;
 pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
 mod possible_conflicts;
 mod recent;
 pub(crate) mod records;
-pub(crate) mod stored;
 pub(crate) mod tree;
 pub(crate) mod value;
 

@@ -18,8 +18,8 @@ use crate::documents::{
 use crate::identity::NodeId;
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::{Base, Fit};
+use crate::replication::store::decode::Chunks;
 use crate::replication::store::records::Snapshot;
-use crate::replication::store::stored::Chunks;
 
 /// The next edit must be able to depend on all heads, so this stays well below the limit on dependencies.
 const HEADS_MAX: usize = CHANGE_DEPS_MAX * 3 / 4;

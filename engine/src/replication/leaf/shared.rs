@@ -19,8 +19,8 @@ use super::export::{Export, Holding, window};
 use crate::documents::{Cut, Document, Log};
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::store::base::Base;
+use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::records::{Snapshot, StoredChange};
-use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::time::Wall;
 
 /// In [`Export::next`], the parts of the base come first, and a change has its log index plus this offset.

@@ -17,7 +17,7 @@ use crate::documents::{Actor, ChangeHeader, ChangeKind, Conflict, DeadlineEffect
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::readers::stored_document::{Scan, ScannedLog, StoredDocument};
 use crate::replication::recovery::losers::Losers;
-use crate::replication::store::stored::Chunks;
+use crate::replication::store::decode::Chunks;
 
 impl StoredDocument {
     /// The actor of a leaf's first unsent change, if that change creates the document.

@@ -138,7 +138,7 @@ impl<D: Document> Documents<D> {
         Admission::Handled
     }
 
-    /// Has the gate judge the change, and acts on its verdict.
+    /// Has the gate judge the change, and acts on its judgement.
     fn pass_gate(
         &mut self,
         store: &mut Store,
@@ -155,7 +155,7 @@ impl<D: Document> Documents<D> {
             Judgement::Known => self.on_duplicate(store, key, &incoming),
             // A leaf must not cause a quarantine, even of another change with the same actor and number. Its changes
             // were checked before they were queued, but the log may have changed since.
-            verdict if is_from_leaf && (verdict != Judgement::Admit || log.displaces(&header)) => {
+            judgement if is_from_leaf && (judgement != Judgement::Admit || log.displaces(&header)) => {
                 self.refuse(store, key, &incoming)
             }
             Judgement::Admit => {
@@ -204,7 +204,7 @@ impl<D: Document> Documents<D> {
         match (batch, incoming.ticket) {
             (None, _) => {
                 sometimes!("change came again");
-                store.outbox.complete_part(incoming.ticket);
+                store.outbox.complete_item(incoming.ticket);
             }
             (Some(batch), Some(ticket)) => {
                 planted!(store.faults(), HeldWhenKnown, return store.outbox.delivered(Some(ticket), 1, true));
@@ -225,25 +225,25 @@ impl<D: Document> Documents<D> {
 
     /// Drops a change, and with it the rest of its delivery and the document's orphans, which may depend on it.
     pub(crate) fn refuse(&mut self, store: &mut Store, key: DocKey, incoming: &Incoming) {
-        store.outbox.fail_part(incoming.ticket);
+        store.outbox.fail_item(incoming.ticket);
         let is_same_delivery = |next: &mut Incoming| next.from == incoming.from && next.ticket == incoming.ticket;
         while let Some(next) = self.cache.get_mut(&key).and_then(|open| open.incoming.pop_front_if(is_same_delivery)) {
             self.incoming_bytes -= next.chunk.len();
-            store.outbox.fail_part(next.ticket);
+            store.outbox.fail_item(next.ticket);
         }
         self.drop_orphans(store, &key);
     }
 
     pub(crate) fn drop_orphans(&mut self, store: &mut Store, key: &DocKey) {
         for (_, ticket) in self.orphans.take(key) {
-            store.outbox.fail_part(ticket);
+            store.outbox.fail_item(ticket);
         }
     }
 
     /// Drops old orphans, whose dependencies may be trimmed or purged. Repair refetches them otherwise.
     pub(crate) fn expire_orphans(&mut self, store: &mut Store) {
         for ticket in self.orphans.expire() {
-            store.outbox.fail_part(Some(ticket));
+            store.outbox.fail_item(Some(ticket));
         }
     }
 
@@ -274,7 +274,7 @@ impl<D: Document> Documents<D> {
         sometimes!("orphan kept");
 
         // The author of a push may wait for the acknowledgement, so its ticket waits with the orphan. A repair must
-        // go on, so its part fails at once. The origin of a requeued orphan is not its own, and does not count.
+        // go on, so its item fails at once. The origin of a requeued orphan is not its own, and does not count.
         let may_wait = incoming.origin != Origin::Repair || is_requeued_orphan(&incoming);
         let Incoming { chunk, ticket, from, .. } = incoming;
         planted!(store.faults(), OrphanHeld, let may_wait = false);
@@ -287,7 +287,7 @@ impl<D: Document> Documents<D> {
             stats.dropped("orphans without room");
         }
         for ticket in evicted.tickets {
-            store.outbox.fail_part(Some(ticket));
+            store.outbox.fail_item(Some(ticket));
         }
 
         if !may_wait {

@@ -34,12 +34,12 @@ use crate::api::{Event, LoadId};
 use crate::documents::{ChangeHeader, Cut, Document, Log};
 use crate::faults::planted;
 use crate::replication::store::Store;
+use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{
     DocKey, Image, Snapshot, StoredChange, change_write, changes_from, changes_of,
 };
-use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::sometimes;
 use crate::stats::Stats;
 

@@ -1,7 +1,8 @@
 //! Operator review of quarantined changes.
 //!
 //! A change is quarantined if it fails the *gate* ([`judge`]), which checks its metadata, or its *trial*, which checks
-//! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the verdict.
+//! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the
+//! judgement.
 //!
 //! An operator can ask for two kinds of review:
 //!
@@ -9,10 +10,10 @@
 //! - A *drop* deletes nothing. It sets `dropped` in the row, so that this node no longer reports the change.
 //!
 //! Neither alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one
-//! version reach the same verdict, so a release cannot override the gate.
+//! version reach the same judgement, so a release cannot override the gate.
 //!
 //! A review has three steps. [`Documents::begin_review`] reloads the whole log. [`Documents::apply_review`] changes the
-//! verdicts in its rows. [`Documents::end_review`] answers, after the released changes have had their trial.
+//! judgements in its rows. [`Documents::end_review`] answers, after the released changes have had their trial.
 //!
 //! Meanwhile, the review is the first of the document's *waiters*, its queued requests. Its field `tried` carries the
 //! changes to report from the second step to the third.
@@ -29,8 +30,8 @@ use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
+use crate::replication::store::decode::{extend_log, log_at};
 use crate::replication::store::records::{DocKey, StoredChange};
-use crate::replication::store::stored::{extend_log, log_at};
 use crate::sometimes;
 
 impl<D: Document> Documents<D> {
@@ -50,7 +51,7 @@ impl<D: Document> Documents<D> {
         true
     }
 
-    /// Updates and stages the verdicts of a freshly loaded log, if a review is waiting.
+    /// Updates and stages the judgements of a freshly loaded log, if a review is waiting.
     pub(super) fn apply_review(
         &mut self,
         store: &mut Store,
@@ -64,7 +65,7 @@ impl<D: Document> Documents<D> {
         let Some(before) = &open.log else { return };
         let Some(record) = &mut open.record else { return };
 
-        // Change the verdicts in the rows, and derive the log from them again.
+        // Change the judgements in the rows, and derive the log from them again.
         let base_log = log_at(before.genesis(), open.base.as_ref().map(|base| &base.snapshot));
         let trimmed = base_log.len();
         let modified = match *review {
@@ -101,7 +102,7 @@ impl<D: Document> Documents<D> {
         self.stage(store, key, record);
     }
 
-    /// Reports the verdicts of the `tried` changes, once they are durable.
+    /// Reports the judgements of the `tried` changes, once they are durable.
     pub(crate) fn end_review(&self, store: &mut Store, key: DocKey, id: ReadId, review: Review, tried: &[ChangeHash]) {
         let open = self.cache.get(&key);
         let Some(log) = open.and_then(|open| open.log.as_ref()).filter(|log| !log.is_empty()) else {
@@ -148,14 +149,14 @@ fn release(
 ) -> Vec<usize> {
     let is_selected = |hash: &ChangeHash| selected.is_none_or(|selected| selected == *hash);
 
-    // Rebuild the log in order, so that each change is judged with the new verdicts of its ancestors.
+    // Rebuild the log in order, so that each change is judged with the new judgements of its ancestors.
     let mut judged = Vec::with_capacity(stored.len());
     for (change, header) in stored.iter().zip(headers) {
         if log.contains(&header.hash) || !log.knows_all(&header.deps) {
             break;
         }
         let quarantine = match change.quarantine {
-            Some(old_verdict) if old_verdict == Quarantine::Ancestor || is_selected(&header.hash) => {
+            Some(old_judgement) if old_judgement == Quarantine::Ancestor || is_selected(&header.hash) => {
                 let judgement = judge(&log, header);
                 planted!(faults, ReleaseUnjudged, let judgement = Judgement::Admit);
                 match judgement {
@@ -163,13 +164,13 @@ fn release(
                     Judgement::Admit | Judgement::Known | Judgement::Orphan { .. } => None,
                 }
             }
-            old_verdict => old_verdict,
+            old_judgement => old_judgement,
         };
         log.push(header, quarantine);
         judged.push(quarantine);
     }
 
-    // Copy the verdicts to the rows. A drop is undone if its change was selected, or has left the quarantine.
+    // Copy the judgements to the rows. A drop is undone if its change was selected, or has left the quarantine.
     let mut modified = Vec::new();
     for (index, ((change, header), quarantine)) in stored.iter_mut().zip(headers).zip(judged).enumerate() {
         // Ask the final log, because a later change with the same actor and `seq` can put this one into quarantine.

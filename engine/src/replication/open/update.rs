@@ -23,8 +23,8 @@ use crate::documents::{Cut, Document, DocumentId, Quarantine, Trial};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::knob;
+use crate::replication::store::decode::{Chunks, StoredLog, content_at};
 use crate::replication::store::records::{Image, Snapshot};
-use crate::replication::store::stored::{Chunks, StoredLog, content_at};
 
 /// Smaller jobs run inline, since a handoff would cost more.
 pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;

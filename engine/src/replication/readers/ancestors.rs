@@ -3,7 +3,7 @@
 //! The index has only the local heads, so it cannot tell a peer that is ahead from one that is behind. A peer that is
 //! behind does not know the local heads either, and would answer a request with its whole history.
 //!
-//! A search reads the stored log backwards, in *pieces* of growing size, until it has found all of the peer's heads. On
+//! A search reads the stored log backwards, in *pages* of growing size, until it has found all of the peer's heads. On
 //! the way it collects *landmarks*: the changes at distances 2, 4, 8 and so on from the end. If a head is missing, a
 //! repair request names these, so that the peer can find the common history.
 
@@ -22,9 +22,9 @@ use crate::wire::DocumentHeads;
 
 /// The most searches that read from storage at once.
 const READING_MAX: usize = 16;
-/// The size of the first piece. Each later piece doubles it, up to the maximum.
-const FIRST_PIECE_CHANGES: u32 = 16;
-const PIECE_CHANGES_MAX: u32 = 256;
+/// The size of the first page. Each later page doubles it, up to the maximum.
+const FIRST_PAGE_CHANGES: u32 = 16;
+const PAGE_CHANGES_MAX: u32 = 256;
 /// If the peer is ahead, the search finds nothing. It gives up after this much of the log.
 const SEARCHED_CHANGES_MAX: u32 = 4_096;
 const SEARCHED_BYTES_MAX: usize = 4 << 20;
@@ -48,7 +48,7 @@ struct AncestorSearch {
     /// The length of the log when the search began.
     end: u32,
     /// The number of changes to read next.
-    piece: u32,
+    page: u32,
     /// The bytes that were read so far.
     bytes: usize,
     landmarks: Vec<ChangeHash>,
@@ -67,7 +67,7 @@ impl Searches {
             unseen: heads,
             left: first..stored.end,
             end: stored.end,
-            piece: knob!("piece_changes", FIRST_PIECE_CHANGES),
+            page: knob!("piece_changes", FIRST_PAGE_CHANGES),
             bytes: 0,
             landmarks: Vec::new(),
         });
@@ -107,7 +107,7 @@ impl Searches {
                 store.outbox.emit(Effect::Searched { ticket, document, landmarks });
             } else {
                 let query =
-                    changes_between(&search.key, search.piece_start(), search.left.end, store.limits().window_bytes);
+                    changes_between(&search.key, search.page_start(), search.left.end, store.limits().window_bytes);
                 self.reading.insert(store.outbox.load(query, LoadPurpose::Ancestors), search);
             }
         }
@@ -124,25 +124,25 @@ impl AncestorSearch {
         self.left = 0..0;
     }
 
-    /// The start of the next piece.
-    fn piece_start(&self) -> u32 {
-        self.left.end.saturating_sub(self.piece).max(self.left.start)
+    /// The start of the next page.
+    fn page_start(&self) -> u32 {
+        self.left.end.saturating_sub(self.page).max(self.left.start)
     }
 
-    /// Looks through a loaded piece. Returns `None` if a row is corrupt, or a trim has removed it.
+    /// Looks through a loaded page. Returns `None` if a row is corrupt, or a trim has removed it.
     fn read<D: Document>(&mut self, rows: &[(Bytes, Bytes)], is_complete: bool) -> Option<()> {
         self.bytes += rows.iter().map(|(_, row)| row.len()).sum::<usize>();
-        if !is_complete && self.piece > 1 {
-            // The rows lack the end of the piece, which is needed first. Try again with a smaller piece.
-            self.piece = u32::try_from(rows.len() / 2).ok()?.clamp(1, self.piece / 2);
+        if !is_complete && self.page > 1 {
+            // The rows lack the end of the page, which is needed first. Try again with a smaller page.
+            self.page = u32::try_from(rows.len() / 2).ok()?.clamp(1, self.page / 2);
             return Some(());
         }
 
-        let piece = self.piece_start()..self.left.end;
-        if rows.len() != piece.len() {
+        let page = self.page_start()..self.left.end;
+        if rows.len() != page.len() {
             return None;
         }
-        for ((key, row), index) in rows.iter().zip(piece.clone()).rev() {
+        for ((key, row), index) in rows.iter().zip(page.clone()).rev() {
             let change = StoredChange::read(key, row).filter(|change| change.order == index)?;
             let hash = D::reread(&change.chunk).ok()?.hash;
             self.unseen.retain(|head| *head != hash);
@@ -152,8 +152,8 @@ impl AncestorSearch {
             }
         }
 
-        self.left.end = piece.start;
-        self.piece = (2 * self.piece).min(PIECE_CHANGES_MAX);
+        self.left.end = page.start;
+        self.page = (2 * self.page).min(PAGE_CHANGES_MAX);
         Some(())
     }
 }

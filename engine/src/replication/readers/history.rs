@@ -17,9 +17,9 @@ use crate::identity::ChangeHash;
 use crate::replication::open::update::INLINE_BYTES_MAX;
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
+use crate::replication::store::decode::{extend_log, log_at, read_from};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, StoredChange, changes_between, changes_of};
-use crate::replication::store::stored::{extend_log, log_at, read_from};
 
 /// The listings in progress.
 #[derive(Debug, Default)]

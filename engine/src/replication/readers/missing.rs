@@ -6,7 +6,7 @@
 //! For example, take the chain `a <- b <- c <- d` and a peer whose head is `b`. The frontier starts as `{b}`. Neither
 //! `d` nor `c` is in it, so both are missing. At `b`, the frontier becomes `{a}`, and so the peer has `a` too.
 //!
-//! The caller loads the rows of `next_piece` and passes them to `read`, until no piece is left. `into_missing` then
+//! The caller loads the rows of `next_page` and passes them to `read`, until no page is left. `into_missing` then
 //! gives the result.
 //!
 //! In a trimmed log, the rows before the first change hold the base. The peer needs them too if it lacks a trimmed
@@ -25,9 +25,9 @@ use crate::replication::store::records::StoredChange;
 const FRONTIER_MAX: usize = 4_096;
 /// Beyond this many ranges, the last two merge.
 pub(super) const RANGES_MAX: usize = 32;
-/// A scan reads the log in pieces. The first has this size, and later ones double while their bytes allow it.
-const PIECE_CHANGES: u32 = 256;
-const PIECE_CHANGES_MAX: u32 = 4_096;
+/// A scan reads the log in pages. The first has this size, and later ones double while their bytes allow it.
+const PAGE_CHANGES: u32 = 256;
+const PAGE_CHANGES_MAX: u32 = 4_096;
 
 /// Ascending half-open ranges of log indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,15 +101,15 @@ pub(super) struct LogScan {
     /// ones remain. It stays empty if the log is not trimmed.
     needed: BTreeSet<ChangeHash>,
     /// The number of changes to read next.
-    piece_changes: u32,
+    page_changes: u32,
     /// The unvisited changes that the peer is known to hold.
     frontier: BTreeSet<ChangeHash>,
     missing: MissingRanges,
 }
 
-/// A row of a piece is corrupt or missing.
+/// A row of a page is corrupt or missing.
 #[derive(Debug)]
-pub(super) struct UnreadablePiece;
+pub(super) struct UnreadablePage;
 
 impl LogScan {
     /// Starts at the end of a log of this length. `heads` are the peer's.
@@ -119,7 +119,7 @@ impl LogScan {
             unvisited_end: changes,
             first: 0,
             needed: BTreeSet::new(),
-            piece_changes: knob!("piece_changes", PIECE_CHANGES),
+            page_changes: knob!("piece_changes", PAGE_CHANGES),
             frontier,
             missing: MissingRanges::default(),
         }
@@ -136,38 +136,38 @@ impl LogScan {
     }
 
     /// The next range to read.
-    pub(super) fn next_piece(&self) -> Option<(u32, u32)> {
+    pub(super) fn next_page(&self) -> Option<(u32, u32)> {
         (self.unvisited_end > self.first)
-            .then(|| (self.unvisited_end.saturating_sub(self.piece_changes).max(self.first), self.unvisited_end))
+            .then(|| (self.unvisited_end.saturating_sub(self.page_changes).max(self.first), self.unvisited_end))
     }
 
-    /// Visits the rows of the next piece. `complete` is false if the read stopped at `bytes_max`.
+    /// Visits the rows of the next page. `complete` is false if the read stopped at `bytes_max`.
     pub(super) fn read<D: Document>(
         &mut self,
         entries: &[(Bytes, Bytes)],
         complete: bool,
         bytes_max: usize,
-    ) -> Result<(), UnreadablePiece> {
-        let Some((from, end)) = self.next_piece() else { return Err(UnreadablePiece) };
-        if !complete && self.piece_changes > 1 {
-            // The rows lack the end of the piece, which is needed first. Try again with a smaller piece.
-            self.piece_changes = u32::try_from(entries.len() / 2).unwrap_or(1).clamp(1, self.piece_changes / 2);
+    ) -> Result<(), UnreadablePage> {
+        let Some((from, end)) = self.next_page() else { return Err(UnreadablePage) };
+        if !complete && self.page_changes > 1 {
+            // The rows lack the end of the page, which is needed first. Try again with a smaller page.
+            self.page_changes = u32::try_from(entries.len() / 2).unwrap_or(1).clamp(1, self.page_changes / 2);
             return Ok(());
         }
 
         let mut bytes = 0;
         let mut expected = (from..end).rev();
         for (key, value) in entries.iter().rev() {
-            let change = StoredChange::read(key, value).ok_or(UnreadablePiece)?;
-            let header = D::reread(&change.chunk).map_err(|_| UnreadablePiece)?;
+            let change = StoredChange::read(key, value).ok_or(UnreadablePage)?;
+            let header = D::reread(&change.chunk).map_err(|_| UnreadablePage)?;
             if expected.next() != Some(change.order) {
-                return Err(UnreadablePiece);
+                return Err(UnreadablePage);
             }
             self.visit(change.order, &header.hash, header.deps);
             bytes += key.len() + value.len();
         }
         if expected.next().is_some() {
-            return Err(UnreadablePiece);
+            return Err(UnreadablePage);
         }
 
         self.unvisited_end = from;
@@ -175,7 +175,7 @@ impl LogScan {
             self.mark_unvisited_missing();
         }
         if 2 * bytes <= bytes_max {
-            self.piece_changes = (2 * self.piece_changes).min(PIECE_CHANGES_MAX);
+            self.page_changes = (2 * self.page_changes).min(PAGE_CHANGES_MAX);
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ mod tests {
         let mut scan = LogScan::new(10, Vec::new());
         scan.unvisited_end = 4;
         scan.mark_unvisited_missing();
-        assert_eq!(scan.next_piece(), None);
+        assert_eq!(scan.next_page(), None);
         assert_eq!(scan.into_missing(), MissingRanges::all(4));
     }
 

@@ -5,10 +5,10 @@
 //!
 //! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
 //! - For documents, the peer names the heads that it holds. Each document has up to two [stages](Stage). A [`LogScan`]
-//!   reads the log backwards, one *piece* with each load, to find the changes that the peer lacks. Then the responder
+//!   reads the log backwards, one *page* with each load, to find the changes that the peer lacks. Then the responder
 //!   loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
 //!
-//! A response holds one window, one piece and the scan in memory. Window and piece may each exceed `window_bytes` by
+//! A response holds one window, one page and the scan in memory. Window and page may each exceed `window_bytes` by
 //! one change. A change's `order` is its index in the log.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -132,7 +132,7 @@ impl RepairResponse {
                         self.current = begin_document(record, log, asked, store.faults());
                     }
                 }
-                Some(CurrentDocument { key, stage: Stage::Scan(scan), .. }) => match scan.next_piece() {
+                Some(CurrentDocument { key, stage: Stage::Scan(scan), .. }) => match scan.next_page() {
                     Some((from, to)) => return Some(changes_between(key, from, to, self.window_bytes)),
                     None => self.end_stage(),
                 },
@@ -296,16 +296,16 @@ impl RepairResponses {
                 return;
             }
             Some(CurrentDocument { stage: Stage::Scan(scan), .. }) => {
-                // The scan ends at the start of the log. If no previous piece had a missing change, this one has all.
-                let is_last_piece = complete && scan.next_piece().is_some_and(|(from, _)| from == 0);
-                let piece_has_all_missing = is_last_piece && scan.found_nothing();
+                // The scan ends at the start of the log. If no previous page had a missing change, this one has all.
+                let is_last_page = complete && scan.next_page().is_some_and(|(from, _)| from == 0);
+                let page_has_all_missing = is_last_page && scan.found_nothing();
                 sometimes!("piece too large", !complete);
                 if scan.read::<D>(entries, complete, response.window_bytes).is_err() {
                     return self.skip_unreadable(store, open, number, trimming, stats);
                 }
 
                 // Send these rows at once, instead of loading them again.
-                if piece_has_all_missing {
+                if page_has_all_missing {
                     response.end_stage();
                     response.fill_window(entries);
                 }

@@ -15,9 +15,9 @@ use crate::api::Etag;
 use crate::documents::{Authored, Document, DocumentId, Horizon, Log};
 use crate::faults::Faults;
 use crate::identity::ChangeHash;
+use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, StoredChange, changes_between};
-use crate::replication::store::stored::{Chunks, StoredLog};
 use crate::storage::Query;
 
 /// Reads storage; `None` on failure.

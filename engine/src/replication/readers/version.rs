@@ -29,9 +29,9 @@ use crate::identity::ChangeHash;
 use crate::replication::open::Documents;
 use crate::replication::open::update::INLINE_BYTES_MAX;
 use crate::replication::store::Store;
+use crate::replication::store::decode::{Chunks, StoredLog, extend_log, log_at};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Image, Snapshot, changes_between};
-use crate::replication::store::stored::{Chunks, StoredLog, extend_log, log_at};
 
 /// How far a read searches from a snapshot, which also bounds its time.
 const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;

@@ -5,13 +5,13 @@
 //! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
 //!
 //! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays
-//! unreadable until a peer connects, the document is replaced or deleted, or the report is dismissed.
+//! unreadable until a peer connects, the document is replaced or deleted, or the damage entry is dismissed.
 //!
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
-//! looks intact, but a lost commit may have changed or deleted it. It gets a report too, and each scope gets one more
-//! for the documents that only the lost commits held. A full sync with a *witness* ends these reports: a
-//! peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness connects, or
-//! an operator dismisses them.
+//! looks intact, but a lost commit may have changed or deleted it. It gets a damage entry too, and each scope gets one
+//! more for the documents that only the lost commits held. A full sync with a *witness* ends these damage entries: a
+//! peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness connects,
+//! or an operator dismisses them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -53,11 +53,11 @@ pub(crate) struct Damage {
     is_salvaged: bool,
     is_lost: bool,
     is_readable: bool,
-    /// The node holds all that the cluster has of the document, so its healing needs no further sync. Only the report in
-    /// memory has this flag.
+    /// The node holds all that the cluster has of the document, so its healing needs no further sync. Only the damage
+    /// entry in memory has this flag.
     #[serde(skip)]
     is_current: bool,
-    /// Lost commits may have changed the document. Stored after the report, where earlier releases do not look.
+    /// Lost commits may have changed the document. Stored after the damage entry, where earlier releases do not look.
     #[serde(skip)]
     is_doubtful: bool,
 }
@@ -86,7 +86,7 @@ impl Damage {
         self.is_doubtful && self.changes == 0
     }
 
-    /// Whether the log is rebuilt, and a sync can still change the report.
+    /// Whether the log is rebuilt, and a sync can still change the damage entry.
     const fn awaits_peers(&self) -> bool {
         self.is_salvaged && !(self.is_lost && self.is_readable)
     }
@@ -114,28 +114,28 @@ pub(crate) type RowCounts = BTreeMap<DocKey, (u32, u32)>;
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
     damaged: BTreeMap<DocKey, Damage>,
-    /// The keys of `damaged` by the numbers of their reports.
+    /// The keys of `damaged` by the numbers of their damage entries.
     numbers: BTreeMap<u64, DocKey>,
     /// The keys of `damaged` whose documents are doubtful.
     doubtful: BTreeSet<DocKey>,
-    /// The new states that await storage, in the order of their completions. `None` ends a report.
+    /// The new states that await storage, in the order of their completions. `None` ends a damage entry.
     saving: VecDeque<(DocKey, Option<Damage>)>,
     healed: u64,
-    /// The documents whose reports the store has lost, until [`Healing::recall`].
-    lost_reports: Vec<DocKey>,
+    /// The documents whose damage entries the store has lost, until [`Healing::recall`].
+    lost_entries: Vec<DocKey>,
     /// The store has lost commits, and the records up to this sequence number are older. Until [`Healing::recall`].
     doubted_until: Option<u64>,
 }
 
 impl Healing {
-    /// Ignores unrelated keys. A store leaves an empty row in place of a damaged report.
+    /// Ignores unrelated keys. A store leaves an empty row in place of a damaged damage entry.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == LOST_COMMITS_KEY {
             self.doubted_until = Some(value.try_into().map_or(u64::MAX, u64::from_be_bytes));
         }
         let Some(document) = document_in(key, DAMAGED) else { return Ok(()) };
         if value.is_empty() {
-            self.lost_reports.push(document);
+            self.lost_entries.push(document);
         } else {
             self.insert(document, Damage::read(value)?);
         }
@@ -179,8 +179,8 @@ impl Healing {
 
     /// Hides previously damaged, incomplete and doubtful documents.
     pub(crate) fn recall(&mut self, cx: &mut RecoveryContext<'_, impl Document>, rows: Option<RowCounts>) {
-        for key in std::mem::take(&mut self.lost_reports) {
-            self.renew_report(cx, key, rows.as_ref().and_then(|rows| rows.get(&key)).map_or(0, |(_, end)| *end));
+        for key in std::mem::take(&mut self.lost_entries) {
+            self.renew_entry(cx, key, rows.as_ref().and_then(|rows| rows.get(&key)).map_or(0, |(_, end)| *end));
         }
         for (key, damage) in &self.damaged {
             cx.store.set_hidden(*key, !damage.is_readable);
@@ -203,7 +203,7 @@ impl Healing {
         for key in older.chain(without_record).chain(scopes).collect::<Vec<_>>() {
             let known = self.damaged.get(&key).cloned();
             let mut damage = known.unwrap_or_else(|| Damage {
-                number: cx.retained.next_report_number(),
+                number: cx.retained.next_entry_number(),
                 document: cx.store.index().id(&key),
                 is_salvaged: true,
                 ..Damage::default()
@@ -233,11 +233,11 @@ impl Healing {
         }
     }
 
-    /// A rebuilt log looks complete, so only the report showed that it lacks changes. At least one is missing.
-    fn renew_report(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, rows_end: u32) {
+    /// A rebuilt log looks complete, so only the damage entry showed that it lacks changes. At least one is missing.
+    fn renew_entry(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, rows_end: u32) {
         let record = cx.store.index().record(&key);
         let damage = Damage {
-            number: cx.retained.next_report_number(),
+            number: cx.retained.next_entry_number(),
             document: cx.store.index().id(&key),
             changes: record.as_ref().map_or(rows_end, |record| record.changes.saturating_add(1)),
             missing: 1,
@@ -273,7 +273,7 @@ impl Healing {
 
         let mut damage = self
             .remove(&key)
-            .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
+            .unwrap_or_else(|| Damage { number: cx.retained.next_entry_number(), ..Damage::default() });
         damage.document = cx.store.index().id(&key).or(damage.document);
         damage.changes = damage.changes.max(changes);
         damage.missing = changes;
@@ -317,7 +317,7 @@ impl Healing {
         self.damaged.values().any(|damage| !damage.is_readable)
     }
 
-    /// Whether a new state of the report awaits storage.
+    /// Whether a new state of the damage entry awaits storage.
     pub(crate) fn is_saving(&self, key: &DocKey) -> bool {
         self.saving.iter().any(|(saved, _)| saved == key)
     }
@@ -383,8 +383,14 @@ impl Healing {
         }
     }
 
-    /// The reports to [conclude](Healing::conclude) after a full sync of the scope, and whether more are waiting.
-    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope, has_witness: bool) -> (Vec<(DocKey, Damage)>, bool) {
+    /// The damage entries to [conclude](Healing::conclude) after a full sync of the scope, and whether more are
+    /// waiting.
+    pub(crate) fn entries_to_conclude(
+        &self,
+        index: &Index,
+        scope: &Scope,
+        has_witness: bool,
+    ) -> (Vec<(DocKey, Damage)>, bool) {
         let of_scope = || self.of_scope(index, *scope == Scope::Global);
         let mut doubts = of_scope().filter(|(_, damage)| damage.is_doubtful && (has_witness || !damage.is_lost));
         let due = of_scope().filter(|(_, damage)| !damage.is_doubtful).chain(doubts.by_ref().take(DOUBTS_AT_ONCE_MAX));
@@ -450,7 +456,7 @@ impl Healing {
         false
     }
 
-    /// Runs [`Task::EndHealing`]: ends the report if the document is whole again, and otherwise reports the loss.
+    /// Runs [`Task::EndHealing`]: ends the damage entry if the document is whole again, and otherwise reports the loss.
     pub(crate) fn end_healing(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         cx.open.drop_orphans(cx.store, &key);
         let Some(mut damage) = self.damaged.get(&key).filter(|damage| damage.awaits_peers()).cloned() else { return };
@@ -459,7 +465,7 @@ impl Healing {
         if damage.is_readable {
             damage.is_doubtful = false;
         } else if damage.is_lost && !damage.is_doubtful {
-            // The report says so already.
+            // The damage entry says so already.
             return;
         }
 
@@ -478,7 +484,7 @@ impl Healing {
         cx.open.rewrite_record(cx.store, key);
     }
 
-    /// Stores the new state of a report, which takes effect once it is durable. `None` ends the report.
+    /// Stores the new state of a damage entry, which takes effect once it is durable. `None` ends the damage entry.
     fn save(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
         let will_hide = damage.as_ref().is_some_and(|damage| !damage.is_readable);
         cx.store.write(Damage::write(&key, damage.as_ref()));
@@ -501,7 +507,7 @@ impl Healing {
         self.saving.push_back((key, damage));
     }
 
-    /// The next full sync leads to the same report again.
+    /// The next full sync leads to the same damage entry again.
     pub(crate) fn on_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>) {
         self.saving.pop_front();
         cx.retained.want_all_syncs();
@@ -548,7 +554,7 @@ impl Healing {
         self.numbers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(shown).take(limit).collect()
     }
 
-    /// Removes a report, and unhides its document. Dismissing lost commits also dismisses the scope's doubtful
+    /// Removes a damage entry, and unhides its document. Dismissing lost commits also dismisses the scope's doubtful
     /// documents. System records are exempt, because a lost commit may have revoked a token.
     ///
     /// Returns the documents, whose records must then be rewritten.
@@ -558,19 +564,19 @@ impl Healing {
         let mut keys = vec![key];
         if is_lost_commits(&key) {
             let is_plain = |id: &DocumentId| !is_system(id.collection());
-            let reports = self.of_scope(index, index.is_in_scope(&key, &Scope::Global));
+            let entries = self.of_scope(index, index.is_in_scope(&key, &Scope::Global));
             let accepted =
-                reports.filter(|(_, it)| it.is_only_doubtful() && it.document.as_ref().is_some_and(is_plain));
+                entries.filter(|(_, it)| it.is_only_doubtful() && it.document.as_ref().is_some_and(is_plain));
             keys.extend(accepted.map(|(key, _)| *key));
         }
 
         for key in &keys {
-            self.dismiss_report(cx, *key);
+            self.dismiss_entry(cx, *key);
         }
         Some(keys)
     }
 
-    fn dismiss_report(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
+    fn dismiss_entry(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey) {
         let changes = self.damaged.get(&key).map_or(0, |damage| damage.changes);
         if self.needs_salvage(&key) && !cx.store.index().contains(&key) && cx.open.get(&key).is_none() {
             cx.store.remove_rows(&key, 0..changes);
@@ -582,7 +588,7 @@ impl Healing {
     }
 }
 
-/// The key of the report that stands for a scope's lost commits. It sorts behind the scope's documents.
+/// The key of the damage entry that stands for a scope's lost commits. It sorts behind the scope's documents.
 fn lost_commits_of(index: &Index, scope: &Scope) -> DocKey {
     let key = index.key_prefix(scope, &[u8::MAX; DOC_KEY_BYTES - SCOPE_TAG_BYTES]);
     DocKey::from_slice(&key).expect("a tag and a name make a key")

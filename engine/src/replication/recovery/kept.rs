@@ -14,9 +14,9 @@ use crate::documents::lineage::ActorBytes;
 use crate::documents::replay::{OldLog, Replay};
 use crate::documents::{ChangeHeader, Document, DocumentId, Lineage};
 use crate::faults::Faults;
+use crate::replication::store::decode::StoredLog;
 use crate::replication::store::meta::KEPT;
 use crate::replication::store::records::{DocKey, change_key};
-use crate::replication::store::stored::StoredLog;
 use crate::storage::{Query, Table, Write};
 
 /// A replay holds the whole log in memory. Of a larger one, the entry keeps only the value and its conflicts.

@@ -21,9 +21,9 @@ use crate::documents::{
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::countdowns::{Countdown, Countdowns};
+use crate::replication::store::decode::{StoredLog, log_at};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::DocumentRecord;
-use crate::replication::store::stored::{StoredLog, log_at};
 use crate::sometimes;
 
 /// An old log beside the new one that replaces it.

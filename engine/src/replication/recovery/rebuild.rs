@@ -24,9 +24,9 @@ use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
 use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::countdowns::{Countdown, Countdowns};
+use crate::replication::store::decode::{StoredLog, content_at, extend_log, log_at};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
-use crate::replication::store::stored::{StoredLog, content_at, extend_log, log_at};
 use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
 

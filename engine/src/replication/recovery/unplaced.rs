@@ -11,14 +11,14 @@
 //! |---|---|
 //! | [`entry`] | one entry and its row |
 //! | [`placement`] | decides an entry's next step, and what this node may write |
-//! | [`runs`] | finishes the replays that earlier releases have left pending |
+//! | [`legacy`] | finishes the replays that earlier releases have left pending |
 //!
 //! A new state of an entry takes effect once it is durable. Meanwhile, requests for its document
-//! [wait](super::holds) if the entry has edits of this node.
+//! [wait](super::replay_waits) if the entry has edits of this node.
 
 pub(super) mod entry;
+mod legacy;
 mod placement;
-mod runs;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -28,8 +28,8 @@ use bytes::Bytes;
 use self::entry::{Edits, UnplacedEntry};
 use self::placement::{Placement, PlacingStep, ReplaySource};
 use super::RecoveryContext;
-use super::holds::Holds;
 use super::kept::OpenKept;
+use super::replay_waits::ReplayWaits;
 use crate::documents::replay::{Outcome, Replay, ReplayProgress};
 use crate::documents::{Document, DocumentId, Lineage};
 use crate::faults::planted;
@@ -47,7 +47,7 @@ use crate::time::Instant;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnplacedEdits {
-    holds: Holds,
+    waits: ReplayWaits,
     entries: BTreeMap<u64, UnplacedEntry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
     saving: VecDeque<Option<UnplacedEntry>>,
@@ -117,7 +117,7 @@ impl UnplacedEdits {
     ) -> Clearance {
         planted!(cx.store.faults(), UnplacedDropped, return Clearance::Covered);
         upkeep!("late edits set aside");
-        let number = cx.retained.next_report_number();
+        let number = cx.retained.next_entry_number();
         let mut writes = Vec::new();
         if let Some(log) = &mut edits.extension.log {
             log.number = number;
@@ -131,7 +131,7 @@ impl UnplacedEdits {
     /// Returns whether the entry existed.
     pub(crate) fn dismiss(&mut self, store: &mut Store, number: u64) -> bool {
         let Some(entry) = self.entries.remove(&number) else { return false };
-        self.holds.remove(&entry.document, number);
+        self.waits.remove(&entry.document, number);
         self.release(store, &entry);
         self.dismissed.insert(number, entry);
         true
@@ -148,7 +148,7 @@ impl UnplacedEdits {
         let Some(entry) = self.saving.pop_front().expect("completions return in order") else { return };
         assert_eq!(entry.number, number, "completions return in order");
         if entry.awaits_own_replay() {
-            self.holds.add(&entry.document, number, now);
+            self.waits.add(&entry.document, number, now);
         }
         if entry.is_pending() {
             cx.retained.want_sync(entry.document.scope());
@@ -176,7 +176,7 @@ impl UnplacedEdits {
     fn save(&mut self, store: &mut Store, number: u64, entry: Option<UnplacedEntry>) {
         self.outdated.insert(number);
         self.replays.remove(&number);
-        if self.entries.get(&number).is_some_and(|known| known.edits.runs.is_some()) {
+        if self.entries.get(&number).is_some_and(|known| known.edits.legacy_edits.is_some()) {
             store.write(meta_removal(PAUSED, &number.to_be_bytes()));
         }
 
@@ -196,7 +196,7 @@ impl UnplacedEdits {
         document: &DocumentId,
     ) -> DocKey {
         let key = cx.store.index().key(document);
-        self.holds.expire(document);
+        self.waits.expire(document);
         cx.open.push_waiter(key, document, Waiter::Unplaced(number));
         key
     }
@@ -206,8 +206,8 @@ impl UnplacedEdits {
         self.replays.remove(&number);
         let Some(entry) = self.entries.get(&number) else { return };
         if entry.awaits_own_replay() {
-            self.holds.add(&entry.document, number, Instant::ZERO);
-            self.holds.expire(&entry.document);
+            self.waits.add(&entry.document, number, Instant::ZERO);
+            self.waits.expire(&entry.document);
         }
         cx.retained.want_sync(entry.document.scope());
     }
@@ -234,7 +234,7 @@ impl UnplacedEdits {
         are_members_current: bool,
     ) -> Option<Placement> {
         let entry = self.entries.get(&number).filter(|entry| !self.outdated.contains(&entry.number))?.clone();
-        self.holds.remove(&entry.document, number);
+        self.waits.remove(&entry.document, number);
         let present = cx.open.lineage(&key)?;
         if !entry.is_pending() {
             self.review(cx, key, &entry, &present);
@@ -249,11 +249,11 @@ impl UnplacedEdits {
             (PlacingStep::ReplayLog, Some(None)) => self.conclude(cx, key, &entry, Outcome::whole()),
             (PlacingStep::ReplayLog, None) => {
                 cx.store.outbox.load(entry.edits.extension.log.as_ref()?.query(), LoadPurpose::Kept(key, number));
-                self.holds.pause(&entry.document, number);
+                self.waits.pause(&entry.document, number);
             }
-            (PlacingStep::ReplayRuns(runs), _) => {
+            (PlacingStep::ReplayLegacy(legacy_edits), _) => {
                 let may_create = entry.edits.created_by.is_some() && present.creations.is_empty();
-                return Some(Placement::new(&entry, ReplaySource::Runs { runs, may_create }, permit));
+                return Some(Placement::new(&entry, ReplaySource::Legacy { legacy_edits, may_create }, permit));
             }
             (PlacingStep::Conclude(outcome), _) => self.conclude(cx, key, &entry, outcome),
             (PlacingStep::Wait, _) => self.wait(cx, key, entry, &present),
@@ -297,7 +297,7 @@ impl UnplacedEdits {
         if let ReplaySource::Log(replay) = source {
             self.replays.insert(number, Some(replay));
         }
-        self.holds.pause(&document, number);
+        self.waits.pause(&document, number);
 
         // A completion needs a write, and a slice may have had none. An earlier release's pause is obsolete anyway.
         cx.store.write(meta_removal(PAUSED, &number.to_be_bytes()));
@@ -307,7 +307,7 @@ impl UnplacedEdits {
     /// Queues the next slice before all requests for the document.
     pub(crate) fn resume(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, number: u64) {
         let Some(UnplacedEntry { document, .. }) = self.entries.get(&number) else { return };
-        self.holds.resume(document);
+        self.waits.resume(document);
         if cx.open.get(&key).is_some() {
             cx.open.push_first_waiter(&key, Waiter::Unplaced(number));
         } else {
@@ -317,7 +317,7 @@ impl UnplacedEdits {
 
     pub(crate) fn on_slice_refused(&mut self, cx: &mut RecoveryContext<'_, impl Document>, number: u64) {
         if let Some(entry) = self.entries.get(&number) {
-            self.holds.remove(&entry.document, number);
+            self.waits.remove(&entry.document, number);
         }
         self.retry(cx, number);
     }
@@ -364,7 +364,7 @@ impl UnplacedEdits {
 
         // `apply --all` goes by number, and must not end with a losing version.
         for mut loser in listed.take_losing_versions() {
-            loser.number = std::mem::replace(&mut listed.number, cx.retained.next_report_number());
+            loser.number = std::mem::replace(&mut listed.number, cx.retained.next_entry_number());
             self.save(cx.store, loser.number, Some(loser));
         }
         self.save(cx.store, listed.number, Some(listed));
@@ -394,33 +394,28 @@ impl UnplacedEdits {
 /// The requests that wait for a replay.
 impl UnplacedEdits {
     /// Call once, when the node starts.
-    pub(crate) fn hold_recovered(&mut self, now: Instant) {
+    pub(crate) fn wait_for_recovered(&mut self, now: Instant) {
         for entry in self.entries.values().filter(|entry| entry.awaits_own_replay()) {
-            self.holds.add(&entry.document, entry.number, now);
+            self.waits.add(&entry.document, entry.number, now);
         }
     }
 
     /// Whether requests for the document wait for a replay.
-    pub(crate) fn is_held(&self, document: &DocumentId) -> bool {
-        self.holds.contains(document)
+    pub(crate) fn delays_requests(&self, document: &DocumentId) -> bool {
+        self.waits.contains(document)
     }
 
-    /// See [`Holds::holds_back`].
-    pub(crate) fn holds_back(
-        &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
-        key: DocKey,
-        now: Instant,
-    ) -> bool {
-        self.holds.holds_back(cx, key, now)
+    /// See [`ReplayWaits::must_wait`].
+    pub(crate) fn must_wait(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+        self.waits.must_wait(cx, key, now)
     }
 
-    pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
-        self.holds.poll_timeout()
+    pub(crate) fn poll_wait_timeout(&self) -> Option<Instant> {
+        self.waits.poll_timeout()
     }
 
     /// The next document with an expired hold and queued requests.
-    pub(crate) fn pop_ended_hold(&mut self, now: Instant) -> Option<DocKey> {
-        self.holds.pop_ended(now)
+    pub(crate) fn pop_ended_wait(&mut self, now: Instant) -> Option<DocKey> {
+        self.waits.pop_ended(now)
     }
 }

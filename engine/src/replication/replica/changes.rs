@@ -71,7 +71,7 @@ impl<D: Document> Replica<D> {
 
         let Ok(header) = D::header(&incoming.chunk) else {
             stats.dropped("malformed change");
-            self.store.outbox.fail_part(incoming.ticket);
+            self.store.outbox.fail_item(incoming.ticket);
             return true;
         };
         planted!(self.store.faults(), TombstoneDropped if self.skip_delete(&header, incoming.ticket), return true);
@@ -102,7 +102,7 @@ impl<D: Document> Replica<D> {
         if header.kind != ChangeKind::Delete {
             return false;
         }
-        self.store.outbox.complete_part(ticket);
+        self.store.outbox.complete_item(ticket);
         ticket.is_some()
     }
 

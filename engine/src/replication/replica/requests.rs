@@ -86,7 +86,7 @@ impl<D: Document> Replica<D> {
         let index = self.index();
         let key = index.key(document);
         let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && self.open.get(&key).is_none();
-        let awaits_replay = || self.recovery.unplaced.is_held(document);
+        let awaits_replay = || self.recovery.unplaced.delays_requests(document);
         if is_unknown && !awaits_replay() {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));
         }
@@ -191,9 +191,9 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) {
         if let Some(ticket) = ticket {
-            // One more part keeps the delivery open until all its documents are queued.
-            let parts = changes.iter().map(|document| document.changes.len()).sum::<usize>() + 1;
-            self.store.outbox.begin_delivery(ticket, parts);
+            // One more item keeps the delivery open until all its documents are queued.
+            let items = changes.iter().map(|document| document.changes.len()).sum::<usize>() + 1;
+            self.store.outbox.begin_delivery(ticket, items);
         }
 
         for DocumentChanges { document, changes } in changes {
@@ -219,8 +219,8 @@ impl<D: Document> Replica<D> {
             self.advance(key, now, stats);
         }
 
-        // Release the extra part.
-        self.store.outbox.complete_part(ticket);
+        // Release the extra item.
+        self.store.outbox.complete_item(ticket);
     }
 
     /// Whether a document that a peer names has a valid name, in a scope that this node replicates.
@@ -252,16 +252,16 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) {
-        // A task is one part. For changes, `receive` begins the delivery again with their number.
+        // A task is one item. For changes, `receive` begins the delivery again with their number.
         self.store.outbox.begin_delivery(ticket, 1);
         if self.is_closed {
-            return self.store.outbox.fail_part(Some(ticket));
+            return self.store.outbox.fail_item(Some(ticket));
         }
 
         let (origin, changes) = match transfer {
             Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
             Transfer::FromCluster(changes) => {
-                // A base travels in pieces ahead of the changes. If the cluster sends one, it replaces the leaf's.
+                // A base travels in parts ahead of the changes. If the cluster sends one, it replaces the leaf's.
                 if changes.first().is_some_and(|chunk| base::is_part(chunk)) {
                     self.note_outranked(&document);
                 }

@@ -76,7 +76,7 @@ impl<D: Document> Replica<D> {
         // Or late edits of the document await their replay, so that the content still lacks them.
         let may_be_healed = self.index().is_hidden(&key) && self.recovery.healing.is_saving(&key);
         let (recovery, mut cx) = self.recovery();
-        if may_be_healed || recovery.unplaced.holds_back(&mut cx, key, now) {
+        if may_be_healed || recovery.unplaced.must_wait(&mut cx, key, now) {
             // The changes that a replay waits for must not queue behind the request.
             return self.open.yield_to_incoming(&key);
         }
@@ -260,7 +260,7 @@ impl<D: Document> Replica<D> {
             match task {
                 Task::Rebuild(_) | Task::Forget { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => {
                     // Tell the transfer or repair that waits for this task.
-                    self.store.outbox.fail_part(task.ticket());
+                    self.store.outbox.fail_item(task.ticket());
                 }
                 Task::Discard { ticket } => self.leaf.cancel_discard(&mut self.store, ticket),
                 Task::CommitTrim => self.retained.abandon_trim(),

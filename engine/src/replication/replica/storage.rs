@@ -145,7 +145,7 @@ impl<D: Document> Replica<D> {
             Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
             Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
             Completion::Review { id, answer } => cx.store.outbox.event(Event::Reviewed(id, Ok(answer))),
-            Completion::Ticket(ticket) => cx.store.outbox.complete_part(Some(ticket)),
+            Completion::Ticket(ticket) => cx.store.outbox.complete_item(Some(ticket)),
             Completion::Removed { key, removal, deleted } => {
                 cx.open.on_removed(&key);
                 let was_indexed = cx.store.on_removed(key, removal, deleted.map(|summary| *summary));
@@ -177,7 +177,7 @@ impl<D: Document> Replica<D> {
         self.store.outbox.emit(Effect::Started);
         if self.store.start() {
             sometimes!("asked before the start", self.waiting() > 0);
-            self.recovery.unplaced.hold_recovered(now);
+            self.recovery.unplaced.wait_for_recovered(now);
             for key in self.open.keys() {
                 self.advance(key, now, stats);
             }
@@ -496,7 +496,7 @@ impl<D: Document> Replica<D> {
                 recovery.commit_rebuild(&mut cx, key, id, &cause, new);
             }
             Err(why) => {
-                self.store.outbox.fail_part(cause.ticket());
+                self.store.outbox.fail_item(cause.ticket());
                 self.on_unreadable(key, stats);
                 if why == NotRebuilt::Damaged {
                     self.start_healing(key);

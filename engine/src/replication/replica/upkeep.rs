@@ -10,8 +10,8 @@
 //!
 //! The engine drives two cycles:
 //!
-//! - **Dropping history.** `set_members` names the members to wait for, and `collect` counts their reports. Timers then
-//!   call `advance_rounds`, and `sweep`, which queues the trims and purges that the rounds allow.
+//! - **Dropping history.** `set_members` names the members to wait for, and `collect` counts their damage entries.
+//!   Timers then call `advance_rounds`, and `sweep`, which queues the trims and purges that the rounds allow.
 //! - **Recovery.** Healing and replays must first see all that the peers hold, so the replica asks for a full sync with
 //!   `want_sync`. The engine runs it and calls `on_synced`, which does a bounded amount of work, and may ask again.
 
@@ -182,7 +182,7 @@ impl<D: Document> Replica<D> {
 
     /// Whether the document's rows are being replaced, or its requests wait for a replay.
     pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
-        self.recovery.unplaced.is_held(id) || self.store.is_replacing(&self.index().key(id))
+        self.recovery.unplaced.delays_requests(id) || self.store.is_replacing(&self.index().key(id))
     }
 
     /// Whether this node has damage that it has not given up as lost.
@@ -230,7 +230,8 @@ impl<D: Document> Replica<D> {
         self.retained.on_synced(scope, synced);
 
         // The peers have nothing more of the damaged documents, so each is now either healed or lost.
-        let (damaged, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
+        let (damaged, has_more) =
+            self.recovery.healing.entries_to_conclude(self.store.index(), scope, synced.has_witness);
         if has_more {
             self.retained.want_sync(scope);
         }
@@ -294,13 +295,13 @@ impl<D: Document> Replica<D> {
     }
 
     /// When the next request stops waiting for a replay.
-    pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
-        self.recovery.unplaced.poll_hold_timeout()
+    pub(crate) fn poll_wait_timeout(&self) -> Option<Instant> {
+        self.recovery.unplaced.poll_wait_timeout()
     }
 
     /// Advances the documents whose requests have waited long enough for a replay.
-    pub(crate) fn end_holds(&mut self, now: Instant, stats: &mut Stats) {
-        while let Some(key) = self.recovery.unplaced.pop_ended_hold(now) {
+    pub(crate) fn end_replay_waits(&mut self, now: Instant, stats: &mut Stats) {
+        while let Some(key) = self.recovery.unplaced.pop_ended_wait(now) {
             self.advance(key, now, stats);
         }
     }
@@ -338,13 +339,13 @@ impl<D: Document> Replica<D> {
     /// Replaces an unplaced edit with a leaf's own rows, in one batch.
     pub(super) fn relist(&mut self, ticket: Ticket, number: u64, rows: Vec<Write>, now: Instant, stats: &mut Stats) {
         if !self.dismiss(number, now, stats) {
-            return self.store.outbox.fail_part(Some(ticket));
+            return self.store.outbox.fail_item(Some(ticket));
         }
         self.store.extend(rows);
         self.store.then(Completion::Ticket(ticket));
     }
 
-    /// Removes an unplaced edit or damage report. Returns whether it existed.
+    /// Removes an unplaced edit or damage entry. Returns whether it existed.
     pub(crate) fn dismiss(&mut self, number: u64, now: Instant, stats: &mut Stats) -> bool {
         if self.store.is_failed() {
             return false;

@@ -104,7 +104,7 @@ impl<D: Document> Replica<D> {
             && !record.deleted
             && !is_system(record.id.collection())
             && !self.index().is_hidden(key)
-            && !self.recovery.unplaced.is_held(&record.id)
+            && !self.recovery.unplaced.delays_requests(&record.id)
     }
 
     /// Only for a planted bug: trusts a first change.

@@ -9,7 +9,7 @@
 //! A change numbers its operations upwards from the greatest *counter* among its ancestors, which it *builds on*. A low
 //! counter late in the log therefore reveals a change that is concurrent with early ones. A *page* is a run of stored
 //! changes, and the *cut* is the point up to which the base replaces them. The sweep that starts trims keeps its
-//! backoff in the document's `marks`.
+//! backoff in the document's `lengths`.
 //!
 //! For example, the first page has the counters 1 to 100, and a change of the second builds on 60. The base after the
 //! first page then replaces only changes whose counters are below 60.
@@ -38,9 +38,9 @@ use crate::replication::open::Documents;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
 use crate::replication::store::base::{Base, Rank};
+use crate::replication::store::decode::{Chunks, content_at, extend_log, log_at, read_from};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, Image, Snapshot, StoredChange, changes_between};
-use crate::replication::store::stored::{Chunks, content_at, extend_log, log_at, read_from};
 use crate::retention::TrimFailure;
 use crate::stats::Stats;
 
@@ -210,9 +210,9 @@ impl<D: Document> Retained<D> {
             return;
         }
         let Some(record) = store.index().record(&key) else { return };
-        let Some(marks) = self.marks.get_mut(&key) else { return };
-        marks.tried = target;
-        marks.attempts += 1;
+        let Some(lengths) = self.lengths.get_mut(&key) else { return };
+        lengths.tried = target;
+        lengths.attempts += 1;
         upkeep!("trim begun");
 
         let trimmer = Trimmer {
@@ -259,7 +259,7 @@ impl<D: Document> Retained<D> {
         self.trim.as_ref().map(|trim| trim.key)
     }
 
-    /// The documents whose last trim has failed, up to a limit. The sweep retries when further changes have expired.
+    /// The documents whose last trim has failed, up to a limit. The sweep retries when further changes are old enough.
     ///
     /// Deleted documents are left out, because their purge drops the whole history.
     pub(super) fn trim_failures(&self, store: &Store) -> BTreeMap<DocumentId, TrimFailure> {
@@ -337,16 +337,16 @@ impl<D: Document> Retained<D> {
 
     /// Ends the running trim without a backoff, so that the next round retries.
     pub(crate) fn abandon_trim(&mut self) {
-        if let Some(marks) = self.trim.take().and_then(|trim| self.marks.get_mut(&trim.key)) {
-            marks.tried = 0;
-            marks.attempts = 0;
+        if let Some(lengths) = self.trim.take().and_then(|trim| self.lengths.get_mut(&trim.key)) {
+            lengths.tried = 0;
+            lengths.attempts = 0;
         }
     }
 
     /// Enters a durable base into the index, and continues the trim.
     pub(crate) fn on_trimmed(&mut self, store: &mut Store, key: DocKey, base: Rank) {
         self.trimmed_changes += u64::from(store.set_base(&key, base));
-        self.marks.entry(key).and_modify(|marks| marks.attempts = 0);
+        self.lengths.entry(key).and_modify(|lengths| lengths.attempts = 0);
         self.failed_trims.remove(&key);
         if self.trim.as_ref().is_some_and(|trim| trim.key == key) {
             self.load_next_page(store);

@@ -32,7 +32,7 @@ pub(crate) const JUMPED: &[u8] = b"jumped";
 pub(crate) const PURGED: &[u8] = b"purged/";
 /// For each document that is long enough to trim, its number of changes at earlier index positions. This turns a
 /// stable position into a number of changes to trim.
-pub(crate) const MARKS: &[u8] = b"marks/";
+pub(crate) const PAST_LENGTHS: &[u8] = b"marks/";
 /// One row for each unplaced edit.
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
 /// The rows of the old log of each unplaced edit. The prefix sorts after all that a start reads.

@@ -121,7 +121,7 @@ pub(crate) enum LoadPurpose {
     Kept(DocKey, u64),
     /// Changes for the repair response of this number.
     Serve(u64),
-    /// A piece of a log in which to search for a peer's heads.
+    /// A page of a log in which to search for a peer's heads.
     Ancestors,
     /// Rows for the scrub.
     Scrub,
@@ -138,9 +138,9 @@ pub(crate) struct Outbox {
 
 #[derive(Debug)]
 struct Delivery {
-    /// The number of parts that are not settled yet.
+    /// The number of items that have not ended yet.
     outstanding: usize,
-    /// Whether all settled parts are durable.
+    /// Whether all ended items are durable.
     complete: bool,
 }
 
@@ -192,16 +192,16 @@ impl Outbox {
         self.loads.len()
     }
 
-    /// [`Effect::Delivered`] follows once this many parts are [settled](Outbox::delivered).
-    pub(crate) fn begin_delivery(&mut self, ticket: Ticket, parts: usize) {
-        self.deliveries.insert(ticket, Delivery { outstanding: parts, complete: true });
+    /// [`Effect::Delivered`] follows once this many items have [ended](Outbox::delivered).
+    pub(crate) fn begin_delivery(&mut self, ticket: Ticket, items: usize) {
+        self.deliveries.insert(ticket, Delivery { outstanding: items, complete: true });
     }
 
-    /// Settles parts of a delivery. `complete` means that they are durable.
-    pub(crate) fn delivered(&mut self, ticket: Option<Ticket>, parts: usize, complete: bool) {
+    /// Ends items of a delivery. `complete` means that they are durable.
+    pub(crate) fn delivered(&mut self, ticket: Option<Ticket>, items: usize, complete: bool) {
         let Some(ticket) = ticket else { return };
         let Some(delivery) = self.deliveries.get_mut(&ticket) else { return };
-        delivery.outstanding = delivery.outstanding.saturating_sub(parts);
+        delivery.outstanding = delivery.outstanding.saturating_sub(items);
         delivery.complete &= complete;
 
         if delivery.outstanding == 0 {
@@ -212,13 +212,13 @@ impl Outbox {
         }
     }
 
-    /// Settles one part of a delivery as durable.
-    pub(crate) fn complete_part(&mut self, ticket: Option<Ticket>) {
+    /// Ends one item of a delivery as durable.
+    pub(crate) fn complete_item(&mut self, ticket: Option<Ticket>) {
         self.delivered(ticket, 1, true);
     }
 
-    /// Settles one part as dropped, which makes its delivery incomplete.
-    pub(crate) fn fail_part(&mut self, ticket: Option<Ticket>) {
+    /// Ends one item as dropped, which makes its delivery incomplete.
+    pub(crate) fn fail_item(&mut self, ticket: Option<Ticket>) {
         self.delivered(ticket, 1, false);
     }
 
@@ -233,14 +233,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delivery_ends_once_and_is_complete_only_if_all_parts_are() {
+    fn a_delivery_ends_once_and_is_complete_only_if_all_items_are() {
         let (mut outbox, ticket) = (Outbox::default(), Ticket(7));
         outbox.begin_delivery(ticket, 3);
-        outbox.fail_part(Some(ticket));
-        outbox.complete_part(Some(ticket));
+        outbox.fail_item(Some(ticket));
+        outbox.complete_item(Some(ticket));
         assert!(outbox.poll_effect().is_none());
-        outbox.complete_part(Some(ticket));
-        outbox.complete_part(Some(ticket));
+        outbox.complete_item(Some(ticket));
+        outbox.complete_item(Some(ticket));
         assert!(matches!(outbox.poll_effect(), Some(Effect::Delivered { ticket: Ticket(7), complete: false })));
         assert!(outbox.poll_effect().is_none());
     }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::documents::{CHANGE_BYTES_MAX, Document};
 use crate::identity::ChangeHash;
+use crate::replication::store::decode::read_from;
 use crate::replication::store::records::StoredChange;
-use crate::replication::store::stored::read_from;
 
 /// A prefix has several changes of any size, because its last ones stay outside its snapshot.
 const PREFIX_BYTES: usize = 4 * CHANGE_BYTES_MAX;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::runs::{Details, EditRun};
+use super::legacy::{Details, LegacyEdit};
 use crate::documents::lineage::ActorBytes;
 use crate::documents::replay::{Outcome, WHOLE};
 use crate::documents::{DocumentId, Horizon, Lineage, exact};
@@ -49,12 +49,12 @@ pub(crate) struct Edits {
     pub(crate) authors: Authors,
     /// The actor that has begun by creating the document.
     pub(crate) created_by: Option<u128>,
-    /// In entries with `runs`: if one of these actors is purged, the edits belong to an earlier document.
+    /// In entries with `legacy_edits`: if one of these actors is purged, the edits belong to an earlier document.
     pub(super) actors: Vec<u128>,
     modified: Wall,
     /// What an earlier release has stored in place of the log.
     #[serde(skip)]
-    pub(super) runs: Option<Arc<Vec<EditRun>>>,
+    pub(super) legacy_edits: Option<Arc<Vec<LegacyEdit>>>,
     /// The time to live after the edits.
     #[serde(skip)]
     pub(crate) ttl_ms: Option<u64>,
@@ -98,13 +98,13 @@ impl Edits {
         Self { value: value.map(Value::to_string), modified, ..Self::default() }
     }
 
-    pub(super) fn runs(&self) -> &[EditRun] {
-        self.runs.as_deref().map_or(&[], Vec::as_slice)
+    pub(super) fn legacy_edits(&self) -> &[LegacyEdit] {
+        self.legacy_edits.as_deref().map_or(&[], Vec::as_slice)
     }
 
     /// Whether a replay can place at least some of them.
     pub(super) fn is_mergeable(&self) -> bool {
-        self.runs.is_some() || self.extension.log.as_ref().is_some_and(|log| log.is_mergeable)
+        self.legacy_edits.is_some() || self.extension.log.as_ref().is_some_and(|log| log.is_mergeable)
     }
 
     fn value(&self) -> Option<Value> {
@@ -120,7 +120,7 @@ impl UnplacedEntry {
 
     pub(super) fn read(row: &[u8]) -> Result<Self, Corrupt> {
         let (mut entry, mut rest) = decode_start::<Self>(Table::Meta, row)?;
-        let mut runs: Option<Vec<EditRun>> = take_or_default(&mut rest);
+        let mut legacy_edits: Option<Vec<LegacyEdit>> = take_or_default(&mut rest);
         entry.own_fields = take_or_default(&mut rest);
 
         let edits = &mut entry.edits;
@@ -131,24 +131,34 @@ impl UnplacedEntry {
         let _seen_losers: Vec<BTreeSet<[u8; 8]>> = take_or_default(&mut rest);
         edits.extension = take_or_default(&mut rest);
 
-        for (run, details) in runs.iter_mut().flatten().zip(details) {
-            run.details = details;
+        for (legacy, details) in legacy_edits.iter_mut().flatten().zip(details) {
+            legacy.details = details;
         }
-        for run in runs.iter().flatten() {
-            edits.extension.may_hide_edits |= run.has_increments();
-            edits.extension.awaited.extend(run.last_changes());
+        for legacy in legacy_edits.iter().flatten() {
+            edits.extension.may_hide_edits |= legacy.has_increments();
+            edits.extension.awaited.extend(legacy.last_changes());
         }
-        edits.runs = runs.map(Arc::new);
+        edits.legacy_edits = legacy_edits.map(Arc::new);
         Ok(entry)
     }
 
     /// `None` removes the row.
     pub(super) fn write(number: u64, entry: Option<&Self>) -> Write {
         let row = entry.map(|entry| {
-            let Edits { runs, ttl_ms, keeps_deadline, late_actors, extension, .. } = &entry.edits;
-            let details: Vec<&Details> = entry.edits.runs().iter().map(|run| &run.details).collect();
+            let Edits { legacy_edits, ttl_ms, keeps_deadline, late_actors, extension, .. } = &entry.edits;
+            let details: Vec<&Details> = entry.edits.legacy_edits().iter().map(|legacy| &legacy.details).collect();
             let seen_losers: &[()] = &[];
-            (entry, runs, &entry.own_fields, ttl_ms, keeps_deadline, late_actors, details, seen_losers, extension)
+            (
+                entry,
+                legacy_edits,
+                &entry.own_fields,
+                ttl_ms,
+                keeps_deadline,
+                late_actors,
+                details,
+                seen_losers,
+                extension,
+            )
         });
         meta_write(UNPLACED, &number.to_be_bytes(), row.as_ref())
     }
@@ -189,7 +199,7 @@ impl UnplacedEntry {
 
         self.edits.authors = Authors::Peers;
         self.edits.before = None;
-        self.edits.runs = None;
+        self.edits.legacy_edits = None;
         self.edits.extension.awaited = awaited;
         self.edits.extension.horizon = Some(horizon);
         self.edits.extension.listed_against = present.map(Value::to_string);
@@ -222,7 +232,7 @@ impl UnplacedEntry {
     /// What is left of a listed entry without the part of other authors.
     pub(super) fn without_awaited(mut self) -> Option<Self> {
         self.fields = self.own_fields.take()?;
-        self.edits.runs = None;
+        self.edits.legacy_edits = None;
         if self.fields.is_empty() { None } else { Some(self) }
     }
 

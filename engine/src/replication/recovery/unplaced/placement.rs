@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use super::entry::{Authors, UnplacedEntry};
-use super::runs::{EditRun, RunsReplay};
+use super::legacy::{LegacyEdit, LegacyReplay};
 use crate::documents::lineage::ActorBytes;
 use crate::documents::replay::{Outcome, Permit, Replay, ReplayDestination, ReplayProgress};
 use crate::documents::{Actor, Document, DocumentId, Lineage, Ttl};
@@ -30,7 +30,7 @@ pub(crate) struct Placement {
 #[derive(Debug)]
 pub(super) enum ReplaySource {
     Log(Box<Replay>),
-    Runs { runs: Arc<Vec<EditRun>>, may_create: bool },
+    Legacy { legacy_edits: Arc<Vec<LegacyEdit>>, may_create: bool },
 }
 
 /// What a pending entry needs next.
@@ -40,7 +40,7 @@ pub(super) enum PlacingStep {
     /// The author may yet return. If every holder of a late change replayed it at once, they would all write it.
     Wait,
     ReplayLog,
-    ReplayRuns(Arc<Vec<EditRun>>),
+    ReplayLegacy(Arc<Vec<LegacyEdit>>),
 }
 
 impl Placement {
@@ -55,8 +55,9 @@ impl Placement {
     pub(crate) fn replay(&mut self, destination: &mut dyn ReplayDestination) -> ReplayProgress {
         let run = || match &mut self.source {
             ReplaySource::Log(replay) => replay.run(destination, &self.permit),
-            ReplaySource::Runs { runs, may_create } => {
-                RunsReplay { destination, may_create: *may_create, outcome: Outcome::default() }.run(runs, &self.permit)
+            ReplaySource::Legacy { legacy_edits, may_create } => {
+                LegacyReplay { destination, may_create: *may_create, outcome: Outcome::default() }
+                    .run(legacy_edits, &self.permit)
             }
         };
         catch_unwind(AssertUnwindSafe(run)).ok().flatten().unwrap_or_else(|| ReplayProgress::Done(Outcome::whole()))
@@ -79,10 +80,10 @@ pub(super) fn next_step(
     }
 
     let is_purged = |actor: &u128| cx.retained.is_number_purged(entry.document.scope(), *actor) != Some(false);
-    if let Some(runs) = &edits.runs
+    if let Some(legacy_edits) = &edits.legacy_edits
         && !edits.actors.iter().chain(&edits.created_by).any(is_purged)
     {
-        PlacingStep::ReplayRuns(Arc::clone(runs))
+        PlacingStep::ReplayLegacy(Arc::clone(legacy_edits))
     } else if log.is_some_and(|log| log.is_mergeable && log.has_foundation(present, &permit.purged)) {
         PlacingStep::ReplayLog
     } else {

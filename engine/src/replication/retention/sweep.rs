@@ -25,20 +25,21 @@ use crate::documents::{Document, Scope};
 use crate::knob;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
-use crate::replication::store::meta::{MARKS, meta_write};
+use crate::replication::store::meta::{PAST_LENGTHS, meta_write};
 use crate::replication::store::records::{DocKey, DocumentRecord};
 use crate::retention::Retention;
 use crate::time::Instant;
 
 /// About this many documents get a task in one step of the sweep.
 const TASKS_PER_STEP: usize = 64;
-/// One step looks at this many records for marks, and at as many for a trim.
+/// One step looks at this many records for samples, and at as many for a trim.
 const ENTRIES_PER_STEP: usize = 1_024;
 /// The sweep pauses at this write backlog.
 const BUSY_BYTES: usize = 128 << 10;
-/// How often a document is marked within its retention. Its changes are trimmed late by up to one such interval.
-const MARKS_PER_RETENTION: u32 = 8;
-const MARKS_MAX: usize = 24;
+/// How often a document's length is sampled within its retention. Its changes are trimmed late by up to one such
+/// interval.
+const SAMPLES_PER_RETENTION: u32 = 8;
+const SAMPLES_MAX: usize = 24;
 /// A trim reads the whole log, so it waits until it can drop one change in this many.
 const TRIM_SHARE: u32 = 5;
 /// A document with a time to live keeps its history for that time, but for at least this long.
@@ -85,35 +86,35 @@ fn matches_any(patterns: &BTreeSet<String>, collection: &str) -> bool {
 
 /// A document's change count at earlier index positions.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Marks {
+pub(super) struct PastLengths {
     /// Pairs of an index position and the number of changes at it. Both ascend.
-    marks: Vec<(u64, u32)>,
+    samples: Vec<(u64, u32)>,
     /// How many leading changes the last trim tried to drop.
     #[serde(skip)]
     pub(super) tried: u32,
-    /// Consecutive fruitless trims. Each doubles how many changes must expire before the next.
+    /// Consecutive fruitless trims. Each doubles how many more changes must be old enough before the next.
     #[serde(skip)]
     pub(super) attempts: u32,
 }
 
-impl Marks {
+impl PastLengths {
     /// How many changes the document is known to have had at `position`.
     fn changes_at(&self, position: u64, record: &DocumentRecord) -> u32 {
-        let marks = self.marks.iter().copied().chain([(record.sequence, record.changes)]);
-        marks.take_while(|(at, _)| *at <= position).last().map_or(0, |(_, changes)| changes)
+        let samples = self.samples.iter().copied().chain([(record.sequence, record.changes)]);
+        samples.take_while(|(at, _)| *at <= position).last().map_or(0, |(_, changes)| changes)
     }
 
-    /// How many leading changes a trim should drop, if those up to the index `position` have expired. `None` if a trim
-    /// is not worthwhile yet.
+    /// How many leading changes a trim should drop, if those up to the index `position` are old enough. `None` if a
+    /// trim is not worthwhile yet.
     fn trim_target(&self, record: &DocumentRecord, kept: &KeptHistory, position: u64) -> Option<u32> {
         let before_kept_versions = record.changes.saturating_sub(kept.versions.max(1));
         let target = self.changes_at(position, record).min(before_kept_versions);
 
-        // After fruitless trims, wait for more changes to expire. If all have, no more will, so one is enough.
-        let have_all_expired = record.sequence <= position;
-        let newly_expired_min = if have_all_expired { 1 } else { 2_u32.saturating_pow(self.attempts) };
-        let newly_expired = target.saturating_sub(self.tried);
-        if newly_expired < newly_expired_min {
+        // After fruitless trims, wait for more changes to become old enough. If all are, one is enough.
+        let are_all_old = record.sequence <= position;
+        let newly_old_min = if are_all_old { 1 } else { 2_u32.saturating_pow(self.attempts) };
+        let newly_old = target.saturating_sub(self.tried);
+        if newly_old < newly_old_min {
             return None;
         }
 
@@ -123,19 +124,20 @@ impl Marks {
         (gain > kept.trim_threshold.max(stored / TRIM_SHARE)).then_some(target)
     }
 
-    /// Marks the record's state, unless the last mark is newer than the position `one_interval_ago`. Returns
+    /// Samples the record's length, unless the last sample is newer than the position `one_interval_ago`. Returns
     /// whether it did.
     fn add(&mut self, record: &DocumentRecord, one_interval_ago: u64) -> bool {
-        if self.marks.last().is_some_and(|(last, _)| *last > one_interval_ago || *last == record.sequence) {
+        if self.samples.last().is_some_and(|(last, _)| *last > one_interval_ago || *last == record.sequence) {
             return false;
         }
 
-        self.marks.retain(|(_, changes)| *changes > record.base.changes);
-        self.marks.push((record.sequence, record.changes));
-        if self.marks.len() > MARKS_MAX {
-            // Drop the mark with the closest neighbours. Old marks must stay: after slow rounds, only they are stable.
-            let gap = |at: &usize| self.marks[at + 1].1.saturating_sub(self.marks[at - 1].1);
-            self.marks.remove((1..MARKS_MAX).min_by_key(gap).unwrap_or(1));
+        self.samples.retain(|(_, changes)| *changes > record.base.changes);
+        self.samples.push((record.sequence, record.changes));
+        if self.samples.len() > SAMPLES_MAX {
+            // Drop the sample with the closest neighbours. Old samples must stay: after slow rounds, only they are
+            // stable.
+            let distance = |at: &usize| self.samples[at + 1].1.saturating_sub(self.samples[at - 1].1);
+            self.samples.remove((1..SAMPLES_MAX).min_by_key(distance).unwrap_or(1));
         }
         true
     }
@@ -146,7 +148,7 @@ impl Marks {
 pub(super) struct Sweep {
     /// Collections, each with the index positions at which its tombstones may be purged.
     tombstones: VecDeque<(Arc<str>, RangeInclusive<u64>)>,
-    /// Where the search for expired changes continues. `None` once it has reached the end.
+    /// Where the search for old changes continues. `None` once it has reached the end.
     trim_cursor: Option<Bound<DocKey>>,
     /// The index position up to which the previous round allowed purges.
     previous_stable: u64,
@@ -177,8 +179,8 @@ impl<D: Document> Retained<D> {
             if store.author().tracks(&collection) {
                 continue;
             }
-            let expired = timeline.older_than(retention.of(&collection).saturating_add(delay));
-            state.sweep.tombstones.push_back((collection, 1..=purgeable.min(expired)));
+            let old = timeline.older_than(retention.of(&collection).saturating_add(delay));
+            state.sweep.tombstones.push_back((collection, 1..=purgeable.min(old)));
         }
 
         if D::COMPACTS {
@@ -189,7 +191,7 @@ impl<D: Document> Retained<D> {
     pub(crate) fn is_sweeping(&self) -> bool {
         let has_work =
             |sweep: &Sweep| !sweep.tombstones.is_empty() || (sweep.trim_cursor.is_some() && self.trim.is_none());
-        self.is_marking || self.scopes.values().any(|state| has_work(&state.sweep)) || !self.announced.is_empty()
+        self.is_sampling || self.scopes.values().any(|state| has_work(&state.sweep)) || !self.announced.is_empty()
     }
 
     /// Takes one bounded step, and returns the tasks that it has found.
@@ -202,8 +204,8 @@ impl<D: Document> Retained<D> {
         // Peers have announced purges of these documents. A check loads each, and drops it if it has a purged actor.
         let announced = self.announced.len().min(2 * TASKS_PER_STEP);
         let mut tasks: Vec<_> = self.announced.drain(..announced).map(|key| (key, Task::Check)).collect();
-        if self.is_marking {
-            self.mark_changed(store);
+        if self.is_sampling {
+            self.sample_changed(store);
         }
 
         let scopes: Vec<Scope> = self.scopes.keys().cloned().collect();
@@ -213,12 +215,12 @@ impl<D: Document> Retained<D> {
 
         // One document is trimmed at a time. The global scope sorts first, so the reverse order prefers the zone.
         if self.trim.is_none() {
-            tasks.extend(scopes.iter().rev().find_map(|scope| self.find_expired_changes(store, scope)));
+            tasks.extend(scopes.iter().rev().find_map(|scope| self.find_old_changes(store, scope)));
         }
         tasks
     }
 
-    /// Adds a purge for each of the next expired tombstones. The collections take turns.
+    /// Adds a purge for each of the next tombstones that are old enough. The collections take turns.
     fn find_tombstones(&mut self, store: &Store, scope: &Scope, tasks: &mut Vec<(DocKey, Task)>) {
         let Some(state) = self.scopes.get_mut(scope) else { return };
         while tasks.len() < TASKS_PER_STEP
@@ -232,42 +234,43 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Marks the next updated documents, if they have more changes than the versions that always stay.
-    fn mark_changed(&mut self, store: &mut Store) {
-        let Self { retention: Some(retention), timeline, marks, marked: marked_up_to, kept_whole, .. } = self else {
+    /// Samples the next updated documents, if they have more changes than the versions that always stay.
+    fn sample_changed(&mut self, store: &mut Store) {
+        let Self { retention: Some(retention), timeline, lengths, sampled: sampled_up_to, kept_whole, .. } = self
+        else {
             return;
         };
-        let mut changed = store.index().updated_after(*marked_up_to);
+        let mut changed = store.index().updated_after(*sampled_up_to);
         let mut writes = Vec::new();
         for (key, record) in changed.by_ref().take(knob!("sweep_entries", ENTRIES_PER_STEP)) {
-            *marked_up_to = record.sequence;
+            *sampled_up_to = record.sequence;
             let kept = KeptHistory::new(&record, retention, kept_whole);
-            // A replaced log gets a new position and is marked then.
+            // A replaced log gets a new position and is sampled then.
             if record.changes - record.base.changes <= kept.versions || store.is_replacing(&key) {
                 continue;
             }
-            let marks = marks.entry(key).or_default();
-            let one_interval_ago = timeline.older_than(kept.age / MARKS_PER_RETENTION);
-            if marks.add(&record, one_interval_ago) {
-                writes.push(meta_write(MARKS, &key.0, Some(marks)));
+            let lengths = lengths.entry(key).or_default();
+            let one_interval_ago = timeline.older_than(kept.age / SAMPLES_PER_RETENTION);
+            if lengths.add(&record, one_interval_ago) {
+                writes.push(meta_write(PAST_LENGTHS, &key.0, Some(lengths)));
             }
         }
 
-        self.is_marking = changed.next().is_some();
+        self.is_sampling = changed.next().is_some();
         drop(changed);
         store.extend(writes);
     }
 
     /// Returns the task that trims the next document for which that is worthwhile.
-    fn find_expired_changes(&mut self, store: &Store, scope: &Scope) -> Option<(DocKey, Task)> {
-        let Self { retention: Some(retention), timeline, marks, scopes, kept_whole, .. } = self else {
+    fn find_old_changes(&mut self, store: &Store, scope: &Scope) -> Option<(DocKey, Task)> {
+        let Self { retention: Some(retention), timeline, lengths, scopes, kept_whole, .. } = self else {
             return None;
         };
         let state = scopes.get_mut(scope)?;
-        let mut marked = marks.range((state.sweep.trim_cursor?, Bound::Unbounded));
+        let mut sampled = lengths.range((state.sweep.trim_cursor?, Bound::Unbounded));
 
         for _ in 0..knob!("sweep_entries", ENTRIES_PER_STEP) {
-            let Some((key, marks)) = marked.next() else {
+            let Some((key, lengths)) = sampled.next() else {
                 state.sweep.trim_cursor = None;
                 break;
             };
@@ -281,7 +284,7 @@ impl<D: Document> Retained<D> {
 
             let kept = KeptHistory::new(&record, retention, kept_whole);
             let position = state.rounds.stable().min(timeline.older_than(kept.age));
-            if let Some(target) = marks.trim_target(&record, &kept, position) {
+            if let Some(target) = lengths.trim_target(&record, &kept, position) {
                 return Some((*key, Task::StartTrim { target }));
             }
         }

@@ -22,54 +22,54 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The documents with pending unplaced edits of this server.
 #[derive(Debug, Default)]
-pub(super) struct Holds {
-    documents: BTreeMap<DocumentId, Hold>,
-    /// The ends of the holds that requests wait for.
+pub(super) struct ReplayWaits {
+    documents: BTreeMap<DocumentId, ReplayWait>,
+    /// The ends of the waits that delay a request now.
     awaited: BTreeSet<(Instant, DocKey)>,
 }
 
 #[derive(Debug)]
-struct Hold {
+struct ReplayWait {
     until: Instant,
     entries: BTreeSet<u64>,
     /// One of the `entries`, if its replay waits for its kept log, or for a slice to be stored.
     paused: Option<u64>,
 }
 
-impl Holds {
+impl ReplayWaits {
     pub(super) fn add(&mut self, document: &DocumentId, entry: u64, now: Instant) {
-        let new = Hold { until: now + WAIT_MAX, entries: BTreeSet::new(), paused: None };
+        let new = ReplayWait { until: now + WAIT_MAX, entries: BTreeSet::new(), paused: None };
         self.documents.entry(document.clone()).or_insert(new).entries.insert(entry);
     }
 
     pub(super) fn remove(&mut self, document: &DocumentId, entry: u64) {
-        let Some(hold) = self.documents.get_mut(document) else { return };
-        hold.entries.remove(&entry);
-        hold.paused.take_if(|paused| *paused == entry);
-        if hold.entries.is_empty() {
+        let Some(wait) = self.documents.get_mut(document) else { return };
+        wait.entries.remove(&entry);
+        wait.paused.take_if(|paused| *paused == entry);
+        if wait.entries.is_empty() {
             self.documents.remove(document);
         }
     }
 
     /// Lets the next request start the replay at once.
     pub(super) fn expire(&mut self, document: &DocumentId) {
-        if let Some(hold) = self.documents.get_mut(document) {
-            hold.until = Instant::ZERO;
+        if let Some(wait) = self.documents.get_mut(document) {
+            wait.until = Instant::ZERO;
         }
     }
 
-    /// Holds everything that waits for the document, other replays included, until [`Holds::resume`].
+    /// Delays everything that waits for the document, other replays included, until [`ReplayWaits::resume`].
     pub(super) fn pause(&mut self, document: &DocumentId, entry: u64) {
         self.add(document, entry, Instant::ZERO);
-        if let Some(hold) = self.documents.get_mut(document) {
-            hold.until = Instant::ZERO;
-            hold.paused = Some(entry);
+        if let Some(wait) = self.documents.get_mut(document) {
+            wait.until = Instant::ZERO;
+            wait.paused = Some(entry);
         }
     }
 
     pub(super) fn resume(&mut self, document: &DocumentId) {
-        if let Some(hold) = self.documents.get_mut(document) {
-            hold.paused = None;
+        if let Some(wait) = self.documents.get_mut(document) {
+            wait.paused = None;
         }
     }
 
@@ -81,7 +81,7 @@ impl Holds {
         self.awaited.first().map(|(until, _)| *until)
     }
 
-    /// A document whose hold has ended while requests wait for it.
+    /// A document whose wait has ended while it has queued requests.
     pub(super) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
         if self.poll_timeout()? > now {
             return None;
@@ -89,23 +89,18 @@ impl Holds {
         self.awaited.pop_first().map(|(_, key)| key)
     }
 
-    /// Returns whether the first waiter of the document must go on waiting. Once the hold is over, the replay takes its
+    /// Returns whether the first waiter of the document must go on waiting. Once the wait is over, the replay takes its
     /// place.
-    pub(super) fn holds_back(
-        &mut self,
-        cx: &mut RecoveryContext<'_, impl Document>,
-        key: DocKey,
-        now: Instant,
-    ) -> bool {
+    pub(super) fn must_wait(&mut self, cx: &mut RecoveryContext<'_, impl Document>, key: DocKey, now: Instant) -> bool {
         planted!(cx.store.faults(), ReplayUnawaited, return false);
         let Some(open) = cx.open.get(&key) else { return false };
-        let Some(hold) = self.documents.get(open.id()) else { return false };
+        let Some(wait) = self.documents.get(open.id()) else { return false };
         if cx.store.is_failed() || cx.store.index().is_hidden(&key) {
             return false;
         }
 
         match open.first_waiter() {
-            Some(_) if hold.paused.is_some() => return true,
+            Some(_) if wait.paused.is_some() => return true,
             // A full disk refuses the replay, and must not refuse reads.
             Some(Waiter::Read { .. }) if cx.store.is_full() => return false,
             Some(Waiter::Edit(_) | Waiter::Read { .. }) => {}
@@ -120,11 +115,11 @@ impl Holds {
             | None => return false,
         }
 
-        if now < hold.until {
-            self.awaited.insert((hold.until, key));
+        if now < wait.until {
+            self.awaited.insert((wait.until, key));
             return true;
         }
-        for entry in self.documents.remove(open.id()).into_iter().flat_map(|hold| hold.entries).rev() {
+        for entry in self.documents.remove(open.id()).into_iter().flat_map(|wait| wait.entries).rev() {
             cx.open.push_first_waiter(&key, Waiter::Unplaced(entry));
         }
         false

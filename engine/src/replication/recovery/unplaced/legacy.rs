@@ -18,7 +18,7 @@ use crate::time::Wall;
 
 /// Values are JSON text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct EditRun {
+pub(super) struct LegacyEdit {
     /// The first and last sequence number of each actor.
     changes: BTreeMap<ActorBytes, (u64, u64)>,
     /// This node has written all the changes.
@@ -39,7 +39,7 @@ pub(super) struct EditRun {
     pub(super) details: Details,
 }
 
-/// What release 0.1.2 has added to a run. The fields without a comment only keep the layout.
+/// What release 0.1.2 has added to a legacy edit. The fields without a comment only keep the layout.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Details {
     /// In the order in which they were made.
@@ -64,43 +64,43 @@ struct LateIncrement {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum ValueChange {
-    /// The run has changed fields of an object with these ids. It has none if it is late.
+    /// The legacy edit has changed fields of an object with these ids. It has none if it is late.
     Entered(Vec<OperationId>),
     Written(Option<[u8; 8]>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Counter {
-    /// The run has set it, or a value around it.
+    /// The legacy edit has set it, or a value around it.
     Set,
-    /// The run has added to a number with these ids.
+    /// The legacy edit has added to a number with these ids.
     Shared(Vec<OperationId>),
     /// A late change had set the number, or had begun the counter.
     Started(i64),
     Begun(Vec<(ActorBytes, u64)>),
 }
 
-/// Sorts the fields of one run by what can be done with them.
-struct RunPlan<'a> {
-    run: &'a EditRun,
+/// Sorts the fields of one legacy edit by what can be done with them.
+struct FieldPlan<'a> {
+    legacy: &'a LegacyEdit,
     document: &'a mut AutomergeDocument,
     may_set: bool,
-    /// The pointers of the present conflicts. The run may not have seen them, and must not resolve them.
+    /// The pointers of the present conflicts. The legacy edit may not have seen them, and must not resolve them.
     conflicts: Vec<String>,
     /// The amount to add to each counter.
     amounts: BTreeMap<String, i64>,
     listed: BTreeSet<String>,
 }
 
-/// One slice of the replay of all runs.
-pub(super) struct RunsReplay<'a> {
+/// One slice of the replay of all legacy edits.
+pub(super) struct LegacyReplay<'a> {
     pub(super) destination: &'a mut dyn ReplayDestination,
-    /// The first run may create the document.
+    /// The first legacy edit may create the document.
     pub(super) may_create: bool,
     pub(super) outcome: Outcome,
 }
 
-impl EditRun {
+impl LegacyEdit {
     pub(super) fn has_increments(&self) -> bool {
         self.counters.values().any(|counter| *counter != Counter::Set)
     }
@@ -109,7 +109,7 @@ impl EditRun {
         self.changes.iter().map(|(actor, (_, last))| (*actor, *last))
     }
 
-    /// Whether the part of a document's progress that `last_seq` selects reaches into this run.
+    /// Whether the part of a document's progress that `last_seq` selects reaches into this legacy edit.
     fn is_begun(&self, present: &Lineage, last_seq: fn(Replayed) -> u64) -> bool {
         self.changes.iter().any(|(actor, (first, _))| last_seq(present.progress(actor)) >= *first)
     }
@@ -124,7 +124,7 @@ impl EditRun {
         self.recorded.keys.iter().copied().filter(|request| !increments.contains(request)).collect()
     }
 
-    /// The record of the run without its increments.
+    /// The record of the legacy edit without its increments.
     fn record(&self, is_partly_listed: bool) -> ReplayRecord {
         let progress =
             |last| Replayed { fields: last, increments: 0, conflicts: if is_partly_listed { last } else { 0 } };
@@ -136,54 +136,62 @@ impl EditRun {
     }
 }
 
-impl RunsReplay<'_> {
-    /// Each slice begins at the first run, and skips what the document records. `None` if the content is unusable.
-    pub(super) fn run(mut self, runs: &[EditRun], permit: &Permit) -> Option<ReplayProgress> {
-        for run in runs {
+impl LegacyReplay<'_> {
+    /// Each slice begins at the first legacy edit, and skips what the document records. `None` if the content is
+    /// unusable.
+    pub(super) fn run(mut self, legacy_edits: &[LegacyEdit], permit: &Permit) -> Option<ReplayProgress> {
+        for legacy in legacy_edits {
             let lineage = self.destination.document()?.lineage();
-            let is_done = run.is_done(&lineage, |done| done.increments);
-            if is_done && !(run.is_own && run.is_begun(&lineage, |done| done.conflicts)) {
+            let is_done = legacy.is_done(&lineage, |done| done.increments);
+            if is_done && !(legacy.is_own && legacy.is_begun(&lineage, |done| done.conflicts)) {
                 continue;
             }
 
-            let editor = run.editor.as_deref().and_then(Editor::new).filter(|editor| !editor.is_expiry());
-            let renews = !run.details.has_expired;
-            let by = ReplayWrite { wall: run.wall, editor: editor.as_ref(), renews, ..ReplayWrite::default() };
-            let amounts = self.write_fields(run, &lineage, by)?;
-            if run.is_own && !is_done && self.destination.document()?.exists() {
-                if !self.write_increments(run, &amounts, &lineage, by, permit.slice_changes()) {
+            let editor = legacy.editor.as_deref().and_then(Editor::new).filter(|editor| !editor.is_expiry());
+            let renews = !legacy.details.has_expired;
+            let by = ReplayWrite { wall: legacy.wall, editor: editor.as_ref(), renews, ..ReplayWrite::default() };
+            let amounts = self.write_fields(legacy, &lineage, by)?;
+            if legacy.is_own && !is_done && self.destination.document()?.exists() {
+                if !self.write_increments(legacy, &amounts, &lineage, by, permit.slice_changes()) {
                     return Some(ReplayProgress::Paused);
                 }
-                self.write_rest(run, amounts, &lineage, by);
+                self.write_rest(legacy, amounts, &lineage, by);
             }
         }
         Some(ReplayProgress::Done(self.outcome))
     }
 
-    /// Writes or lists the fields of a run, and returns the amounts for its counters.
-    fn write_fields(&mut self, run: &EditRun, lineage: &Lineage, by: ReplayWrite<'_>) -> Option<BTreeMap<String, i64>> {
+    /// Writes or lists the fields of a legacy edit, and returns the amounts for its counters.
+    fn write_fields(
+        &mut self,
+        legacy: &LegacyEdit,
+        lineage: &Lineage,
+        by: ReplayWrite<'_>,
+    ) -> Option<BTreeMap<String, i64>> {
         let document = self.destination.document()?;
-        let is_retried = run.joint_keys().into_iter().any(|(key, edit)| {
+        let is_retried = legacy.joint_keys().into_iter().any(|(key, edit)| {
             document.has_applied(&Edit::Delete, None, IdempotencyKey::recorded(key, edit)) != Ok(false)
         });
-        let is_new = run.is_own && !run.is_begun(lineage, |done| done.fields);
+        let is_new = legacy.is_own && !legacy.is_begun(lineage, |done| done.fields);
         let may_set = is_new && !is_retried && !self.outcome.listed.contains(WHOLE);
 
-        let mut plan = RunPlan::new(run, document, may_set);
+        let mut plan = FieldPlan::new(legacy, document, may_set);
         let value = plan.compare_document(lineage, self.may_create);
-        let RunPlan { amounts, mut listed, .. } = plan;
-        if !run.is_own {
-            self.outcome.awaited.extend(run.last_changes());
-            self.outcome.awaited_fields.extend(listed.iter().chain(amounts.keys()).chain(&run.details.lost).cloned());
+        let FieldPlan { amounts, mut listed, .. } = plan;
+        if !legacy.is_own {
+            self.outcome.awaited.extend(legacy.last_changes());
+            self.outcome
+                .awaited_fields
+                .extend(listed.iter().chain(amounts.keys()).chain(&legacy.details.lost).cloned());
             return Some(BTreeMap::new());
         }
 
         // If an earlier replay has written all fields, the cluster has changed those that differ now.
-        if run.is_done(lineage, |done| done.fields) && !run.is_begun(lineage, |done| done.conflicts) {
-            listed.retain(|field| run.counters.keys().any(|counter| is_within(counter, field)));
+        if legacy.is_done(lineage, |done| done.fields) && !legacy.is_begun(lineage, |done| done.conflicts) {
+            listed.retain(|field| legacy.counters.keys().any(|counter| is_within(counter, field)));
         }
         if is_new && let Some(value) = value {
-            let record = run.record(!listed.is_empty());
+            let record = legacy.record(!listed.is_empty());
             self.write(&Edit::Put(value), ReplayWrite { record: Some(&record), ..by }, WHOLE);
         }
         self.outcome.listed.extend(listed);
@@ -193,14 +201,14 @@ impl RunsReplay<'_> {
     /// Writes up to `room` single increments, each under its own key. Returns whether that was all.
     fn write_increments(
         &mut self,
-        run: &EditRun,
+        legacy: &LegacyEdit,
         amounts: &BTreeMap<String, i64>,
         lineage: &Lineage,
         by: ReplayWrite<'_>,
         room: usize,
     ) -> bool {
         let mut due =
-            run.details.increments.iter().filter(|LateIncrement { change: (actor, seq), pointer, .. }| {
+            legacy.details.increments.iter().filter(|LateIncrement { change: (actor, seq), pointer, .. }| {
                 amounts.contains_key(pointer) && lineage.progress(actor).increments < *seq
             });
 
@@ -222,30 +230,30 @@ impl RunsReplay<'_> {
             || !self.write(&Edit::MergePatch(json!({})), ReplayWrite { record: Some(&record), ..by }, WHOLE)
     }
 
-    /// Adds what the single increments do not explain, and records the whole run.
+    /// Adds what the single increments do not explain, and records the whole legacy edit.
     fn write_rest(
         &mut self,
-        run: &EditRun,
+        legacy: &LegacyEdit,
         mut amounts: BTreeMap<String, i64>,
         lineage: &Lineage,
         by: ReplayWrite<'_>,
     ) {
-        for LateIncrement { pointer, by, .. } in &run.details.increments {
+        for LateIncrement { pointer, by, .. } in &legacy.details.increments {
             amounts.entry(pointer.clone()).and_modify(|amount| *amount = amount.wrapping_sub(*by));
         }
         for (pointer, amount) in amounts.into_iter().filter(|(_, amount)| *amount != 0) {
             // Another copy of this disk has added an unknown part of the sum.
-            if run.is_begun(lineage, |done| done.increments) {
+            if legacy.is_begun(lineage, |done| done.increments) {
                 self.outcome.listed.insert(pointer);
                 continue;
             }
-            let name = postcard::to_vec(&(&run.changes, &pointer)).expect("the map has a known length");
+            let name = postcard::to_vec(&(&legacy.changes, &pointer)).expect("the map has a known length");
             let increment = Edit::Increment { pointer: pointer.clone(), by: amount };
             self.write(&increment, ReplayWrite { key: Some(IdempotencyKey::new(&name)), ..by }, &pointer);
         }
 
-        let mut record = ReplayRecord { changes: run.recorded.changes.clone(), keys: Vec::new() };
-        for (actor, progress) in run.record(!self.outcome.listed.is_empty()).changes {
+        let mut record = ReplayRecord { changes: legacy.recorded.changes.clone(), keys: Vec::new() };
+        for (actor, progress) in legacy.record(!self.outcome.listed.is_empty()).changes {
             record.cover([(actor, Replayed { increments: progress.fields, ..progress })]);
         }
         self.write(&Edit::MergePatch(json!({})), ReplayWrite { record: Some(&record), renews: false, ..by }, WHOLE);
@@ -262,23 +270,23 @@ impl RunsReplay<'_> {
     }
 }
 
-impl<'a> RunPlan<'a> {
-    fn new(run: &'a EditRun, document: &'a mut AutomergeDocument, may_set: bool) -> Self {
+impl<'a> FieldPlan<'a> {
+    fn new(legacy: &'a LegacyEdit, document: &'a mut AutomergeDocument, may_set: bool) -> Self {
         let conflicts = document.conflicts().into_iter().map(|conflict| conflict.pointer).collect();
-        Self { run, document, may_set, conflicts, amounts: BTreeMap::new(), listed: BTreeSet::new() }
+        Self { legacy, document, may_set, conflicts, amounts: BTreeMap::new(), listed: BTreeSet::new() }
     }
 
-    /// Returns the value to write, if the run has edited this document.
+    /// Returns the value to write, if the legacy edit has edited this document.
     fn compare_document(&mut self, lineage: &Lineage, may_create: bool) -> Option<Value> {
-        let run = self.run;
-        let [before, after] = [&run.before, &run.after].map(|json| exact::object(json.as_ref()?));
-        let has_expired_creation = run.details.has_expired && run.creations.is_empty();
+        let legacy = self.legacy;
+        let [before, after] = [&legacy.before, &legacy.after].map(|json| exact::object(json.as_ref()?));
+        let has_expired_creation = legacy.details.has_expired && legacy.creations.is_empty();
         if (before.is_none() && after.is_none()) || has_expired_creation {
             return None;
         }
 
         let exists = self.document.exists();
-        let is_same = run.creations.is_empty() || run.creations.iter().any(|id| lineage.creations.contains(id));
+        let is_same = legacy.creations.is_empty() || legacy.creations.iter().any(|id| lineage.creations.contains(id));
         let fits = if exists { is_same } else { may_create && self.may_set && before.is_none() };
         match after {
             Some(after) if fits => {
@@ -316,9 +324,9 @@ impl<'a> RunPlan<'a> {
                 && self.is_same_object(&pointer)
             {
                 self.compare_fields(&pointer, before.and_then(Value::as_object).unwrap_or(&Map::new()), after, inner);
-            } else if self.run.counters.get(&pointer).is_some_and(|counter| *counter != Counter::Set) {
+            } else if self.legacy.counters.get(&pointer).is_some_and(|counter| *counter != Counter::Set) {
                 self.compare_counter(pointer, before, after);
-            } else if may_set && !matches!(self.run.places.get(&pointer), Some(ValueChange::Entered(_))) {
+            } else if may_set && !matches!(self.legacy.places.get(&pointer), Some(ValueChange::Entered(_))) {
                 present.remove(name);
                 present.extend(after.map(|value| (name.clone(), value.clone())));
             } else if after != present.get(name) || (self.may_set && after.is_some_and(holds_array)) {
@@ -328,7 +336,7 @@ impl<'a> RunPlan<'a> {
     }
 
     fn compare_counter(&mut self, pointer: String, before: Option<&Value>, after: Option<&Value>) {
-        let is_same = match self.run.counters.get(&pointer) {
+        let is_same = match self.legacy.counters.get(&pointer) {
             Some(Counter::Shared(ids)) => self.has_writer(&pointer, ids),
             Some(_) | None => {
                 self.document.value_at(&pointer).as_ref() == before || self.document.counters().contains(&pointer)
@@ -344,7 +352,7 @@ impl<'a> RunPlan<'a> {
     }
 
     fn is_same_object(&mut self, pointer: &str) -> bool {
-        match self.run.places.get(pointer) {
+        match self.legacy.places.get(pointer) {
             Some(ValueChange::Entered(ids)) => ids.is_empty() || self.has_writer(pointer, ids),
             Some(ValueChange::Written(_)) => false,
             None => true,

@@ -1,7 +1,20 @@
-//! One node's copy of the documents of its scopes.
+//! The replica: one node's copy of the documents of its scopes.
 //!
-//! The stored log of changes is the source of truth. An index in memory holds each document's heads, and logs and
-//! content load on demand. The protocols that move changes between nodes are in [`crate::engine`].
+//! A document is a graph of immutable changes, and the stored changes are the source of truth. The protocols that move
+//! them between nodes are in [`crate::engine`]. `docs/contribute/terms.md` lists the words that the modules share.
+//!
+//! A document exists in three forms, from the cheapest to the most costly:
+//!
+//! | Form | Holds | In memory | Suffices to |
+//! |---|---|---|---|
+//! | *record* | the document's name and heads, which are its latest changes | always, in the index | list it, and compare it with a peer's |
+//! | *log* | the hash, actor and dependencies of each change | on demand | accept a peer's change |
+//! | *content* | the result of applying the changes | on demand | read and edit it |
+//!
+//! The replica does no I/O and no slow work. It asks the driver to load rows, to write a *batch* of rows, and to run
+//! *jobs*: pure computations that may run on another thread. The result of a job is its *verdict*.
+//!
+//! # Parts
 //!
 //! The replica consists of parts. Each owns its state, and may use only lower parts. The lowest comes first:
 //!
@@ -21,10 +34,6 @@
 //! job or a [`Completion`](store::batch::Completion), and the replica passes that on. `tests/repository/tidy.rs` checks
 //! the imports.
 //!
-//! A *job* is pure work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the
-//! job that applies a peer's changes for the first time, and so verifies them. A *full sync* is a repair that leaves no
-//! document out, after which this node holds all that the peer held.
-//!
 //! Only a replay calls upwards. It needs the whole edit path, so it writes through the trait `ReplayDestination`, which
 //! the replica implements. The replica routes events straight to the smaller parts of `recovery`: unplaced edits,
 //! healing and the scrub. The rest of the engine sees only the methods of `Replica`.
@@ -35,11 +44,35 @@
 //! |---|---|
 //! | `store` | the index; a change enters it only once it is durable |
 //! | `open` | changes, records, snapshots and images |
-//! | `retention` | bases, and removals of tombstones |
+//! | `retention` | base snapshots, and removals of tombstones |
 //! | `recovery` | rebuilt logs |
 //! | `leaf` | the counts of unsent changes |
 //! | `archive` | the rows of a restored store |
 //! | `replica` | the node record and the member list |
+//!
+//! # One PATCH
+//!
+//! 1. [`Replica::edit`] checks the limits, and puts the edit into the document's [queue](open::queue) of requests.
+//! 2. [`Replica::advance`] works through that queue. If the content is not in memory, [`open::load`] reads the rows,
+//!    and a job applies them. For a large edit, a job also [prepares](open::prepare) the operations.
+//! 3. `replica::changes` has [`open::edit`] test the preconditions. The [document](crate::documents) then turns the
+//!    patch into a change.
+//! 4. [`open::append`] adds the change to the log. It puts the change and the new record into the open
+//!    [batch](store::batch).
+//! 5. The driver writes the batch, and [`Replica::handle_persisted`] enters the record into the [index](store::index).
+//!    Only now can clients and peers see the change.
+//! 6. The [outbox](store::outbox) returns [`Effect::Durable`], on which the engine pushes the change and answers.
+//!
+//! On a peer, [`Replica::receive`] queues the change, and [`open::admit`] passes it through the *gate*, which checks
+//! its metadata against the log. Steps 4 and 5 follow. The peer applies the change only when it needs the content. That
+//! first application is the change's *trial*. A change that fails the gate or its trial is quarantined: it stays in the
+//! log, but has no effect on the value.
+//!
+//! # One late edit
+//!
+//! [`retention`] *trims* a document once every member holds its old changes: it replaces them with a [base
+//! snapshot](store::base). A change that depends on trimmed history can then no longer be merged. It is a *late edit*,
+//! and [`recovery`] follows one from its refusal to its replay.
 
 pub mod archive;
 mod leaf;

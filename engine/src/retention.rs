@@ -91,17 +91,17 @@ pub struct HistoryStatus {
     pub damaged: usize,
 }
 
-/// Why a node could not replace a document's expired changes with a base.
+/// Why a node could not replace a document's expired changes with a base snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrimFailure {
-    /// A base must replace one change for each 128 KiB of its size, and fewer have expired.
+    /// A base snapshot must replace one change for each 128 KiB of its size, and fewer have expired.
     TooFewChanges,
-    /// The base would exceed the limit on its size, or on the actors that it names.
+    /// The base snapshot would exceed the limit on its size, or on the actors that it names.
     TooLarge,
     /// The document has a quarantined change, which needs the whole log.
     Quarantined,
-    /// The changes could not be read, or the base did not load with the same value.
+    /// The changes could not be read, or the base snapshot did not load with the same value.
     Internal,
 }
 

@@ -3,8 +3,9 @@
 //! # Joining
 //!
 //! A new or restored server knows no members, so it looks like a cluster of one. If it acted as one, it would purge
-//! documents that the cluster has created again, and its bases would replace the cluster's. So it is *joining*, and
-//! stays in stability [round](crate::replication::Report) 0, where no history is dropped, until one of these holds:
+//! documents that the cluster has created again, and its base snapshots would replace the cluster's. So it is
+//! *joining*, and stays in stability [round](crate::replication::Report) 0, where no history is dropped, until one of
+//! these holds:
 //!
 //! - It has synced with a member that has left round 0. That member vouches for the list of members. A server that has
 //!   left round 0, or has synced with such a member, is *established*.

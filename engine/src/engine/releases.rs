@@ -22,7 +22,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each ability stands by itself")]
 pub(super) struct Abilities {
-    /// Its bases keep the notes of changes, so it takes part in stability rounds and in handovers.
+    /// Its base snapshots keep the notes of changes, so it takes part in stability rounds and in handovers.
     pub(super) keeps_notes: bool,
     /// It answers [hints](crate::wire::hint).
     pub(super) takes_hints: bool,

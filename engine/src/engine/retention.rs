@@ -39,7 +39,7 @@
 //! |---|---|
 //! | [`Trees`] | keeps this node's place in the tree of each scope |
 //! | [`Purges`] | spreads the knowledge of what was purged |
-//! | [`diverged`] | decides between two different bases of a document |
+//! | [`diverged`] | decides between two different base snapshots of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
 //! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
 
@@ -128,7 +128,7 @@ pub(super) enum InEvent {
         scope: Scope,
         message: HistoryMessage,
     },
-    /// The replica refused a peer's change that does not follow the local base.
+    /// The replica refused a peer's change that does not follow the local base snapshot.
     Diverged {
         document: DocumentId,
         peer: NodeId,

@@ -1,12 +1,6 @@
 //! Converts a store's rows to entries that do not depend on the node or cluster, and back.
 //!
 //! Members and trimming rounds are left out. A restored store starts its retention period again.
-//!
-//! A *row* is a key and its value in the store. A document has one row for its *record*, which summarises it, and one
-//! for each change.
-//!
-//! A *purged actor* is an actor whose document was purged. A *countdown* tracks the time to live that one change has
-//! set.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -67,7 +61,7 @@ pub struct ArchivedDocument {
     record: DocumentRecord,
     base: Rank,
     snapshot: Option<Snapshot>,
-    /// The values of the document's rows in [`Table::Changes`]: the parts of its base, then its changes.
+    /// The values of the document's rows in [`Table::Changes`]: the parts of its base snapshot, then its changes.
     log: Vec<Bytes>,
 }
 

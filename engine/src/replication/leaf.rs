@@ -1,9 +1,17 @@
 //! Imports and removals for leaves, and a leaf's record of unsent changes.
 //!
-//! A *leaf* is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in
+//! A leaf is a replica outside the cluster, which syncs some documents on behalf of one user. It takes no part in
 //! push or repair. Instead, one side [`export`]s changes, and the other side stores them with a [`Transfer`].
 //!
-//! Each transfer has a *ticket*, under which the outbox reports whether it has become durable.
+//! | Module | Job |
+//! |---|---|
+//! | [`export`] | finds the changes that the other side lacks |
+//! | [`check`] | validates a leaf's changes on a server |
+//! | [`shared`] | hides what was removed before a share |
+//! | [`unsent`] | tells a leaf what its own changes have done |
+//! | [`discard`] | gives a document up, and lists its unsent edits |
+//!
+//! # Unsent changes
 //!
 //! A leaf keeps an [`Unsent`] entry for each document with changes that the cluster has not confirmed:
 //!
@@ -15,12 +23,12 @@
 //!
 //! # Recreations
 //!
-//! An offline leaf can create a deleted document again, while the cluster purges the tombstone. The leaf's change,
-//! whose actor is the *creator*, then depends on history that the cluster no longer admits:
+//! An offline leaf can create a deleted document again, while the cluster purges the tombstone. The leaf's change then
+//! depends on history that the cluster no longer admits:
 //!
 //! 1. With [`Transfer::Recreate`], the leaf drops the log, and replays its edits into a new document.
-//! 2. With [`Transfer::PurgeCreator`], a server purges the creator. An old copy of the leaf's folder still has the
-//!    dropped change, and would otherwise replay it a second time.
+//! 2. With [`Transfer::PurgeCreator`], a server purges the actor of that change. An old copy of the leaf's folder still
+//!    has the dropped change, and would otherwise replay it a second time.
 
 pub(crate) mod check;
 pub(crate) mod discard;
@@ -51,7 +59,7 @@ use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId};
 use crate::storage::{Table, Write};
 
-/// A leaf's actors of one document differ in a number, the *salt*. These bits of it count recreations, and the others
+/// A leaf's actors of one document differ in a number, their salt. These bits of it count recreations, and the others
 /// identify the run.
 const RECREATIONS_MASK: u64 = 0xffff;
 

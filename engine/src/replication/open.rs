@@ -1,7 +1,7 @@
 //! The open documents: their logs and content in memory, and what waits for each.
 //!
-//! A document's *log* lists its changes by hash, author and dependencies. That is enough to [`admit`] a peer's change.
-//! Its *content* is the result of applying the changes, which only [`read`]s and [`edit`]s need. Both load on demand,
+//! A document's log lists its changes by hash, author and dependencies. That is enough to [`admit`] a peer's change.
+//! Its content is the result of applying the changes, which only [`read`]s and [`edit`]s need. Both load on demand,
 //! and the [`cache`] evicts them. Each document is in one [`ContentState`]:
 //!
 //! ```text
@@ -17,14 +17,11 @@
 //!   dropped              `----------- verdict -------------'
 //! ```
 //!
-//! A *job* is work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the job
-//! that first applies a peer's changes, and so verifies them.
-//!
 //! A new document goes from `Absent` straight to `Ready`. Content is dropped, also while it is in a job, if a change in
 //! it is quarantined in favour of another with the same actor and sequence number, or the disk refuses its batch.
 //!
-//! A [`Task`] starts only while the document is *quiet*: `Absent` or `Ready`, with all its writes durable. Only a task
-//! that rebuilds the stored rows then enters `Rewriting`.
+//! A *task* is maintenance of one document's rows. A [`Task`] starts only while the document is *quiet*: `Absent` or
+//! `Ready`, with all its writes durable. Only a task that rebuilds the stored rows then enters `Rewriting`.
 //!
 //! Three [`queue`]s wait on a document, in this order of priority:
 //!
@@ -32,7 +29,7 @@
 //! |---|---|---|
 //! | tasks | maintenance of the stored log, such as a trim | the task that ends healing waits for incoming changes |
 //! | incoming | changes from peers | |
-//! | waiters | requests | an operator's *review* of the quarantine overtakes incoming changes |
+//! | *waiters* | requests that need the content, such as edits and reads | an operator's review of the quarantine overtakes incoming changes |
 //!
 //! A waiter also overtakes incoming changes once it has waited for two trials, which `trials_awaited` counts.
 //!
@@ -40,8 +37,13 @@
 //! [`Documents::next_step`] chooses the queue, and [`Documents::next_request`] readies the content for a waiter.
 //! [`Documents::settle`] follows the last step.
 //!
-//! An *orphan* is a change whose dependencies have not arrived. *Compaction* replaces old changes in memory
-//! with a snapshot.
+//! | To | Read |
+//! |---|---|
+//! | bring a document into memory | [`load`], [`update`] |
+//! | take a peer's change | [`admit`], [`orphans`], [`append`] |
+//! | serve a client | [`edit`], [`renewal`], [`read`], [`prepare`], [`value`] |
+//! | bound the memory | [`cache`], [`compaction`] |
+//! | replace a document's rows, or judge them again | [`rewrite`], [`review`] |
 
 pub(crate) mod admit;
 pub(crate) mod append;

@@ -1,12 +1,14 @@
 //! Rebuilds the version that a client has edited, and makes its edit there. Runs off the engine's task.
 //!
-//! An edit with a base takes up to three steps:
+//! A client can name the version that it has read, which is the *base* of its edit. Such an edit takes up to three
+//! steps:
 //!
 //! 1. The driver submits it with [`EditBase::Present`](crate::EditBase). That usually suffices.
 //! 2. If the base is outdated, it calls [`StoredDocument::rebase`], which gives a [`Branch`].
 //! 3. It submits the edit again with that branch. The engine replays it on whatever the document holds by then.
 //!
-//! The client's version consists of a version of the log, its *trunk*, and of the earlier changes of its branch.
+//! A *branch* is the chain of changes that the client's edits make on that version. It starts at the heads `trunk` of
+//! the stored log.
 
 mod continuation;
 mod heads;

@@ -2,22 +2,43 @@
 //!
 //! | A log | is noticed by | and then |
 //! |---|---|---|
-//! | has changes that do not follow a peer's base | [`late`] | is [rebuilt](rebuild) on that base |
-//! | has changes of purged actors | the retention part | is rebuilt without them |
+//! | has changes that do not follow a peer's base snapshot | [`late`] | is [rebuilt](rebuild) on that base snapshot |
+//! | has changes of purged documents | the retention part | is rebuilt without them |
 //! | has damaged or missing rows | [`damage`] | is rebuilt from the intact rows, and refetched |
-//! | reads otherwise than its snapshot or cache | the [`scrub`] | loses those |
+//! | gives another value than its snapshot or cache | the [`scrub`], a background check | loses those |
 //!
-//! # A late change of a trimmed document
+//! # One late edit
 //!
-//! Server B was force-left and kept writing. Meanwhile the cluster has trimmed the document. When B returns:
+//! The cluster trims only what all members hold, but it does not wait for a retired member. Here, an operator has
+//! retired server B, which was partitioned and kept writing. A has since replaced the changes 1 to 4 with a base
+//! snapshot.
 //!
-//! 1. Server A refuses B's change, because it does not descend from A's base, and replies with the rank of that base.
-//! 2. B has the lower rank. It [fetches the base](late) and queues a rebuild of the document.
-//! 3. The [`rebuild`] writes a new log that begins at the base. The same batch [keeps](kept) the old log, and adds an
-//!    [`unplaced`] edit that describes what was [left out](left_out). A crash loses none of them.
-//! 4. Requests for the document [wait](replay_waits) while B fetches the rest in a full sync.
-//! 5. B [replays](crate::documents::replay) each late change as a new one, which replicates like any other. That
-//!    releases the old log. What cannot be merged stays listed, until an operator applies or dismisses it.
+//! ```text
+//! A             [ base: 1 to 4 ] -- 5
+//! B             1 -- 2 -- x                  x depends on 2, which A can no longer merge with
+//!
+//! both, later   [ base: 1 to 4 ] -- 5 -- x'  x' is the replay of x
+//! ```
+//!
+//! When B returns:
+//!
+//! 1. A push or a repair brings `x` to A. [`admit`](super::open::admit) refuses it, because it does not descend from
+//!    A's base snapshot.
+//! 2. The engine's module `retention::diverged` sends B the rank of that base snapshot. All nodes order base snapshots
+//!    by their ranks alike, and a log that was never trimmed has the lowest. So B fetches A's.
+//! 3. [`late`] collects the parts of that base snapshot, and queues a [`rebuild`]: a job that makes a new log, which
+//!    begins at the base snapshot and leaves `x` out.
+//! 4. One batch stores the new log, [keeps](kept) the old one, and adds an entry that describes what was
+//!    [left out](left_out). That entry is an [*unplaced edit*](unplaced). A crash loses none of the three.
+//! 5. Requests for the document [wait](replay_waits) while B fetches change 5 in a *full sync*: a repair that leaves no
+//!    document out, after which B holds all that its peer held.
+//! 6. [`unplaced`] loads the old log, and B [*replays*](crate::documents::replay) `x`: it writes a new change `x'` with
+//!    the same effect on the present content. That change is stored and pushed like any other edit.
+//! 7. Once `x'` is durable, the entry and the old log are removed. If a part of `x` cannot be merged, the entry stays
+//!    until an operator applies or dismisses it.
+//!
+//! Two smaller modules serve these steps. [`losers`] adds entries for the writes that had lost a conflict, and
+//! [`dropped`] lets a client that still waits for `x` get its causal token.
 
 pub(crate) mod damage;
 pub(crate) mod dropped;
@@ -97,17 +118,17 @@ impl Recovery {
         HistoryStatus { unplaced: self.unplaced.len(), damaged: self.healing.len(), healed_documents, ..status }
     }
 
-    /// A peer has a higher base of the document.
+    /// A peer has a higher base snapshot of the document.
     pub(crate) fn note_outranked(&mut self, key: DocKey) {
         self.bases.note_outranked(key);
     }
 
-    /// Whether repair must request the whole document, to get the base.
+    /// Whether repair must request the whole document, to get the base snapshot.
     pub(crate) fn is_outranked(&self, store: &Store, document: &DocumentId) -> bool {
         self.bases.is_outranked(store, document)
     }
 
-    /// Takes a part of a peer's base. A base with a purged actor is refused.
+    /// Takes a part of a peer's base snapshot. A base snapshot with a purged actor is refused.
     pub(crate) fn admit_part(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,

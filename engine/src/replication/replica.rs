@@ -1,6 +1,6 @@
 //! One node's copy of the documents. Requests and changes go in, and [`Effect`]s and [`Job`]s come out.
 //!
-//! The replica consists of *parts*, which the fields of [`Replica`] describe. This file builds them and passes simple
+//! The replica consists of parts, which the fields of [`Replica`] describe. This file builds them and passes simple
 //! calls on. The modules below route the work that involves several parts.
 //!
 //! | Module | Routes |

@@ -2,19 +2,14 @@
 //!
 //! 1. [`rounds`] find the index position up to which every member holds this node's changes.
 //! 2. The [`timeline`] finds the position that is older than the retention.
-//! 3. After each round, [`sweep`] sweeps for documents behind both positions, and queues a task for each.
-//! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its
+//! 3. After each round, the [`sweep`] looks for documents behind both positions, and queues a task for each.
+//! 4. [`trim`] replaces a document's old changes with a base snapshot. [`purge`] removes a tombstone, and records its
 //!    [`actors`].
 //!
 //! Late edits, which build on dropped history, are left to the recovery part.
 //!
-//! An *index position* is the sequence number that this node gives to each update of a document. A *mark* records how
-//! many changes a document had at a position. A *full sync* is a repair after which this node holds all that the peer
-//! held.
-//!
-//! A peer's *report* says which rounds the members have reached. This node *collects* (counts) the report once it holds
-//! the peer's data, and with that the data of those members. It remembers them as its *sources*: if a source later
-//! loses commits, this node can confirm that server's doubtful documents.
+//! When this node collects a peer's report, it holds the data of the members that the report names. It remembers them
+//! in `sources`: if one of them later loses commits, this node can be its witness.
 //!
 //! Ages are measured in *uptime*, the running time of all of this node's runs.
 //!
@@ -120,8 +115,7 @@ pub(crate) struct ScopeState {
 pub(crate) struct Synced {
     /// The number of the last request that it satisfies: what [`ScopeState::sync_wanted`] returned when it began.
     pub(crate) wanted: u64,
-    /// One of the peers was a *witness*: it had fetched this node's data earlier, and had no doubts about its own. Only
-    /// a witness can confirm this node's doubtful documents.
+    /// One of the peers was a witness. Only a witness can confirm this node's doubtful documents.
     pub(crate) has_witness: bool,
 }
 

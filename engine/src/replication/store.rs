@@ -3,11 +3,11 @@
 //! A write goes into the open [`batch`], together with a [`Completion`]. A change enters the [`index`] only when that
 //! batch is durable, so no peer or client sees a change that a crash could undo.
 //!
-//! Each update of a document gets the next *sequence number* of this node, also called its *index position*. The change
-//! feed lists documents in that order.
+//! The node numbers all updates of documents. That number is the update's *index position*, which the code stores as
+//! `sequence`. The change feed lists documents in that order.
 //!
-//! A *row* is a key and its value on disk. A document's *record* is the row that summarises it. A *hidden* document is
-//! damaged, and only repair sees it.
+//! A *row* is a key and its value on disk. A document has a row for its record, and one for each change. A *hidden*
+//! document is damaged, and only repair sees it.
 //!
 //! An update takes these steps:
 //!
@@ -16,7 +16,7 @@
 //! 3. `on_persisted` returns the completion to the replica. If the disk refuses, `on_full` or `on_failed` does.
 //! 4. Only after `on_persisted`, the replica enters the record into the index with `on_updated`.
 //!
-//! A purge takes a document's last update out of the feed, which thus *loses* that position. The store keeps the
+//! A purge takes a document's last update out of the feed, which thus loses that position. The store keeps the
 //! greatest lost position, because a reader that is behind it may have missed a delete. `note_removal` raises it,
 //! and `save_removals` writes it to the row [`TRIMMED`]. That row also shows, by existing, that history was dropped.
 //!
@@ -523,7 +523,7 @@ impl Store {
         self.index.trust_clock_from(uptime_ms);
     }
 
-    /// Enters a new base into the index. Returns the number of newly trimmed changes.
+    /// Enters a new base snapshot into the index. Returns the number of newly trimmed changes.
     pub(crate) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
         self.index.set_base(key, base)
     }

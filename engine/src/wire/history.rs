@@ -6,8 +6,8 @@
 //!   along it: the sum of some members' ids, with a round that they have all entered.
 //! - **Purges.** Each actor writes one document, so a purge records the document's actors, as ranges of their numbers.
 //!   Nodes compare these sets by one hash sum for each *bucket* of actors.
-//! - **Bases.** If two nodes have trimmed a document so that they cannot exchange changes, the base with the higher
-//!   *rank* wins.
+//! - **Base snapshots.** If two nodes have trimmed a document so that they cannot exchange changes, the base snapshot
+//!   with the higher *rank* wins.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub(crate) enum HistoryMessage {
     WantPurged { sums: Vec<u64>, after: Option<u128> },
     /// Answers [`Self::WantPurged`]. If more follows, `next` is the `after` of the next request.
     PurgedPage { ranges: Vec<ActorRange>, next: Option<u128> },
-    /// The nodes' bases are incompatible; `rank` is the sender's.
+    /// The nodes' base snapshots are incompatible; `rank` is the sender's.
     Diverged { document: DocumentId, rank: Rank },
     /// The sender retires, and asks whether the receiver stays. Not sent to release 0.1.0.
     ///

@@ -103,7 +103,7 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
 
 /// The changes that a request names as present here, so that the peer sends only what follows them.
 fn known_changes(cx: &Context<'_, impl Document>, id: &DocumentId, searched: Option<&Landmarks>) -> Vec<ChangeHash> {
-    // A peer's base is to replace the local one. Only a request for the whole document brings it.
+    // A peer's base snapshot is to replace the local one. Only a request for the whole document brings it.
     if cx.replica.is_outranked(id) {
         return Vec::new();
     }

@@ -1,7 +1,8 @@
-//! Decides between two different bases of a document.
+//! Decides between two different base snapshots of a document.
 //!
-//! A document has *diverged* if a peer's change does not follow the local base. The node then sends that peer the
-//! *rank* of its base, by which all nodes order bases alike. The base with the higher rank wins.
+//! A document has *diverged* if a peer's change does not follow the local base snapshot. The node then sends that peer
+//! the *rank* of its base snapshot, by which all nodes order base snapshots alike. The base snapshot with the higher
+//! rank wins.
 
 use super::send::send_history;
 use crate::documents::{Document, DocumentId};
@@ -12,7 +13,7 @@ use crate::replication::Rank;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
 
-/// Two nodes have different bases of a document. The one with the lower rank fetches the other's.
+/// Two nodes have different base snapshots of a document. The one with the lower rank fetches the other's.
 pub(super) fn handle_rank(
     cx: &mut Context<'_, impl Document>,
     repair: &mut Repair,

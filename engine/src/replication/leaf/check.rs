@@ -1,10 +1,7 @@
 //! Validates a leaf's changes before a server stores them, because a server does not trust a leaf.
 //!
-//! The check has two steps: the *gate* validates the metadata of each change, and the *trial* applies the changes to a
-//! copy of the document. It starts at the latest snapshot, and reads the whole log only if that fails.
-//!
-//! A *chunk* is an encoded change, and its `order` is its index in the log. The *nodes* of a document are its fields
-//! and elements.
+//! The changes must pass the gate, and then a trial on a copy of the document. The check starts at the latest snapshot,
+//! and reads the whole log only if that fails.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -131,8 +128,9 @@ impl StoredDocument {
         let mut chunks = Chunks::new(unquarantined.iter().copied(), verified);
         pass_gate(log, snapshot.as_ref(), stored.base.as_ref(), changes, &mut chunks.candidates)?;
 
-        // If a trial on a base fails, `load` tries the changes one by one, possibly with a rebuild for each. A leaf
-        // must not cause that much work. So the base is passed as a snapshot, on which a trial fails as a whole.
+        // If a trial on a base snapshot fails, `load` tries the changes one by one, possibly with a rebuild for each. A
+        // leaf must not cause that much work. So the base snapshot is passed as a snapshot, on which a trial fails as a
+        // whole.
         let start = snapshot.as_ref().or(stored.base_snapshot());
         let image = self.image(scan);
         let mut trial = chunks.load::<D>(&self.id, start, None, &image)?;
@@ -160,7 +158,7 @@ impl StoredDocument {
 /// Judges a leaf's changes in order, and adds the new ones to `admitted`. `log` begins at `snapshot`, or else at
 /// `base`.
 ///
-/// A leaf must not cause a quarantine. So a change is also rejected if it would *displace* a stored change, one with
+/// A leaf must not cause a quarantine. So a change is also rejected if it would displace a stored change, one with
 /// the same actor and sequence number, into quarantine.
 fn pass_gate(
     mut log: Log,

@@ -21,7 +21,7 @@ pub struct Holding {
     /// A sample of the document's actors. If the cluster has purged one, the holder has a purged document. The last one
     /// is the holder's latest, if it has edited.
     pub actors: Vec<Bytes>,
-    /// The rank of the holder's base. Of two bases, the higher one wins.
+    /// The rank of the holder's base snapshot. Of two base snapshots, the higher one wins.
     pub(super) base: Rank,
 }
 
@@ -33,10 +33,10 @@ impl Holding {
     }
 }
 
-/// Changes in causal order, possibly after the parts of a base.
+/// Changes in causal order, possibly after the parts of a base snapshot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Export {
-    /// Each element is one encoded change, or one part of a base.
+    /// Each element is one encoded change, or one part of a base snapshot.
     pub changes: Vec<Bytes>,
     /// If not all changes have fitted, the position at which [`StoredDocument::export_from`] continues.
     pub next: Option<u32>,
@@ -47,7 +47,7 @@ pub struct Export {
 }
 
 impl StoredDocument {
-    /// Whether the holder must adopt this replica's base.
+    /// Whether the holder must adopt this replica's base snapshot.
     #[must_use]
     pub fn outranks(&self, holding: &Holding) -> bool {
         self.record.as_ref().is_some_and(|record| record.base > holding.base)

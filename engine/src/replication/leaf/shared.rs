@@ -1,15 +1,16 @@
 //! Serves a leaf that may see a document only from some time on, as the receiver of a share may.
 //!
 //! Changes show every value that they have written. So for such a leaf, a server acts as if it had trimmed the document
-//! at that time: it exports a base in place of the earlier changes, and accepts only changes that follow the base.
+//! at that time: it exports a base snapshot in place of the earlier changes, and accepts only changes that follow the
+//! base snapshot.
 //!
 //! ```text
 //! the server's log    1 -- 2 -- 3 --|-- 4 -- 5        the share was created between 3 and 4
 //! the leaf's log      [   base    ] --- 4 -- 5
 //! ```
 //!
-//! The server stores no such base, and builds it for each leaf that lacks it. If a concurrent change arrives, the base
-//! grows to include it, and the leaf adopts the new one as it does after a trim.
+//! The server stores no such base snapshot, and builds it for each leaf that lacks it. If a concurrent change arrives,
+//! the base snapshot grows to include it, and the leaf adopts the new one as it does after a trim.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -23,7 +24,7 @@ use crate::replication::store::decode::{Chunks, StoredLog};
 use crate::replication::store::records::{Snapshot, StoredChange};
 use crate::time::Wall;
 
-/// In [`Export::next`], the parts of the base come first, and a change has its log index plus this offset.
+/// In [`Export::next`], the parts of the base snapshot come first, and a change has its log index plus this offset.
 const CHANGES_OFFSET: u32 = 256;
 
 /// What a leaf may get of a document that was shared at some time.
@@ -32,7 +33,7 @@ const CHANGES_OFFSET: u32 = 256;
 pub enum SharedHistory {
     /// No change has removed anything before the share, so the leaf may get the whole log.
     Whole,
-    /// The leaf gets a base, and the changes after it.
+    /// The leaf gets a base snapshot, and the changes after it.
     AfterBase(Box<SharedLog>),
     /// The leaf gets nothing. The document was deleted before the share, or its log cannot be cut.
     Withheld,
@@ -56,7 +57,7 @@ impl StoredDocument {
         let ScannedLog { stored, log, .. } = self.whole_log::<D>(scan)?;
         let last_before_share = stored.headers.iter().rposition(|header| header.wall <= shared_at);
 
-        // A creation removes nothing, and a stored base holds only what was left after its changes.
+        // A creation removes nothing, and a stored base snapshot holds only what was left after its changes.
         let earlier_changes = last_before_share.map_or(0, |index| log.start() + index + 1);
         if earlier_changes <= 1 {
             return Some(SharedHistory::Whole);
@@ -70,21 +71,23 @@ impl StoredDocument {
 }
 
 impl SharedLog {
-    /// Whether the holder lacks a part of the base, and may therefore replay changes that this log does not have.
+    /// Whether the holder lacks a part of the base snapshot, and may therefore replay changes that this log does not
+    /// have.
     #[must_use]
     pub fn makes_replay(&self, holding: &Holding) -> bool {
         self.lacking_after_cut(holding).is_none() && !self.log.knows_all(&holding.heads)
     }
 
     /// What the holder lacks, up to about `bytes_max`. `resume` is the `next` of a partial export. Returns `None` if
-    /// the document can have no base.
+    /// the document can have no base snapshot.
     ///
     /// Whatever the holder claims, the result has no change from before the cut.
     #[must_use]
     pub fn export<D: Document>(&self, holding: &Holding, resume: Option<u32>, bytes_max: usize) -> Option<Export> {
         let first = resume.unwrap_or(0);
 
-        // A holder that has all changes before the cut adopts the base too, so that its own changes follow the cut.
+        // A holder that has all changes before the cut adopts the base snapshot too, so that its own changes follow the
+        // cut.
         let has_base = holding.base.changes >= self.cut.changes();
         let lacking = if has_base && resume.is_none() { self.lacking_after_cut(holding) } else { None };
 

@@ -1,11 +1,7 @@
 //! Tells a leaf what its own changes have done to a document, by reading the stored log.
 //!
-//! A leaf's changes are *unsent* until a server confirms them. The leaf knows their number, and the heads `before`
-//! them. `node` is the leaf's id, and a change's `order` is its index in the log. The *genesis* is the implicit first
-//! change of every document.
-//!
-//! A `Scan` reads rows from the store. `verified` is the number of leading changes that are known to apply. The
-//! *deadline* is the end of the document's time to live.
+//! The leaf knows the number of its unsent changes, and the heads `before` them. In each method, `node` is the leaf's
+//! id.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,18 +1,15 @@
 //! Admits remote changes by their metadata. Content is verified on the next read.
 //!
-//! The [gate](crate::documents::gate) judges a change by its ancestors. The log in memory may begin at a base or a
-//! snapshot, and so lack some of them. A change therefore takes one of several [routes](AdmissionRoute).
+//! The [gate](crate::documents::gate) judges a change by its ancestors. The log in memory may begin at a base snapshot
+//! or a snapshot, and so lack some of them. A change therefore takes one of several [routes](AdmissionRoute).
 //!
 //! A change that is refused or dropped here is not acknowledged. Its sender still has it, and repair offers it again.
 //!
-//! The two beginnings differ. Changes before a snapshot, or *cut*, are still on disk, so the document can load them.
-//! Changes before a base are trimmed, so a change that needs them is *late*, and is refused.
+//! The two beginnings differ. Changes before a snapshot are still on disk, so the document can load them. Changes
+//! before a base snapshot are trimmed, so a change that needs them is late, and is refused.
 //!
-//! An *orphan* is a change whose dependencies have not arrived. It waits in memory. Each change that its document
-//! stores puts it back into the queue, without its sender and with the origin of that change.
-//!
-//! A *delivery* is a group of changes that arrived together, and its *ticket* names it. Each change is one *part*,
-//! which completes when it is durable or fails when it is dropped. A delivery is acknowledged if all parts complete.
+//! An [orphan](super::orphans) waits in memory. Each change that its document stores puts it back into the queue,
+//! without its sender and with the origin of that change.
 
 use super::Documents;
 use super::document::OpenDocument;
@@ -65,7 +62,7 @@ enum AdmissionRoute {
     Duplicate,
     /// The change may create another document with the same name, which must not merge with this one.
     ReusedName,
-    /// The change does not follow the base.
+    /// The change does not follow the base snapshot.
     Late,
     /// The gate needs changes from before the snapshot.
     NeedsEarlierLog,
@@ -214,7 +211,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Tells the sender that its change does not follow the local base.
+    /// Tells the sender that its change does not follow the local base snapshot.
     pub(crate) fn refuse_late(&mut self, store: &mut Store, key: DocKey, incoming: &Incoming, stats: &mut Stats) {
         stats.dropped("change on trimmed history");
         if let (Some(peer), Some(open)) = (incoming.from, self.cache.get(&key)) {

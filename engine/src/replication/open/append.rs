@@ -3,11 +3,10 @@
 //! The caller takes two steps, between which it can compute the value to store with the change:
 //!
 //! 1. `append` adds the change to the log and to the open batch, and gives the open document its next record.
-//! 2. `stage_appended` *stages* that record: it adds it to the same batch. The index shows it once that is durable.
+//! 2. `stage_appended` adds that record to the same batch. The index shows it once that is durable.
 //!
-//! A *record* is the stored summary of a log: its heads, its counts and the *countdowns* of its time to live. The
-//! *gate* is the validation of a change's metadata. Of two changes with the same actor and sequence number, the one
-//! with the lower hash *displaces* the other into quarantine.
+//! Of two changes with the same actor and sequence number, the one with the lower hash displaces the other into
+//! quarantine.
 
 use bytes::Bytes;
 

@@ -1,8 +1,6 @@
 //! The LRU cache of logs and content.
 //!
-//! A *log* holds the metadata of a document's changes, and the *content* is the result of applying them.
-//!
-//! A document's *weight* is its approximate size in memory. The cache has three limits: for all logs, for the content
+//! A document's `weight` is its approximate size in memory. The cache has three limits: for all logs, for the content
 //! of large documents, and for the other content.
 
 mod lru;

@@ -3,7 +3,7 @@
 //! A change concurrent with the snapshot needs an earlier one. Up to six are kept at growing distances, so its cost
 //! depends on its lateness, not on the history's length.
 //!
-//! Each stored snapshot has a *slot*. Slot 0 holds the latest one. The other six form three pairs, by default with
+//! Snapshots are stored in numbered slots. Slot 0 holds the latest one. The other six form three pairs, by default with
 //! distances of 512, 8,192 and 131,072 changes. Whenever the start of the log passes a multiple of a pair's distance,
 //! the snapshot also goes into one slot of that pair.
 //!
@@ -13,9 +13,9 @@
 //! A compaction has three steps. `compact` chooses the cut, a job builds the snapshot, and `on_compacted` shortens the
 //! log in memory and stores the snapshot.
 //!
-//! A compaction is due once the log in memory is *long*, or else *heavy*: its changes have so many operations and bytes
-//! that their *work* is many times that of the document. A heavy log keeps fewer changes, and its pairs have shorter
-//! distances. A report that is rewritten whole thus gets a snapshot for about every ten writes.
+//! A compaction is due once the log in memory has many changes, or else is heavy: its changes have many times the
+//! operations and bytes of the document. `work` is both as one number. A heavy log keeps fewer changes, and its pairs
+//! have shorter distances. A document that is rewritten whole thus gets a snapshot for about every ten writes.
 //!
 //! One measure cannot replace the two. Small changes cost mainly their rows, and a limit on work that suits rewrites
 //! would let 10,000 of them gather. Counting each as a large one would compact a large document far too often.
@@ -164,7 +164,7 @@ impl Compaction {
     }
 
     /// Removes the earlier snapshots that a trim has made useless. The log has had `changes`, and `stored` are left. A
-    /// pair with a greater distance than that would begin before the base.
+    /// pair with a greater distance than that would begin before the base snapshot.
     pub(super) fn removals_beyond(self, key: DocKey, stored: usize, changes: usize) -> impl Iterator<Item = Write> {
         let used_pairs = self.for_heavy().pairs().filter(|(_, distance)| *distance <= changes).count();
         let pairs = self.pairs().take(used_pairs).filter(move |(_, distance)| stored < *distance);
@@ -231,7 +231,7 @@ impl<D: Document> Documents<D> {
         let distances = if has_large_changes { self.compaction.for_heavy() } else { self.compaction };
         *log = log.since(&snapshot.cut);
 
-        // The log now begins at the snapshot instead of the base, and the next load may begin there too.
+        // The log now begins at the snapshot instead of the base snapshot, and the next load may begin there too.
         open.needs_whole_log = false;
         open.base = None;
         open.start_before = None;

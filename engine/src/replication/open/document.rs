@@ -1,11 +1,5 @@
 //! One document in memory, and its [`ContentState`].
 //!
-//! The *log* holds the metadata of the document's changes, the *record* summarises the log, and the *content* is the
-//! result of applying the changes. A *waiter* is a queued request that needs the content.
-//!
-//! Slow work runs in a *job* on another thread, whose result is its *verdict*. A *trial* is a job that verifies a
-//! peer's changes by applying them. A *compaction* replaces old changes in memory with a snapshot.
-//!
 //! The first request usually takes the content through these states:
 //!
 //! ```text
@@ -66,7 +60,7 @@ pub(crate) struct OpenDocument<D> {
     state: ContentState<D>,
     /// The log, if it is loaded. It includes changes that are not durable yet.
     pub(super) log: Option<Log>,
-    /// The document's base, while `log` begins at it.
+    /// The document's base snapshot, while `log` begins at it.
     pub(super) base: Option<Box<Base>>,
     /// The record that describes `log`. It can be ahead of the index.
     pub(super) record: Option<DocumentRecord>,
@@ -94,7 +88,7 @@ pub(crate) struct OpenDocument<D> {
 
     /// Whether loads must ignore snapshots and read the whole log, as when a change does not descend from the snapshot.
     pub(super) needs_whole_log: bool,
-    /// The *image* of the snapshot or base, from its lookup until the content is built.
+    /// The image of the snapshot or base snapshot, from its lookup until the content is built.
     pub(super) image: Image,
     /// The next load must begin at a snapshot before this log index, because a peer's change needs older history.
     pub(super) start_before: Option<usize>,

@@ -154,7 +154,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Checks that a local change passes the *gate*, the validation of metadata that every peer runs.
+    /// Checks that a local change passes the gate, as it must on every peer.
     pub(crate) fn check_own(
         &mut self,
         key: &DocKey,
@@ -182,7 +182,7 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// Call after a delete or a key record. Queues a *correction* if a concurrent change has undone a delete.
+    /// Call after a delete or a key record. Queues a correction if a concurrent change has undone a delete.
     ///
     /// A correction is an edit that undoes the double effect of a retried request. Like any edit, it beats a concurrent
     /// delete, and the next correction must then repeat that delete. It cannot wait for a request to load the content,

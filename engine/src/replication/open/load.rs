@@ -9,14 +9,7 @@
 //!
 //! A snapshot is only a cache. If it does not suffice for a step, the load starts again with the whole log.
 //!
-//! The *log* is the metadata of the changes, and the *content* is the result of applying them. A *job* may run on
-//! another thread. The first application of a peer's change is its *trial*, and a failure quarantines it.
-//!
-//! A *row* is one stored change, and its `order` is its index in the log. A *cut* is the point in the log up to which a
-//! snapshot reaches, and to *compact* is to take a new snapshot. A *waiter* is a queued request, whose costly part a
-//! job can *prepare*.
-//!
-//! An *image* is a form of the snapshot that is quick to decode. Two fields say how the next load begins:
+//! Two fields say how the next load begins:
 //!
 //! | Field | Set when | The load then |
 //! |---|---|---|
@@ -46,7 +39,7 @@ use crate::stats::Stats;
 /// A document's snapshots are stored in numbered slots, and this one holds the latest.
 const LATEST_SLOT: u8 = 0;
 
-/// The rows do not match the document's *record*, which summarises its log.
+/// The rows do not match the document's record.
 #[derive(Debug)]
 pub(crate) struct CorruptLog;
 

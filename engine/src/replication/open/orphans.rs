@@ -1,6 +1,6 @@
 //! Keeps *orphans*: changes that arrived before their dependencies.
 //!
-//! A *ticket* names the push that has brought an orphan. That push is acknowledged only once the orphan is stored.
+//! The push that has brought an orphan is acknowledged only once the orphan is stored.
 
 use std::collections::BTreeMap;
 

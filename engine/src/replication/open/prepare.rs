@@ -3,9 +3,6 @@
 //! The job changes no value and decides nothing. The request stays first in its queue, and is then served as usual,
 //! with what the job has prepared. If the log has grown meanwhile, that is discarded. Incoming changes wait for the job,
 //! so this is rare.
-//!
-//! A *job* is work that the driver may run on another thread, and a *waiter* is a queued request. The *scrub* is the
-//! background check that compares what a document reads as with its stored log.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

@@ -10,10 +10,6 @@
 //!
 //! Work can pass from queue to queue. A purge must also cover the actors of replayed edits, which only the content
 //! names. If there may be any, [`Task::Purge`] queues a [`Waiter::Purge`], which reads them and queues the task again.
-//!
-//! The *log* is the metadata of a document's changes, and the *content* is the result of applying them. A *ticket*
-//! names the peer's message or the leaf's transfer that waits for the outcome. An *index position* is the sequence
-//! number of a document's latest update on this node.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -99,7 +95,7 @@ pub(crate) enum Task {
     },
     /// Starts to trim up to `target` leading changes.
     StartTrim { target: u32 },
-    /// Stores the base that the running trim has found.
+    /// Stores the base snapshot that the running trim has found.
     CommitTrim,
     /// Replaces the stored log with a new one.
     Rebuild(Cause),
@@ -148,7 +144,7 @@ impl Task {
 /// Why a log is rebuilt.
 #[derive(Debug)]
 pub(crate) enum Cause {
-    /// A peer has sent a base that must replace the local one, usually because the peer has trimmed further.
+    /// A peer has sent a base snapshot that must replace the local one, usually because the peer has trimmed further.
     Base(Box<Base>, Option<Ticket>),
     /// The log has changes of these purged actors.
     Purged(BTreeSet<Actor>, Option<Ticket>),

@@ -1,7 +1,7 @@
-//! Answers reads from a document's *content*: the state in memory that results from applying its changes.
+//! Answers reads from a document's content.
 //!
-//! Content can be ahead of the disk, so an answer waits until the document's pending writes are durable. Content is
-//! *unusable* if it is not loaded, or if reading it panics.
+//! Content can be ahead of the disk, so an answer waits until the document's pending writes are durable. A read fails
+//! if the content is not loaded, or if reading it panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -3,7 +3,7 @@
 //! A *lifetime* is a time to live as a change stores it. For example, a PUT asks for 60 s, and a patch without a TTL
 //! follows 20 s later. The patch records 40 s in `ttl_ms` and 60 s in `full_ms`, and names the PUT in `keeps`.
 //!
-//! Each server runs a *countdown* for such a lifetime, in its own uptime. The countdowns give the document's deadline.
+//! [`countdowns`](crate::replication::store::countdowns) derives the document's deadline from its lifetimes.
 
 use std::time::Duration;
 

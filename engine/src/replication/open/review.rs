@@ -1,13 +1,12 @@
 //! Operator review of quarantined changes.
 //!
-//! A change is quarantined if it fails the *gate* ([`judge`]), which checks its metadata, or its *trial*, which checks
-//! its content. Its descendants inherit the quarantine. The change's *row* on disk, a [`StoredChange`], has the
-//! judgement.
+//! A change is quarantined if it fails the gate ([`judge`]) or its trial. Its descendants inherit the quarantine. The
+//! change's row, a [`StoredChange`], has the judgement.
 //!
 //! An operator can ask for two kinds of review:
 //!
-//! - A *release* reruns the gate, whose rules may have changed with an upgrade.
-//! - A *drop* deletes nothing. It sets `dropped` in the row, so that this node no longer reports the change.
+//! - [`Review::Release`] reruns the gate, whose rules may have changed with an upgrade.
+//! - [`Review::Drop`] deletes nothing. It sets `dropped` in the row, so that this node no longer reports the change.
 //!
 //! Neither alters heads or roots, or frees space: peers must still be able to fetch the change. All servers of one
 //! version reach the same judgement, so a release cannot override the gate.
@@ -15,11 +14,11 @@
 //! A review has three steps. [`Documents::begin_review`] reloads the whole log. [`Documents::apply_review`] changes the
 //! judgements in its rows. [`Documents::end_review`] answers, after the released changes have had their trial.
 //!
-//! Meanwhile, the review is the first of the document's *waiters*, its queued requests. Its field `tried` carries the
-//! changes to report from the second step to the third.
+//! Meanwhile, the review is the first of the document's waiters. Its field `tried` carries the changes to report from
+//! the second step to the third.
 //!
-//! `stored` always holds the rows after the document's base, and `headers` their metadata in the same order. A *log
-//! index* also counts the trimmed changes, so that of `stored[index]` is `trimmed + index`.
+//! `stored` always holds the rows after the document's base snapshot, and `headers` their metadata in the same order.
+//! An index into the log also counts the trimmed changes, so that of `stored[index]` is `trimmed + index`.
 
 use super::Documents;
 use super::queue::Waiter;

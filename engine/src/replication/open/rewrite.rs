@@ -1,10 +1,7 @@
 //! The task queue, and the steps with which tasks remove or replace a document's rows.
 //!
-//! A *task* is maintenance of one document, such as a trim or a purge. The document's *rows* are its entries in the
-//! store: one for each change, its snapshots, and the *record* that summarises it. To *stage* a record is to add it to
-//! the next batch of writes.
-//!
-//! A task starts once it is first in its queue, it is *ready*, and its document is *quiet*. It then uses these steps:
+//! A task starts once it is first in its queue, what it needs is loaded, and its document is quiet. It then uses these
+//! steps:
 //!
 //! | To | Call |
 //! |---|---|
@@ -142,14 +139,14 @@ impl<D: Document> Documents<D> {
         base: &Base,
         image: Option<Image>,
     ) {
-        // The base overwrites the rows of the last trimmed changes, so only the rows before it are removed.
+        // The base snapshot overwrites the rows of the last trimmed changes, so only the rows before it are removed.
         store.remove_rows(&key, record.base.rows().start..base.rank.rows().start);
         store.extend(base.writes(&key));
         let changes_left = (record.changes - base.rank.changes) as usize;
         store.extend(self.compaction.removals_beyond(key, changes_left, record.changes as usize));
 
-        // A document has one image, which must fit the point where loads begin. In these two cases that is the base.
-        // Otherwise it is probably a later snapshot, whose image stays.
+        // A document has one image, which must fit the point where loads begin. In these two cases that is the base
+        // snapshot. Otherwise it is probably a later snapshot, whose image stays.
         let changes_before = (record.changes - record.base.changes) as usize;
         let was_too_short_for_snapshot = changes_before < self.compaction.after;
         let has_only_recent_changes = changes_left <= self.compaction.kept;
@@ -163,7 +160,7 @@ impl<D: Document> Documents<D> {
         let batch = store.write(record.write(&key));
         store.then(Completion::Trimmed { key, base: base.rank });
 
-        // A log in memory stays valid if it begins after the base.
+        // A log in memory stays valid if it begins after the base snapshot.
         let Some(open) = self.cache.get_mut(&key) else { return };
         if open.log.as_ref().is_some_and(|log| log.start() > base.rank.changes as usize) {
             if let Some(record) = &mut open.record {

@@ -1,16 +1,15 @@
 //! The computations that build a document in memory. They are pure, so a driver may run them on another thread.
 //!
-//! [`DecodeLog`] turns stored rows into a *log*, the metadata of the changes. [`ContentUpdate`] applies the changes,
-//! which gives the *content*. A peer's change is a *candidate* until its first application, the *trial*, has succeeded.
-//! From then on it is *trusted*.
+//! [`DecodeLog`] turns stored rows into a log. [`ContentUpdate`] applies the changes, which gives the content. Its
+//! `trusted` changes have passed their trial, and its `candidates` have yet to.
 //!
-//! An update without content in memory is a *load*. It tries the cheapest way first:
+//! Without content in memory, an update tries the cheapest way first:
 //!
-//! 1. Begin at the *image*, a form of the snapshot that is quick to decode, and assume that all changes are valid.
+//! 1. Begin at the state image, and assume that all changes are valid.
 //! 2. Decode the snapshot itself, and judge each change.
 //! 3. After [`NotBuilt::NeedsWholeLog`], the caller retries without the snapshot.
 //!
-//! While it has the content, the job may also *compact* it into a new snapshot, take a new image, and prepare the first
+//! While it has the content, the job may also compact it into a new snapshot, take a new image, and prepare the first
 //! waiting request.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -59,7 +58,7 @@ pub(super) enum Start<D> {
     /// The content that was in memory. With any other start, the update is a load.
     Content(D),
     Snapshot(Snapshot),
-    /// The beginning of the log: its base, or the genesis.
+    /// The beginning of the log: its base snapshot, or the genesis.
     Log(Option<Snapshot>),
 }
 
@@ -126,7 +125,7 @@ impl DecodeLog {
 }
 
 impl<D: Document> Start<D> {
-    /// The snapshot or base at which a load begins.
+    /// The snapshot or base snapshot at which a load begins.
     pub(super) fn snapshot(&self) -> Option<&Snapshot> {
         match self {
             Self::Content(_) => None,

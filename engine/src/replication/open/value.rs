@@ -1,6 +1,6 @@
 //! Writes and removes stored values. `docs/decisions/stored-values.md` states the laws.
 //!
-//! A *stored value* is a document's JSON on disk, which spares a read from building the document. It is *rendered* from
+//! A *stored value* is a document's JSON on disk, which spares a read from building the document. It is computed from
 //! the content, and stored on one of three occasions:
 //!
 //! | Occasion | Method |
@@ -9,9 +9,8 @@
 //! | with a peer's change that creates the document | `value_after_admission`, then `replace_value` |
 //! | later, at the driver's request, once the document is quiet | `store_value` |
 //!
-//! A *record* is the stored summary of a document. Every write of a record comes with a new value or with the removal
-//! of the old one. Batches become durable in order, and a refused batch takes all later ones with it. So a durable
-//! value always belongs to the durable record.
+//! Every write of a record comes with a new value or with the removal of the old one. Batches become durable in order,
+//! and a refused batch takes all later ones with it. So a durable value always belongs to the durable record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

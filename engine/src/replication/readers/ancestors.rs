@@ -3,7 +3,7 @@
 //! The index has only the local heads, so it cannot tell a peer that is ahead from one that is behind. A peer that is
 //! behind does not know the local heads either, and would answer a request with its whole history.
 //!
-//! A search reads the stored log backwards, in *pages* of growing size, until it has found all of the peer's heads. On
+//! A search reads the stored log backwards, in pages of growing size, until it has found all of the peer's heads. On
 //! the way it collects *landmarks*: the changes at distances 2, 4, 8 and so on from the end. If a head is missing, a
 //! repair request names these, so that the peer can find the common history.
 

@@ -1,7 +1,7 @@
 //! Lists the changes of a document, with one page of its log in memory at a time.
 //!
-//! A delete cannot name its editor, so its author first writes an empty change that does. That change is the delete's
-//! *signature*, and a listing shows the two as one entry.
+//! A delete cannot name its editor, so its author first writes an empty change that does. A listing shows the two as
+//! one entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -9,8 +9,8 @@
 //! The caller loads the rows of `next_page` and passes them to `read`, until no page is left. `into_missing` then
 //! gives the result.
 //!
-//! In a trimmed log, the rows before the first change hold the base. The peer needs them too if it lacks a trimmed
-//! change that is a head, or on which a missing change depends.
+//! In a trimmed log, the rows before the first change hold the base snapshot. The peer needs them too if it lacks a
+//! trimmed change that is a head, or on which a missing change depends.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -201,7 +201,7 @@ impl LogScan {
     }
 
     pub(super) fn into_missing(mut self) -> MissingRanges {
-        // If the peer lacks a trimmed change, it gets the unvisited rows, which hold the base.
+        // If the peer lacks a trimmed change, it gets the unvisited rows, which hold the base snapshot.
         if !self.needed.is_subset(&self.frontier) {
             self.mark_unvisited_missing();
         }

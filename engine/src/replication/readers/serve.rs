@@ -1,15 +1,15 @@
 //! The responding side of repair: sends changes in bounded windows.
 //!
-//! Each request gets one *window*, a page of changes, and a cursor if more are left. The peer repeats its request with
-//! that cursor, so the responder keeps no state between windows. There are two kinds of request:
+//! Each request gets one window, and a cursor if more are left. The peer repeats its request with that cursor, so the
+//! responder keeps no state between windows. There are two kinds of request:
 //!
 //! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
 //! - For documents, the peer names the heads that it holds. Each document has up to two [stages](Stage). A [`LogScan`]
-//!   reads the log backwards, one *page* with each load, to find the changes that the peer lacks. Then the responder
+//!   reads the log backwards, one page with each load, to find the changes that the peer lacks. Then the responder
 //!   loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
 //!
 //! A response holds one window, one page and the scan in memory. Window and page may each exceed `window_bytes` by
-//! one change. A change's `order` is its index in the log.
+//! one change.
 
 use std::collections::{BTreeMap, VecDeque};
 

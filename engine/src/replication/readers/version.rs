@@ -1,8 +1,7 @@
 //! Reads a document as of given heads. Tries the latest snapshot first, then the earlier ones, and then the full log.
 //! All servers that hold these changes return the same value.
 //!
-//! A read loads rows from the store, and then builds the value in a *job*, which may run on another thread. The
-//! *genesis* is the implicit change from which all others descend.
+//! A read loads rows from the store, and then builds the value in a job.
 //!
 //! | Step | Ends in |
 //! |---|---|
@@ -10,9 +9,9 @@
 //! | load the changes after the snapshot | [`Versions::on_loaded`] |
 //! | run the job | [`Versions::on_built`], which answers or loads again |
 //!
-//! If the changes exceed one page, the read first [surveys](survey) them, and then loads only as many as it needs.
-//! If those are too many to hold at once, it *advances*: it applies one page at a time, and replaces each with an
-//! interim snapshot that is never stored.
+//! If the changes exceed one page, the read first [surveys](survey) them, and then loads only as many as it needs. If
+//! those are too many to hold at once, it applies one page at a time, and replaces each with an interim snapshot that
+//! is never stored.
 
 mod survey;
 
@@ -370,7 +369,7 @@ impl Versions {
     ) {
         let Some(mut answer) = answer else { return self.load_rows(store, version) };
 
-        // A trim may have removed rows between two pages. Each such retry begins at a later base.
+        // A trim may have removed rows between two pages. Each such retry begins at a later base snapshot.
         if matches!(answer, Err(ReadError::Unreadable))
             && let Some(record) = store.index().record(&version.key)
             && record.base.changes > version.record.base.changes

@@ -1,7 +1,7 @@
 //! Lets a client's next edit continue the branch of its last one.
 //!
-//! Rebuilding a branch takes time in proportion to its length. A long run of edits would thus take quadratic time, so
-//! the driver may keep the branch, and needs only the changes that the log has gained since.
+//! Rebuilding a branch takes time in proportion to its length. A long series of edits would thus take quadratic time,
+//! so the driver may keep the branch, and needs only the changes that the log has gained since.
 
 use std::sync::Arc;
 

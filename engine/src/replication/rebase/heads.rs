@@ -2,7 +2,7 @@
 //!
 //! It first tries those that some server is known to have held: each state of this log, and what each author had
 //! before and after its change. Another server may also have held any other mix of concurrent changes. Their number is
-//! the product of the lengths of the concurrent runs, so that part of the search has a limit.
+//! the product of the lengths of the concurrent chains, so that part of the search has a limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

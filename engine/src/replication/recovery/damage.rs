@@ -4,14 +4,15 @@
 //! 2. Its root now differs, so repair fetches the rest.
 //! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
 //!
-//! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays
-//! unreadable until a peer connects, the document is replaced or deleted, or the damage entry is dismissed.
+//! A [`Damage`] entry tracks these steps, and an operator can list it. After a loss, a node serves its peers' version,
+//! and a leaf its cluster's. Without peers, the document stays unreadable until a peer connects, the document is
+//! replaced or deleted, or the damage entry is dismissed.
 //!
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
 //! looks intact, but a lost commit may have changed or deleted it. It gets a damage entry too, and each scope gets one
-//! more for the documents that only the lost commits held. A full sync with a *witness* ends these damage entries: a
-//! peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness connects,
-//! or an operator dismisses them.
+//! more for the documents that only the lost commits held. A full sync with a witness ends these entries. A *witness*
+//! is a peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness
+//! connects, or an operator dismisses them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -128,7 +129,7 @@ pub(crate) struct Healing {
 }
 
 impl Healing {
-    /// Ignores unrelated keys. A store leaves an empty row in place of a damaged damage entry.
+    /// Ignores unrelated keys. A store leaves an empty row in place of a corrupt damage entry.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == LOST_COMMITS_KEY {
             self.doubted_until = Some(value.try_into().map_or(u64::MAX, u64::from_be_bytes));

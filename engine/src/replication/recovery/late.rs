@@ -1,7 +1,8 @@
-//! Handles changes and bases that conflict with trimmed or purged history.
+//! Handles changes and base snapshots that conflict with trimmed or purged history.
 //!
-//! A node rejects a change that does not follow its base and replies with its [`Rank`](crate::replication::Rank). The
-//! lower-ranked node adopts the other's base. Ranks only rise, so they converge. Equal bases admit the same changes.
+//! A node rejects a change that does not follow its base snapshot and replies with its
+//! [`Rank`](crate::replication::Rank). The lower-ranked node adopts the other's base snapshot. Ranks only rise, so they
+//! converge. Equal base snapshots admit the same changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,10 +24,10 @@ use crate::stats::Stats;
 const OUTRANKED_MAX: usize = 4_096;
 const ARRIVING_MAX: usize = 9;
 
-/// The bases that this node is fetching.
+/// The base snapshots that this node is fetching.
 #[derive(Debug, Default)]
 pub(crate) struct Bases {
-    /// Documents that wait for a peer's base.
+    /// Documents that wait for a peer's base snapshot.
     outranked: BTreeSet<DocKey>,
     arriving: ArrivingBases,
 }
@@ -39,12 +40,13 @@ impl Bases {
         self.outranked.insert(key);
     }
 
-    /// Whether repair must request the whole document, to get the base.
+    /// Whether repair must request the whole document, to get the base snapshot.
     pub(crate) fn is_outranked(&self, store: &Store, document: &DocumentId) -> bool {
         !self.outranked.is_empty() && self.outranked.contains(&store.index().key(document))
     }
 
-    /// Queues a rebuild once a higher base has arrived whole. Returns an actor of the base that is purged here.
+    /// Queues a rebuild once a higher base snapshot has arrived whole. Returns an actor of the base snapshot that is
+    /// purged here.
     pub(crate) fn admit_part(
         &mut self,
         cx: &mut RecoveryContext<'_, impl Document>,
@@ -65,7 +67,7 @@ impl Bases {
         };
         let was_requested = self.outranked.remove(&key);
 
-        // A base with a purged actor would bring a deleted document back.
+        // A base snapshot with a purged actor would bring a deleted document back.
         let purged = (base.snapshot.cut.known())
             .map(|(actor, ..)| Actor(actor.clone()))
             .find(|actor| cx.retained.is_purged(open.id().scope(), actor));
@@ -73,7 +75,7 @@ impl Bases {
             return purged;
         }
 
-        // A node that has all changes of a base needs it only if a peer has rejected one of its own as late.
+        // A node that has all changes of a base snapshot needs it only if a peer has rejected one of its own as late.
         let is_known = base.snapshot.cut.is_within(log);
         let is_higher = open.record().is_none_or(|record| record.base < base.rank);
         if is_known && !(is_higher && was_requested) {
@@ -117,7 +119,7 @@ pub(super) fn refuse_purged(
     cx.open.refuse(cx.store, key, incoming);
 }
 
-/// Reassembles bases across repair windows.
+/// Reassembles base snapshots across repair windows.
 #[derive(Debug, Default)]
 struct ArrivingBases(BTreeMap<(DocKey, NodeId), Vec<Bytes>>);
 

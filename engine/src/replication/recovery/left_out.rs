@@ -35,7 +35,7 @@ pub(super) struct LogComparison<'a> {
     pub(super) stored: &'a StoredLog,
     pub(super) old: &'a Log,
     pub(super) new: &'a Log,
-    /// The changes that the new log lacks, apart from those in the old base.
+    /// The changes that the new log lacks, apart from those in the old base snapshot.
     pub(super) late: &'a [(Bytes, ChangeHeader)],
     /// Empty unless a purge has caused the rebuild.
     pub(super) purged: &'a BTreeSet<Actor>,
@@ -58,7 +58,7 @@ pub(super) struct LeftOut {
 }
 
 impl LogComparison<'_> {
-    /// `known` are the conflicts of the new base. Returns `None` if the old changes do not apply.
+    /// `known` are the conflicts of the new base snapshot. Returns `None` if the old changes do not apply.
     pub(super) fn left_out<D: Document>(&self, known: &[Conflict]) -> Option<LeftOut> {
         let late_actors = self.old.actors().filter(|actor| self.is_own(actor) && self.has_late_changes(actor));
         let mut left_out = LeftOut { late_actors: late_actors.filter_map(number_of).collect(), ..LeftOut::default() };
@@ -131,8 +131,8 @@ impl LogComparison<'_> {
         edits
     }
 
-    /// A replay needs each late change, so none may be in the old base. After a purge, it also needs a document that
-    /// the purge has not seen.
+    /// A replay needs each late change, so none may be in the old base snapshot. After a purge, it also needs a
+    /// document that the purge has not seen.
     fn is_mergeable(&self) -> bool {
         if self.purged.is_empty() {
             sometimes!("both sides trimmed", !self.keeps_base());
@@ -213,7 +213,7 @@ impl LogComparison<'_> {
         (log, merged.and_then(|merged| merged.deadline()).map(|deadline| deadline.ttl_ms))
     }
 
-    /// The actors whose replays only the late changes or the dropped base have recorded.
+    /// The actors whose replays only the late changes or the dropped base snapshot have recorded.
     fn lost_replays<D: Document>(&self, document: &D) -> Vec<Actor> {
         let mut replays = document.replayed();
         if !replays.is_empty() && self.keeps_base() {

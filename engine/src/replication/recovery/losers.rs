@@ -1,6 +1,6 @@
 //! Lists the writes that had lost a conflict in a version that cannot be merged.
 //!
-//! An entry shows one value for each field, so the *losers* need versions of their own.
+//! An entry shows one value for each field, so the losing writes need versions of their own.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

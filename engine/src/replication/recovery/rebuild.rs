@@ -2,9 +2,9 @@
 //!
 //! | Cause | The new log has | The other changes |
 //! |---|---|---|
-//! | a peer's base | that base, and the changes that follow it | become [unplaced](super::unplaced) edits |
+//! | a peer's base snapshot | that base snapshot, and the changes that follow it | become [unplaced](super::unplaced) edits |
 //! | purged actors | the changes that do not depend on them | become unplaced edits |
-//! | damage | the changes whose ancestors are intact | are admitted again once peers have filled the [gap](super::damage) |
+//! | damage | the changes whose ancestors are intact | are admitted again once peers have sent the [missing ones](super::damage) |
 //! | a leaf's discard | nothing | become a refused change, as far as they are the leaf's own |
 //!
 //! The document is blocked while a job builds the new log. One batch then holds that log and what was left out, so a
@@ -63,7 +63,7 @@ pub(crate) struct Rebuilt {
 pub(crate) enum NotRebuilt {
     /// The rows do not match the record.
     Damaged,
-    /// The peer's base is invalid, or storage failed.
+    /// The peer's base snapshot is invalid, or storage failed.
     Unusable,
 }
 
@@ -80,7 +80,7 @@ impl Rebuild {
             Cause::Damage(snapshot) => Ok(self.salvage::<D>(root, snapshot.as_deref())),
             Cause::Purged(actors, _) => self.rebase::<D>(root, None, &[], actors).ok_or(NotRebuilt::Damaged),
             Cause::Base(base, _) => {
-                // A base that cannot be read must not replace anything.
+                // A base snapshot that cannot be read must not replace anything.
                 let mut document: D =
                     content_at(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?;
                 document.value();
@@ -92,7 +92,8 @@ impl Rebuild {
         }
     }
 
-    /// Keeps the intact changes. If a snapshot bridges the damaged ones and so saves more, it becomes the base.
+    /// Keeps the intact changes. If a snapshot bridges the damaged ones and so saves more, it becomes the base
+    /// snapshot.
     fn salvage<D: Document>(&self, root: &ChangeHash, snapshot: Option<&Snapshot>) -> Rebuilt {
         let (base, rows) = Base::split(&self.rows, root);
         let read = |(key, value): &(Bytes, Bytes)| {
@@ -182,7 +183,7 @@ impl Rebuild {
         new
     }
 
-    /// The log that has only the base.
+    /// The log that has only the base snapshot.
     fn begin(&self, root: &ChangeHash, base: Option<&Base>) -> Rebuilt {
         let removals = self.rows.iter().map(|(key, _)| Write { table: Table::Changes, key: key.clone(), value: None });
         Rebuilt {

@@ -1,8 +1,8 @@
 //! Describes durable document states for [causal tokens](crate::causal), and checks them.
 //!
-//! A token *covers* a state of a document by naming its etag and its *dots*: the actor and sequence number of each
-//! head. A replica *holds* that state if it has the same etag, or else every dot. Only the log knows the dots, so both
-//! questions may start a load, and the caller then asks again.
+//! A token names a state of a document by its etag and the dots of its heads. A replica holds that state if it has the
+//! same etag, or else every dot. Only the log knows the dots, so both questions may start a load, and the caller then
+//! asks again.
 //!
 //! 1. [`Replica::cover`] issues a token, and [`Replica::holds`] checks one. Without the log, each enters its question
 //!    in [`AwaitedDots`], starts the load and returns false.

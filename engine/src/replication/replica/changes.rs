@@ -1,15 +1,10 @@
 //! The three ways into a log: a peer's change, a client's edit, and a replay. All end in [`Replica::append`].
 //!
-//! A *log* is the list of a document's changes, and its *content* is the result of applying them. A *hidden* document
-//! is damaged, and clients cannot read it. A *plan* is the slow part of a large edit, computed on another thread.
-//!
 //! | Way | Entry point | Then |
 //! |---|---|---|
 //! | a peer's change | `admit` | `append`, unless the change is refused or must wait |
 //! | a client's edit | `perform_edit` | `make_checked_edit`, `make_edit` and `append` |
 //! | a replay | `replay_unplaced` | `make_edit` and `append`, for each step |
-//!
-//! To *stage* a document's record, the summary of its log, is to add it to the batch that is written next.
 
 use std::sync::Arc;
 
@@ -62,7 +57,7 @@ impl<D: Document> Replica<D> {
 
     /// Stores or refuses a peer's change. Returns false if the change must wait until more of the log is loaded.
     pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
-        // A peer's base arrives in parts, which travel like changes.
+        // A peer's base snapshot arrives in parts, which travel like changes.
         if is_part(&incoming.chunk) {
             let (recovery, mut cx) = self.recovery();
             recovery.admit_part(&mut cx, key, &incoming, stats);

@@ -1,7 +1,7 @@
 //! What the engine's expiry protocol may ask of a replica.
 //!
-//! Each deadline is measured in this node's *uptime*, the running time of all its runs. It may also have an *end* by
-//! the wall clock, which keeps running while the node is down.
+//! Each deadline is measured in this node's uptime. It may also have an `end` by the wall clock, which keeps running
+//! while the node is down.
 //!
 //! A parameter `clock` is the wall time on which most members agree. With `None`, only the uptime counts.
 

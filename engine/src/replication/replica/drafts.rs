@@ -1,5 +1,5 @@
 //! Writes the changes of a request that no ordinary edit can express: the record of its idempotency key, and the replay
-//! of its edit of an earlier version. Their operations are *drafted* for the present content, and passed as a plan.
+//! of its edit of an earlier version. Their operations are computed for the present content, and passed as a plan.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

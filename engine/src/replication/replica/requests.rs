@@ -1,12 +1,8 @@
 //! Checks the requests of clients, peers and leaves against the limits, and queues them.
 //!
-//! Changes that arrive together form a *delivery*, named by a *ticket*. The outbox counts its open *parts*, one for each
-//! change. Once all are durable or dropped, it tells the engine, which can then acknowledge them.
+//! While the disk is short of space, the store writes into space that it has set aside, and takes only deletes.
 //!
-//! While the disk is short of space, the store writes into a *reserve*, and takes only deletes.
-//!
-//! A request waits in its document's queue, and `advance` serves that queue as far as it can. A document is *hidden*
-//! while it is damaged. It is *outranked* if another node has a base that must replace this node's.
+//! A request waits in its document's queue, and `advance` serves that queue as far as it can.
 
 use std::ops::Range;
 
@@ -243,7 +239,7 @@ impl<D: Document> Replica<D> {
         !self.store.is_short_of_space() || only_delete::<D>(changes)
     }
 
-    /// Runs a *transfer*, one step of a sync between a leaf and its server, as a delivery with this ticket.
+    /// Runs a leaf's [`Transfer`] as a delivery with this ticket.
     pub(crate) fn transfer(
         &mut self,
         ticket: Ticket,
@@ -261,7 +257,8 @@ impl<D: Document> Replica<D> {
         let (origin, changes) = match transfer {
             Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
             Transfer::FromCluster(changes) => {
-                // A base travels in parts ahead of the changes. If the cluster sends one, it replaces the leaf's.
+                // A base snapshot travels in parts ahead of the changes. If the cluster sends one, it replaces the
+                // leaf's.
                 if changes.first().is_some_and(|chunk| base::is_part(chunk)) {
                     self.note_outranked(&document);
                 }

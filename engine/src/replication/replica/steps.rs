@@ -2,16 +2,12 @@
 //!
 //! Each step takes the first of these that has work:
 //!
-//! 1. *Maintenance*: the salvage of a damaged log, the removal of purged actors' changes, or a queued *task* such as a
-//!    trim. It runs once the document is *quiet*, with none of its writes, loads or jobs in flight.
-//! 2. An incoming change of a peer, or a *waiter*: a request that needs the document's content. The open document
-//!    chooses between these two queues.
+//! 1. Maintenance, once the document is quiet: the salvage of a damaged log, the removal of purged actors' changes, or
+//!    a queued task such as a trim.
+//! 2. An incoming change of a peer, or a waiter. The open document chooses between these two queues.
 //!
-//! Clients queue edits and reads as waiters, and operators queue *reviews* of quarantined changes. The replica queues
-//! the other waiters for itself. A job may have *prepared* the slow part of a waiter's work.
-//!
-//! A damaged document is *hidden* from clients. A *correction* is an edit that undoes the double effect of a retried
-//! request.
+//! Clients queue edits and reads as waiters, and operators queue reviews of quarantined changes. The replica queues
+//! the other waiters for itself.
 
 use super::Replica;
 use super::job::Work;

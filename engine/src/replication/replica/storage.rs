@@ -1,12 +1,5 @@
 //! Hands batches, loads and jobs to the driver, and its answers to the part that waits for each.
 //!
-//! A *batch* is a group of writes, and its *completions* say what waits for it to be durable. A *load* reads rows. A
-//! *job* is a computation that may run on another thread, and its result is a *verdict*. To *advance* a document is to
-//! work through its queues.
-//!
-//! A *ticket* stands for a delivery of changes from a peer. A *purged actor* is an actor whose document was purged. The
-//! *scrub* compares documents with their logs in the background, and a *rebuild* replaces a document's log.
-//!
 //! | Work | Leaves through | On success | On failure |
 //! |---|---|---|---|
 //! | batch | `flush` | `handle_persisted` | `handle_refused` for a full disk, else `handle_storage_failed` |

@@ -1,16 +1,11 @@
 //! What the engine's retention protocol may ask of a replica, and tell it.
 //!
-//! Most methods delegate. *Rounds* prove which changes all members hold, and a *report* is a peer's progress in them. A
-//! *full sync* is a repair after which this node holds all that the peer held. A *newcomer* is a new or restored node
-//! before its first sync. A *witness* is a peer that can confirm doubtful documents.
-//!
-//! Two parts do the work: `retained` drops old history, and `recovery` replays late edits and heals damage. Both only
-//! queue work for a document, so a method then calls `advance` to process that document's queues. A *waiter* is one
-//! queued request. A *hold* makes a document's requests wait for a replay, for a limited time.
+//! Most methods delegate to two parts: `retained` drops old history, and `recovery` replays late edits and heals
+//! damage. Both only queue work for a document, so a method then calls `advance` to process that document's queues.
 //!
 //! The engine drives two cycles:
 //!
-//! - **Dropping history.** `set_members` names the members to wait for, and `collect` counts their damage entries.
+//! - **Dropping history.** `set_members` names the members to wait for, and `collect` counts their reports.
 //!   Timers then call `advance_rounds`, and `sweep`, which queues the trims and purges that the rounds allow.
 //! - **Recovery.** Healing and replays must first see all that the peers hold, so the replica asks for a full sync with
 //!   `want_sync`. The engine runs it and calls `on_synced`, which does a bounded amount of work, and may ask again.
@@ -165,7 +160,7 @@ impl<D: Document> Replica<D> {
 
 /// Late changes and damage.
 impl<D: Document> Replica<D> {
-    /// Records that a peer's base of the document ranks above the local one, and so must replace it.
+    /// Records that a peer's base snapshot of the document ranks above the local one, and so must replace it.
     pub(crate) fn note_outranked(&mut self, document: &DocumentId) {
         self.recovery.note_outranked(self.store.index().key(document));
     }
@@ -175,7 +170,7 @@ impl<D: Document> Replica<D> {
         self.replays_by_key = is_enabled;
     }
 
-    /// Whether repair must request the whole document, to get a peer's base.
+    /// Whether repair must request the whole document, to get a peer's base snapshot.
     pub(crate) fn is_outranked(&self, document: &DocumentId) -> bool {
         self.recovery.is_outranked(&self.store, document)
     }

@@ -1,9 +1,7 @@
 //! Decides when a document may have a stored value.
 //!
-//! A *stored value* is a document's JSON on disk, which the driver serves without the engine. After `keep_values`, a
-//! document gets one in two ways: `value_with` supplies it for the batch of a change, and `store_value` adds it later.
-//!
-//! `self.open` holds the documents that are in memory. A *chunk* is the bytes of one change.
+//! After `keep_values`, a document gets a stored value in two ways: `value_with` supplies it for the batch of a change,
+//! and `store_value` adds it later.
 
 use bytes::Bytes;
 
@@ -99,7 +97,7 @@ impl<D: Document> Replica<D> {
     fn may_have_value(&self, key: &DocKey) -> bool {
         let Some(record) = self.open.get(key).and_then(|open| open.record()) else { return false };
 
-        // A *hidden* document is damaged, so its reads fail. A *held* one awaits a replay, so its reads wait.
+        // Reads of a hidden document must fail, and those of a document that awaits a replay must wait.
         self.open.keeps_values()
             && !record.deleted
             && !is_system(record.id.collection())

@@ -1,6 +1,6 @@
 //! Remembers across restarts that a node has not synced with its cluster yet.
 //!
-//! Such a node is a *newcomer*. It must drop no history, or it would purge documents that the cluster still uses.
+//! Such a node, a [`Newcomer`], must drop no history, or it would purge documents that the cluster still uses.
 //!
 //! The engine's module `joining` decides each step, and this module stores it:
 //!

@@ -1,6 +1,7 @@
-//! Removes expired tombstones and prevents resurrection.
+//! Removes old tombstones and prevents resurrection.
 //!
-//! Changes by [purged actors](super::actors) are never admitted. A node that holds one drops it and its descendants.
+//! A purge records the document's [actors](super::actors). Changes by these *purged actors* are never admitted. A node
+//! that holds one drops it and its descendants.
 //!
 //! Each actor writes only one document, so the set of purged actors identifies the purged documents. That set holds
 //! ranges of numbers, and replicates. An actor has three numbers, and purging each of them states another fact:
@@ -8,16 +9,16 @@
 //! | Number | Once it is in the set |
 //! |---|---|
 //! | the actor's own | the actor's document is purged |
-//! | its [*end*](end_of) | no more of its changes will arrive, so causal tokens stop waiting for them |
-//! | its [*flag*](flag_of) | its document has replayed late edits, so a purge must load the content |
+//! | its [`end_of`] marker | no more of its changes will arrive, so causal tokens stop waiting for them |
+//! | its [`flag_of`] marker | its document has replayed late edits, so a purge must load the content |
 //!
 //! For example, a server returns with a late edit by actor A, which is replayed into a document of actor B:
 //!
 //! 1. Only the content names A. A itself must not be purged yet, or a node that lacks the replay would answer a causal
 //!    token that names A.
 //! 2. A client deletes the document. [`Retained::flag_replays`] adds B's flag to the set.
-//! 3. The tombstone expires. [`Retained::purge_tombstone`] sees the flag, loads the content, and adds B, A and A's end.
-//!    The token is thus still answered.
+//! 3. The tombstone passes its retention. [`Retained::purge_tombstone`] sees the flag, loads the content, and adds B, A
+//!    and A's end. The token is thus still answered.
 //! 4. A disk with A's changes is restored. A is purged, so the document does not return. A's end tells that node to
 //!    list the changes as unplaced edits: the cluster has never held them, and the replay may have covered only some.
 

@@ -1,4 +1,4 @@
-//! Stability rounds: which of a node's changes every member holds, so that no concurrent change can arrive any more.
+//! *Stability rounds*: which of a node's changes every member holds, so that no concurrent change can arrive any more.
 //!
 //! A node has *collected* round `r` from a member once it holds all that the member held on entering `r`. It enters
 //! round `r + 1` once it has collected `r` from every expected member.
@@ -6,8 +6,7 @@
 //! It need not sync with each of them. Peers send *reports* of what they have collected, and a node that holds all of a
 //! peer's data has collected the same.
 //!
-//! A node's *index position* is the sequence number of its latest update. Let `p` be that position on entering round
-//! `r`.
+//! Let `p` be the node's latest index position on entering round `r`.
 //!
 //! | when the node enters | it knows |
 //! |---|---|
@@ -17,8 +16,9 @@
 //!
 //! A restored, retired or joining server is outside this argument. The recovery part handles its changes.
 //!
-//! A report lists the members one by one, or sums them up in a [`Tally`]. Both say the same: the sender holds what those
-//! members held on entering a round. Large clusters add tallies up along a spanning tree, and send the total down.
+//! A report lists the members one by one, or sums them up in a *tally* of fixed size. Both say the same: the sender
+//! holds what those members held on entering a round. Large clusters add tallies up along a spanning tree, and send the
+//! total down.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,17 +1,15 @@
 //! Finds stable tombstones and changes past their retention. Each round starts an incremental sweep.
 //!
-//! The stability *rounds* tell up to which index position all members hold the history, and the *timeline* tells how
-//! old a position is. Together they give the position up to which history may go. A tombstone has such a position,
-//! but the changes of a log have none. So the sweep *marks* long documents from time to time: it notes how many changes
-//! they had at a position. Once that position is stable and old enough, so are these changes.
+//! The stability rounds tell up to which index position all members hold the history, and the timeline tells how old a
+//! position is. Together they give the position up to which history may go. A tombstone has such a position, but the
+//! changes of a log have none. So the sweep samples the length of long logs from time to time: it notes how many
+//! changes they had at a position. Once that position is stable and old enough, so are these changes.
 //!
-//! An *index position* is the sequence number that this node gives to each update. For example, a document had 40
-//! changes at position 100 and 90 at position 250. If history up to position 200 may go, a trim can drop 40 changes.
+//! For example, a document had 40 changes at position 100 and 90 at position 250. If history up to position 200 may go,
+//! a trim can drop 40 changes.
 //!
 //! `plan_sweep` starts a sweep, and `sweep` takes its steps while `is_sweeping`. The sweep drops nothing itself: it
-//! returns *tasks*, which purge or trim one document each.
-//!
-//! Here, history has *expired* once it is past its retention. The document itself need not have a deadline.
+//! returns tasks, which purge or trim one document each.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};

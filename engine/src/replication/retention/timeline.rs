@@ -1,7 +1,6 @@
 //! The age of index positions, in the node's running time. Wall clocks play no part.
 //!
-//! An *index position* is the sequence number that this node gives to each update. Retention asks which position is,
-//! say, 30 days old. The answer comes from samples, and errs towards keeping history.
+//! Retention asks which position is, say, 30 days old. The answer comes from samples, and errs towards keeping history.
 
 use std::time::Duration;
 

@@ -1,28 +1,27 @@
-//! Replaces expired changes with a [`Base`], one page per job.
+//! Replaces old changes with a [`Base`], one page per job.
 //!
-//! Future changes descend from the stable changes, but stored ones may not, and the base must keep the values that they
-//! refer to. So there are two passes:
+//! Future changes descend from the stable changes, but stored ones may not, and the base snapshot must keep the values
+//! that they refer to. So there are two passes:
 //!
 //! 1. Find the lowest operation counter that each page builds on.
-//! 2. Apply each page, cut below the counters of all later pages, and store a base.
+//! 2. Apply each page, cut below the counters of all later pages, and store a base snapshot.
 //!
-//! A change numbers its operations upwards from the greatest *counter* among its ancestors, which it *builds on*. A low
-//! counter late in the log therefore reveals a change that is concurrent with early ones. A *page* is a run of stored
-//! changes, and the *cut* is the point up to which the base replaces them. The sweep that starts trims keeps its
-//! backoff in the document's `lengths`.
+//! A change numbers its operations upwards from the greatest counter among its ancestors, so it builds on that counter.
+//! A low counter late in the log therefore reveals a change that is concurrent with early ones. The sweep that starts
+//! trims keeps its backoff in the document's `lengths`.
 //!
-//! For example, the first page has the counters 1 to 100, and a change of the second builds on 60. The base after the
-//! first page then replaces only changes whose counters are below 60.
+//! For example, the first page has the counters 1 to 100, and a change of the second builds on 60. The base snapshot
+//! after the first page then replaces only changes whose counters are below 60.
 //!
 //! One trim runs at a time. After `start_trim`, each page takes these steps:
 //!
 //! 1. `load_next_page` asks storage for its rows.
 //! 2. `on_trim_loaded` lends the [`Trimmer`] to a job, and `on_trim_page` takes it back.
-//! 3. If the job has made a base, `commit_trim` writes it, and `on_trimmed` continues once it is durable.
+//! 3. If the job has made a base snapshot, `commit_trim` writes it, and `on_trimmed` continues once it is durable.
 //!
-//! A trim has *failed* if it cannot read or apply a page, or if it cannot make the last base that the log allows. The
-//! status then names the document and the reason. Changes that stay because a retained change is concurrent with them
-//! are no failure: they go when that change does.
+//! A trim has failed if it cannot read or apply a page, or if it cannot make the last base snapshot that the log
+//! allows. The status then names the document and the reason. Changes that stay because a retained change is concurrent
+//! with them are no failure: they go when that change does.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -45,7 +44,7 @@ use crate::retention::TrimFailure;
 use crate::stats::Stats;
 
 const PAGE_BYTES: usize = 128 << 10;
-/// A large base is followed by the next one only after this many times its bytes in pages.
+/// A large base snapshot is followed by the next one only after this many times its bytes in pages.
 const PAGE_BYTES_PER_BASE_BYTE: usize = 8;
 /// The status names no more documents whose trim has failed.
 const FAILURES_NAMED_MAX: usize = 10;
@@ -67,9 +66,9 @@ pub(super) struct Trim<D> {
 pub(crate) struct Trimmer<D> {
     /// The name from which the document's genesis derives.
     genesis: DocumentId,
-    /// The document's base when the trim began.
+    /// The document's base snapshot when the trim began.
     old_base: Rank,
-    /// The most leading changes that the new base may replace.
+    /// The most leading changes that the new base snapshot may replace.
     target: u32,
     /// The changes whose time to live is being counted down. They must stay, and so lower the target.
     pinned: Vec<ChangeHash>,
@@ -84,9 +83,9 @@ pub(crate) struct Trimmer<D> {
     /// The log and the content after the pages that the second pass has applied.
     applied: Option<(Log, D)>,
     next_base: Option<NextBase>,
-    /// Why the latest attempt to make a base has failed. The attempt after a later page may still succeed.
+    /// Why the latest attempt to make a base snapshot has failed. The attempt after a later page may still succeed.
     failure: Option<TrimFailure>,
-    /// How many more pages are applied without making a base.
+    /// How many more pages are applied without making a base snapshot.
     pages_to_skip: usize,
     faults: Faults,
 }
@@ -100,13 +99,13 @@ struct SurveyedPage {
     lowest_op: u64,
 }
 
-/// A base that a job has made, and that waits to be stored.
+/// A base snapshot that a job has made, and that waits to be stored.
 #[derive(Debug)]
 struct NextBase {
     base: Base,
-    /// The base is valid for changes that build on a higher counter than this.
+    /// The base snapshot is valid for changes that build on a higher counter than this.
     last_replaced_op: u64,
-    /// The image for loads that begin at the base.
+    /// The image for loads that begin at the base snapshot.
     image: Option<Image>,
 }
 
@@ -138,7 +137,7 @@ impl<D: Document> Trimmer<D> {
         Some(())
     }
 
-    /// The second pass: applies the page, and makes a base as late in the log as the other pages allow.
+    /// The second pass: applies the page, and makes a base snapshot as late in the log as the other pages allow.
     fn apply(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
         let genesis_hash = D::genesis_hash(&self.genesis);
         let (base, rows) = Base::split(rows, &genesis_hash);
@@ -193,7 +192,7 @@ impl<D: Document> Trimmer<D> {
         self.pages_to_skip = kept.len() * PAGE_BYTES_PER_BASE_BYTE / PAGE_BYTES;
         let base = Base::new(Snapshot { cut, kept }, log)?;
 
-        // The changes are deleted next, so the base has to load.
+        // The changes are deleted next, so the base snapshot has to load.
         D::resume(&self.genesis, &base.snapshot.cut, &base.snapshot.kept).ok_or(TrimFailure::Internal)?;
 
         let is_last_base = self.pages.is_empty();
@@ -268,7 +267,7 @@ impl<D: Document> Retained<D> {
         live.map(|(record, why)| (record.id, why)).take(FAILURES_NAMED_MAX).collect()
     }
 
-    /// Notes a change that arrives during the trim. A base must keep the values that it refers to.
+    /// Notes a change that arrives during the trim. A base snapshot must keep the values that it refers to.
     pub(crate) fn on_appended(&mut self, key: DocKey, header: &ChangeHeader) {
         if let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) {
             trim.lowest_appended_op = trim.lowest_appended_op.min(header.start_op.saturating_sub(1));
@@ -310,13 +309,14 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Replaces the trimmed changes with the base that was found, unless the log has come to need them.
+    /// Replaces the trimmed changes with the base snapshot that was found, unless the log has come to need them.
     pub(crate) fn commit_trim(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         let Some(trim) = self.trim.as_mut().filter(|trim| trim.key == key) else { return };
         let found = trim.trimmer.as_mut().and_then(|trimmer| trimmer.next_base.take());
         let Some(NextBase { base, last_replaced_op, image }) = found else { return };
 
-        // A change that has arrived meanwhile may build on what the base drops, and a quarantine needs the whole log.
+        // A change that has arrived meanwhile may build on what the base snapshot drops, and a quarantine needs the
+        // whole log.
         let is_valid = trim.lowest_appended_op > last_replaced_op;
         match store.index().record(&key) {
             Some(record) if is_valid && record.quarantined == 0 => {
@@ -343,7 +343,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Enters a durable base into the index, and continues the trim.
+    /// Enters a durable base snapshot into the index, and continues the trim.
     pub(crate) fn on_trimmed(&mut self, store: &mut Store, key: DocKey, base: Rank) {
         self.trimmed_changes += u64::from(store.set_base(&key, base));
         self.lengths.entry(key).and_modify(|lengths| lengths.attempts = 0);

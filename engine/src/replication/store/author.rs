@@ -1,8 +1,8 @@
 //! The identity under which a node writes changes.
 //!
 //! Every change names an *actor*: an id with which one run of one node writes one document. An actor numbers its
-//! changes, and must never use a number twice. After discarding changes, a node therefore starts a new *generation* of
-//! actors.
+//! changes, and must never use a number twice. After discarding changes, a node therefore starts new actors, by raising
+//! its `generation`.
 
 use crate::documents::{Actor, DocumentId, Editor, Scope};
 use crate::faults::{Faults, planted};

@@ -1,8 +1,11 @@
-//! A base replaces a document's trimmed changes.
+//! A *base snapshot* replaces a document's trimmed changes.
+//!
+//! Two nodes may trim a document differently. Each [`Base`] therefore has a *rank*, by which all nodes order them
+//! alike.
 //!
 //! Its parts occupy the rows just before the first retained change, so loads and repairs handle them like changes.
 //!
-//! A base is a snapshot, encoded and split into *parts* of this form:
+//! It is encoded and split into parts of this form:
 //!
 //! ```text
 //! "knot-base" | rank | index of the part | payload
@@ -24,12 +27,13 @@ use crate::wire::append_encoded;
 
 /// Distinguishes parts from changes.
 const MAGIC: &[u8] = b"knot-base";
-/// With 255 parts, a base holds up to 32 MiB.
+/// With 255 parts, a base snapshot holds up to 32 MiB.
 const PART_BYTES: usize = 128 << 10;
-/// The lengths and counts that an encoded base adds to its snapshot.
+/// The lengths and counts that an encoded base snapshot adds to its snapshot.
 const FRAMING_BYTES_MAX: usize = 32;
 
-/// Orders a document's bases. If replicas cannot exchange changes, the higher rank wins. The default means no base.
+/// Orders a document's base snapshots. If replicas cannot exchange changes, the higher rank wins. The default means no
+/// base snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Rank {
     /// The number of replaced changes.
@@ -59,12 +63,12 @@ pub(crate) struct Base {
     parts: Vec<Bytes>,
 }
 
-/// How a change relates to a base.
+/// How a change relates to a base snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    /// The change is one of those that the base replaces.
+    /// The change is one of those that the base snapshot replaces.
     Trimmed,
-    /// The change can be applied after the base.
+    /// The change can be applied after the base snapshot.
     Follows,
     /// A dependency is trimmed, or has not arrived.
     Orphan,
@@ -73,7 +77,7 @@ pub(crate) enum Fit {
 }
 
 impl Base {
-    /// Encodes a base. `log` must begin at the snapshot's cut.
+    /// Encodes a base snapshot. `log` must begin at the snapshot's cut.
     pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Result<Self, TrimFailure> {
         let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
         let bytes = postcard::to_vec(&(&snapshot, &concurrent)).map_err(|_| TrimFailure::Internal)?;
@@ -96,7 +100,7 @@ impl Base {
         if base.is_valid(log.genesis()) { Ok(base) } else { Err(TrimFailure::TooLarge) }
     }
 
-    /// Encodes a base that no change is concurrent with, and that only a leaf stores.
+    /// Encodes a base snapshot that no change is concurrent with, and that only a leaf stores.
     ///
     /// Each part needs the row of a replaced change, and a large document may have too few changes. The cut then claims
     /// more. That shifts only the indexes in the leaf's own log.
@@ -113,7 +117,8 @@ impl Base {
         self.parts
     }
 
-    /// Joins the parts of a base. Returns `None` if they are damaged, incomplete, or belong to another document.
+    /// Joins the parts of a base snapshot. Returns `None` if they are damaged, incomplete, or belong to another
+    /// document.
     pub(crate) fn decode(parts: Vec<Bytes>, genesis: &ChangeHash) -> Option<Self> {
         let (rank, ..) = read_part(parts.first()?)?;
         let mut bytes = Vec::new();
@@ -139,7 +144,7 @@ impl Base {
         cut.is_valid(genesis) && cut.changes() == self.rank.changes && has_rows
     }
 
-    /// Separates base and changes. Omits a damaged base.
+    /// Separates base snapshot and changes. Omits a damaged base snapshot.
     pub(crate) fn split<'a>(rows: &'a [(Bytes, Bytes)], genesis: &ChangeHash) -> (Option<Self>, &'a [(Bytes, Bytes)]) {
         let chunks = rows.iter().map_while(|(key, value)| StoredChange::read(key, value)).map(|row| row.chunk);
         let parts: Vec<Bytes> = chunks.take_while(|chunk| is_part(chunk)).collect();
@@ -151,7 +156,7 @@ impl Base {
         self.rank.rows().zip(&self.parts).map(move |(order, part)| change_write(key, order, None, part))
     }
 
-    /// Classifies a change. `log` must begin at this base.
+    /// Classifies a change. `log` must begin at this base snapshot.
     pub(crate) fn fit(&self, log: &Log, header: &ChangeHeader) -> Fit {
         if header.seq <= log.greatest_seq(&header.actor) && self.snapshot.cut.covers(&header.actor, header.seq) {
             Fit::Trimmed
@@ -174,7 +179,7 @@ pub(crate) fn is_part(chunk: &[u8]) -> bool {
     chunk.starts_with(MAGIC)
 }
 
-/// The rank of the base, the index of the part, and its payload.
+/// The rank of the base snapshot, the index of the part, and its payload.
 pub(crate) fn read_part(part: &[u8]) -> Option<(Rank, usize, &[u8])> {
     let ((rank, index), payload) = postcard::take_from_bytes::<(Rank, u8)>(part.strip_prefix(MAGIC)?).ok()?;
     (payload.len() <= PART_BYTES).then_some((rank, index.into(), payload))

@@ -1,12 +1,12 @@
 //! Write batches and their completions.
 //!
-//! Writes collect in the *open* batch. A flush hands that batch to the driver, and it is *in flight* until the driver
-//! reports it as durable or refused. Both kinds are *pending*. Batches become durable in order. A refusal discards all
-//! pending batches, and starts a new *epoch*.
+//! Writes collect in the open batch. A flush hands that batch to the driver, which reports it as durable or refused.
+//! Until then, a batch is pending. Batches become durable in order. A refusal discards all pending batches, and raises
+//! the `epoch`.
 //!
 //! A batch may build on earlier ones. So once storage has refused a batch, it refuses the rest of that epoch too.
 //!
-//! A *completion* says what to do when a batch ends, such as answering a client.
+//! A [`Completion`] says what to do when a batch ends, such as answering a client.
 
 use std::collections::VecDeque;
 
@@ -63,7 +63,7 @@ pub(crate) enum Completion {
     Unsent,
     /// The batch removes a document's record. `deleted` is for the change feed.
     Removed { key: DocKey, removal: RecordRemoval, deleted: Option<Box<Summary>> },
-    /// The batch replaces changes with a base.
+    /// The batch replaces changes with a base snapshot.
     Trimmed { key: DocKey, base: Rank },
     /// The batch writes the ranges of purged actors that begin at `firsts`.
     Purged { scope: Scope, firsts: Vec<u128> },

@@ -1,11 +1,10 @@
 //! Derives when a document expires from its heads. `docs/decisions/expiry.md` states the laws.
 //!
-//! A change can record a *lifetime*, which is a time to live. A node that stores the change starts a *countdown* for it
-//! in its own uptime. A document's *deadline* is the end of the last countdown of its *live heads*: the heads of
-//! its log without the quarantined changes.
+//! A node that stores a change with a lifetime starts a *countdown* for it in its own uptime. A document's deadline is
+//! the end of the last countdown of its heads, leaving out quarantined changes.
 //!
 //! A patch without a TTL repeats the deadline that its author knew. A concurrent change that has set or removed the
-//! deadline *overrules* such an edit. The other edits are *standing*, and only their countdowns count.
+//! deadline overrules such an edit, whose countdown then does not count.
 //!
 //! An edit also wins against a concurrent delete, and so revives the document. The delete stays a head, and can then
 //! carry the deadline of its branch. For example, B patches a document that has a minute left:
@@ -114,7 +113,8 @@ impl Countdowns {
         self.countdowns.iter().map(Countdown::deadline).reduce(Deadline::later)
     }
 
-    /// The changes that a trim must keep, because a peer that receives a base learns their lifetimes only from them.
+    /// The changes that a trim must keep, because a peer that receives a base snapshot learns their lifetimes only from
+    /// them.
     pub(crate) fn changes(&self) -> impl Iterator<Item = ChangeHash> {
         self.countdowns.iter().map(|countdown| countdown.change)
     }

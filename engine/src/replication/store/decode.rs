@@ -2,9 +2,6 @@
 //!
 //! A [`StoredLog`] needs only the headers of the changes. [`Chunks`] applies the changes themselves, which gives the
 //! content.
-//!
-//! A *chunk* is an encoded change. A peer's change is a *candidate* until its first application, the *trial*, has
-//! verified it. A snapshot's *cut* is the point of the log up to which it replaces the changes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -188,7 +185,7 @@ impl Chunks {
             return all;
         }
 
-        // A trial on a snapshot fails as a whole, and a base has no earlier history to fall back on.
+        // A trial on a snapshot fails as a whole, and a base snapshot has no earlier history to fall back on.
         self.try_one_by_one(id, base)
     }
 

@@ -1,9 +1,10 @@
 //! The in-memory index of durable state.
 //!
-//! It holds one *record* for each document: its heads, its counts, and the sequence number of its latest update.
+//! It holds the record of each document: its heads, its counts, and the sequence number of its latest update.
 //!
-//! A document takes about 135 bytes. A name of more than 22 bytes, several heads, a base and quarantined changes cost
-//! extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at once.
+//! A document takes about 135 bytes. A name of more than 22 bytes, several heads, a base snapshot and quarantined
+//! changes cost extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at
+//! once.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -15,9 +16,8 @@
 //!
 //! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
 //!
-//! A document's *name* is what clients call its key. Its *key* here is a [`DocKey`]: the *tag*, a hash of its scope,
-//! followed by a hash of the name. A *fingerprint* hashes a key and its heads, and a *sum* adds up the fingerprints of
-//! a range of keys.
+//! Clients call a document's name its key. Here, its key is a [`DocKey`]: a hash of its scope, followed by a hash of
+//! the name.
 //!
 //! The change feed is the records in the order of their sequence numbers. Purging a tombstone takes a delete out of it,
 //! so the feed is complete only after `feed_start`. If a peer's purge removes a document that is still live here,

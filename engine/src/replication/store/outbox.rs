@@ -1,7 +1,7 @@
 //! What the parts of a replica send out, and the loads and deliveries that await an answer.
 //!
-//! A *load* asks the driver for rows. A *delivery* is a group of changes that arrived together. Each change is one
-//! *part* of it, and the engine hears of the delivery once all its parts are durable or dropped.
+//! A *delivery* is a group of changes that arrived together. Its *ticket* names it. The outbox counts one item for each
+//! change, and the engine hears of the delivery once all items are durable or dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -56,7 +56,7 @@ pub(crate) enum Effect {
         document: DocumentId,
         from: NodeId,
     },
-    /// A peer's change does not follow the local base.
+    /// A peer's change does not follow the local base snapshot.
     Late {
         document: DocumentId,
         peer: NodeId,

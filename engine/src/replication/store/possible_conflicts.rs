@@ -1,7 +1,7 @@
 //! Remembers which documents may have gained a conflict, so that a search for conflicts need not load the others.
 //!
-//! An update is *plain* if it adds one ordinary change after a document's only head. Its author has seen every value, so
-//! it creates no conflict. Any other update may create one.
+//! If an update adds one ordinary change after a document's only head, its author has seen every value, so it creates
+//! no conflict. Any other update may create one.
 
 use std::collections::BTreeMap;
 

@@ -3,16 +3,15 @@
 //! | Table | Key | Value |
 //! |---|---|---|
 //! | `Documents` | [`DocKey`] | [`DocumentRecord`] |
-//! | `Changes` | [`DocKey`], then the *order*: the change's index in the log | [`StoredChange`] |
+//! | `Changes` | [`DocKey`], then the change's `order`, its index in the log | [`StoredChange`] |
 //! | `Meta` | `snapshot/`, [`DocKey`], then a slot unless it is 0 | [`Snapshot`] |
 //! | `Meta` | `snapshot/`, [`DocKey`], then a zero byte | [`Image`] |
 //! | `Meta` | [`NODE`] | [`NodeRecord`] |
 //! | `Meta` | [`MEMBERS`] | a list of [`KnownMember`]s |
 //!
-//! A *chunk* is an encoded change. [`meta`](super::meta) and [`value`](super::value) describe the other rows.
+//! [`meta`](super::meta) and [`value`](super::value) describe the other rows.
 //!
-//! A document can have several snapshots, each in a numbered *slot*; slot 0 holds the latest. A *cut* is the point in
-//! the log up to which a snapshot reaches. A *countdown* tracks the time to live that one change has set.
+//! A document can have several snapshots, each in a numbered slot; slot 0 holds the latest.
 //!
 //! A document's snapshots and its image are neighbours in key order, so one range query can read several of them:
 //!
@@ -162,7 +161,8 @@ pub(crate) struct DocumentRecord {
     /// above, if the document is trimmed or a later field follows.
     #[serde(skip)]
     pub(crate) base: Rank,
-    /// When the heads expire, if any has a time to live. Stored after the base, where earlier releases do not look.
+    /// When the heads expire, if any has a time to live. Stored after the base snapshot, where earlier releases do not
+    /// look.
     #[serde(skip)]
     pub(crate) countdowns: Option<Box<Countdowns>>,
     /// Whether expiry alone has deleted the document. Stored in place of the countdowns.
@@ -180,8 +180,8 @@ impl DocumentRecord {
         self.countdowns.as_ref()?.deadline()
     }
 
-    /// Updates the fields that depend on the *live heads*: the heads of the log without its quarantined changes. Call
-    /// it when a quarantine has changed them.
+    /// Updates the fields that depend on the heads of the log without its quarantined changes. Call it when a
+    /// quarantine has changed them.
     pub(crate) fn follow_live_heads(&mut self, log: &Log) {
         self.deleted = log.is_deleted();
         self.revived = log.is_revived();
@@ -209,7 +209,8 @@ impl DocumentRecord {
         Ok((key, record))
     }
 
-    /// Decodes the base and then the countdowns, as far as the row has them. Returns `None` if they are malformed.
+    /// Decodes the base snapshot and then the countdowns, as far as the row has them. Returns `None` if they are
+    /// malformed.
     fn read_optional_fields(&mut self, bytes: &[u8]) -> Option<()> {
         if bytes.is_empty() {
             return Some(());
@@ -382,7 +383,7 @@ impl Snapshot {
         Write { table: Table::Meta, key: Self::key(key, slot), value: None }
     }
 
-    /// Whether the snapshot is later than the document's base, and covers only verified changes.
+    /// Whether the snapshot is later than the document's base snapshot, and covers only verified changes.
     pub(crate) fn fits(&self, record: &DocumentRecord) -> bool {
         record.base.changes < self.cut.changes() && self.cut.changes() <= record.verified
     }
@@ -413,9 +414,10 @@ impl Snapshot {
     }
 }
 
-/// A snapshot or base in a form that is quick to decode, from [`Document::take_image`]. It is empty if there is none.
+/// A snapshot or base snapshot in a form that is quick to decode, from [`Document::take_image`]. It is empty if there
+/// is none.
 ///
-/// A document has at most one image. Its checksum covers the snapshot or base that it was built on, so a load
+/// A document has at most one image. Its checksum covers the snapshot or base snapshot that it was built on, so a load
 /// recognises an outdated image and ignores it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image(pub(crate) Bytes);

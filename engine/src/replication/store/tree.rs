@@ -1,7 +1,8 @@
 //! Hash sums over a scope's documents, for repair.
 //!
-//! Each document contributes a keyed hash of its name and heads. Sums are additive, so updates take constant time.
-//! Without the replication secret, an attacker cannot craft documents that cancel out.
+//! A document's fingerprint is a keyed hash of its name and heads. A *sum* adds up the fingerprints of a range of keys,
+//! and the *root* is the sum of a whole scope. Sums are additive, so updates take constant time. Without the
+//! replication secret, an attacker cannot craft documents that cancel out.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,9 @@
 //! Finishes the replays that releases 0.1.1 and 0.1.2 had left pending.
 //!
-//! Those releases dropped the late changes, and stored *runs*: the values before and after consecutive edits of one
-//! user. That is too little for a merge. So a run's field is written only if it still has its earlier value, and its
-//! increments only if their counter is still there. All else is listed. Nothing creates runs any more.
+//! Those releases dropped the late changes, and stored a [`LegacyEdit`] for each series of edits by one user: the
+//! values before and after it. That is too little for a merge. So a field is written only if it still has its earlier
+//! value, and its increments only if their counter is still there. All else is listed. Nothing creates such entries any
+//! more.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,10 @@
 //! Finds records by key, by name and by sequence number.
 //!
-//! A document's *key* is its [`DocKey`], which is a hash. Its *name* is the key that a client gives it within its
-//! collection. Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
+//! Each way to find a record is an [`Order`] of entry numbers, which the catalog keeps in step with the
 //! records.
 //!
-//! A key begins with the *scope tag*, eight bytes that all keys of one scope share. A collection is identified by a
-//! number. The [`Sorter`] reads a sort key as a series of 64-bit *words*, and its *groups* are the runs of entries with
-//! the same first word.
+//! A key begins with eight bytes that all keys of one scope share, its `tag`. A collection is identified by a number.
+//! The [`Sorter`] reads a sort key eight bytes at a time.
 
 use std::collections::BTreeMap;
 

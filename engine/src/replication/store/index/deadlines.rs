@@ -1,13 +1,13 @@
 //! Finds the documents that expire next.
 //!
-//! A node starts a *countdown* when it stores a change with a time to live. A document with concurrent heads can have
-//! several [countdowns](Countdowns), and its deadline passes when the last of them has run out.
+//! A document with concurrent heads can have several [countdowns](Countdowns), and its deadline passes when the last of
+//! them has run out.
 //!
 //! The deadlines are sorted by two clocks:
 //!
-//! - Every deadline is due at some *uptime*, this node's running time summed over all its runs.
+//! - Every deadline is due at some uptime.
 //! - Uptime stands still while the node is down, which delays expiry. So a node can be configured to go by a deadline's
-//!   *end* on the wall clock too. It trusts that end only if no clock has jumped since the countdowns started.
+//!   `end` on the wall clock too. It trusts that end only if no clock has jumped since the countdowns started.
 
 use std::collections::{BTreeMap, BTreeSet};
 

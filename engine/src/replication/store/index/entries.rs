@@ -1,6 +1,6 @@
-//! The fixed-size part of every record, in numbered slots without gaps.
+//! The fixed-size part of every record, in consecutively numbered slots.
 //!
-//! A *record* summarises one document. The index keeps all records in memory, so their layout is compact.
+//! The index keeps all records in memory, so their layout is compact.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -1,7 +1,7 @@
 //! Sorted sets of entry numbers.
 //!
 //! A set does not store the keys that it sorts by: it reads them from the [`Entries`]. Its members are in sorted
-//! *blocks*, and a B-tree maps a *fence*, the lower bound of a block's keys, to that block.
+//! blocks, and a B-tree finds a block by the lower bound of its keys, the fence key.
 //!
 //! ```text
 //! first         "carl"            "mia"            fences

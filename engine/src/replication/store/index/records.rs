@@ -1,6 +1,6 @@
 //! Stores records compactly, and in no order.
 //!
-//! A *record* is the index's summary of one document. The catalog keeps the sorted orders that find it.
+//! The catalog keeps the sorted orders that find it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) struct DocumentRecords {
     entries: Entries,
     /// The heads of the documents that do not have exactly one.
     heads: BTreeMap<DocKey, Box<[ChangeHash]>>,
-    /// For each trimmed document, the *rank* of its base, which identifies it and counts the changes that it replaces.
+    /// For each trimmed document, the rank of its base snapshot, which also counts the changes that it replaces.
     bases: BTreeMap<DocKey, Rank>,
     /// The number of quarantined changes of each document that has any.
     quarantined: BTreeMap<DocKey, u32>,

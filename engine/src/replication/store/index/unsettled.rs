@@ -1,7 +1,7 @@
 //! Computes a root without the latest changes, so that servers can compare their data during steady writes.
 //!
 //! Their full roots then differ, because some push is always on its way. A root is a sum, so a server can subtract what
-//! the recent, *unsettled* changes have added. The result is the *settled root*. Changes are dated by their authors'
+//! the recent changes have added. The result is the *settled root*. Changes are dated by their authors'
 //! clocks, so all servers subtract the same ones.
 //!
 //! For example, A holds changes of 12:00:00 and 12:00:03, and the second has yet to reach B. Both leave out the changes
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::replication::store::tree::Sum;
 use crate::time::Wall;
 
-/// Changes are grouped into *slots* of this length, by their authors' clocks.
+/// Changes are grouped into slots of this length, by their authors' clocks.
 const SLOT_MS: i64 = 250;
 /// A settled root leaves out only this many slots. Otherwise the loss of a change that is dated far in the future would
 /// go unnoticed.

@@ -136,7 +136,7 @@ pub enum Output<D> {
         /// The range and its byte limit.
         query: Query,
     },
-    /// Run this computation on any thread, and pass its result, the *verdict*, back to the engine.
+    /// Run this computation on any thread, and pass its result back to the engine.
     Verify(Job<D>),
     /// Pass it to the application. It needs no answer.
     Event(Event),

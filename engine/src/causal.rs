@@ -14,8 +14,7 @@
 //! A token names documents by keyed hashes and is signed with the cluster key. A server therefore checks only what the
 //! cluster has issued, and can do so before it knows the client. `docs/protocol.md` has the format.
 //!
-//! A token *covers* a state of a document if it makes a server wait for that state. Its *issuer* is the cluster,
-//! standalone server or leaf that has signed it.
+//! A token makes a server wait for the states that it covers. A cluster, a standalone server or a leaf signs it.
 
 use std::cmp::Reverse;
 
@@ -126,7 +125,7 @@ impl CausalToken {
         self.entries.push(state);
     }
 
-    pub(crate) fn seal(&self, issuer: IdPrefix, key: IdPrefix, secret: &[u8; 32]) -> String {
+    pub(crate) fn sign(&self, issuer: IdPrefix, key: IdPrefix, secret: &[u8; 32]) -> String {
         let mut bytes = [&[VERSION][..], &issuer, &key, &encode(&self.fitting())].concat();
         bytes.extend(signature(secret, &bytes));
 

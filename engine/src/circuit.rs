@@ -10,7 +10,7 @@
 //!     | End   ------------------> | End   ----------------> |     from any party
 //! ```
 //!
-//! The *carrier* is the server that the manual calls a relay. Each message is a *step*. `Room` returns *credit*: the
+//! The carrier is the server that the manual calls a relay. Each message is a [`Step`]. `Room` returns credit: the
 //! number of further bytes that the other end may send.
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::NodeId;
 
-/// The flow control window, per direction.
+/// The initial credit, per direction.
 pub const CIRCUIT_WINDOW_BYTES: usize = 128 << 10;
 /// The largest step.
 pub const CIRCUIT_PIECE_BYTES: usize = 16 << 10;

@@ -1,7 +1,4 @@
 //! Configuration and limits.
-//!
-//! Some limits concern repair. A *pull* is one repair from one peer, which sends the missing changes in *windows* of
-//! bounded size. A *log* is the graph of one document's changes, without their content.
 
 use std::time::Duration;
 

@@ -10,8 +10,12 @@
 //!
 //! A node that misses replies lowers its local health and probes more slowly, so it accuses fewer healthy members.
 //!
+//! Each member describes itself in a *member record*, a [`Record`]. Its version is the *incarnation*, a counter that
+//! only that member raises, and then the boot id of its run. An update claims a status for one such version, and names
+//! the accuser, if there is one. Messages travel as datagrams, or on a peer session, which public names call a stream.
+//!
 //! A member is *live* while it is alive or suspect. Some time after it has failed or left, it is *reaped*: dropped from
-//! the table. A *boot* is one run of a node. A node *outbids* a claim about itself by publishing a higher incarnation.
+//! the table. A *restored* member is known only from this node's previous run.
 //!
 //! [`Membership`] does no I/O: messages, session events and timeouts go in, [`Action`]s come out.
 //!
@@ -23,8 +27,8 @@
 //! | `Core` | the member table, this node's record, timers, randomness and actions | |
 //! | `Clock` | the wall clock, and the offsets of other members' clocks | `Core` |
 //! | `gossip::Queue` | the updates that still have to spread | `Core` |
-//! | `Mesh` | choosing the members to keep streams with | `Core` |
-//! | `Seeds` | dialing seeds | `Core`, `Streams` |
+//! | `Mesh` | choosing the members to keep sessions with | `Core` |
+//! | `Seeds` | dialing seeds | `Core`, `OpenSessions` |
 //! | `Dialer` | dialing members, with backoff | `Core`, `Mesh` |
 //! | `Prober` | step 1: direct and indirect probes | all of the above but `Seeds`, and `LocalHealth` |
 //!
@@ -57,7 +61,7 @@ mod reaped;
 mod records;
 mod route;
 mod seeds;
-mod streams;
+mod sessions;
 mod suspicion;
 mod table;
 mod timers;
@@ -81,7 +85,7 @@ pub use self::message::{
 pub use self::records::Records;
 pub use self::route::Route;
 pub use self::seeds::SEEDS_MAX;
-pub(crate) use self::streams::STRANGERS_MAX;
+pub(crate) use self::sessions::STRANGERS_MAX;
 use crate::identity::{Address, Boot, Incarnation, NodeId};
 use crate::time::Instant;
 
@@ -146,7 +150,7 @@ pub struct Member {
     pub rtt: Option<Duration>,
     /// `None` until a probe reply has allowed a comparison of the wall clocks.
     pub clock: Option<ClockOffset>,
-    /// Whether datagrams from its current boot are arriving.
+    /// Whether datagrams from its current run are arriving.
     pub datagrams: bool,
     /// See [`Member::is_expected`]. This has nothing to do with disks.
     pub durable: bool,

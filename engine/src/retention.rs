@@ -1,7 +1,6 @@
 //! Retention settings and reports. See `docs/decisions/bounded-history.md`.
 //!
-//! A *stability round* is the exchange in which the members prove which changes they all hold. A node trims and purges
-//! only those changes.
+//! In stability rounds, the members prove which changes they all hold. A node trims and purges only those changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,11 +90,11 @@ pub struct HistoryStatus {
     pub damaged: usize,
 }
 
-/// Why a node could not replace a document's expired changes with a base snapshot.
+/// Why a node could not replace a document's old changes with a base snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrimFailure {
-    /// A base snapshot must replace one change for each 128 KiB of its size, and fewer have expired.
+    /// A base snapshot must replace one change for each 128 KiB of its size, and fewer are past the retention.
     TooFewChanges,
     /// The base snapshot would exceed the limit on its size, or on the actors that it names.
     TooLarge,

@@ -1,21 +1,21 @@
-//! Datagram encryption and cluster keys.
+//! Datagram encryption and cluster keys. To *seal* a message is to encrypt and authenticate it.
 //!
 //! ```text
 //! version u8 | key id 4 | sender 16 | counter u64 LE | ciphertext | tag 16
 //! ```
 //!
 //! The cipher is XChaCha20-Poly1305, with the header as associated data. BLAKE3 derives each direction's key from the
-//! cluster key and both node ids and boots, so a restart invalidates recorded traffic. The nonce is the zero-padded
-//! counter, which never repeats under one key. A sliding window rejects replays, as in IPsec. The counter stops at its
-//! maximum, and an evicted peer's counter resumes above all evicted counters.
+//! cluster key and both node ids and boot ids, so a restart invalidates recorded traffic. The nonce is the zero-padded
+//! counter, which never repeats under one key. IPsec's anti-replay window rejects datagrams that have arrived before.
+//! The counter stops at its maximum, and an evicted peer's counter resumes above all evicted counters.
 //!
 //! A node accepts all of its cluster keys and sends with the key that the peer last used, or else its first. Counters
 //! and windows survive key rotation. Unauthenticated input creates no state and gets no reply. Switching back to an
 //! earlier key allows no replay.
 //!
-//! A *boot* is one run of a node. The table of peers is a cache with an entry for each boot. An entry becomes
-//! *inactive* when its node restarts or is forgotten, and a full table *evicts* the oldest inactive entry. That has
-//! nothing to do with evicting a server from the cluster.
+//! The table of peers is a cache with an entry for each run of a peer. An entry becomes inactive when its node restarts
+//! or is forgotten, and a full table evicts the oldest inactive entry. That has nothing to do with evicting a server
+//! from the cluster.
 
 mod key;
 mod window;
@@ -38,7 +38,7 @@ pub const DATAGRAM_VERSION: u8 = 1;
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
 /// The longest body that [`Datagrams::seal`] accepts.
 pub const DATAGRAM_BODY_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - TAG_BYTES;
-/// Limit on tracked (node, boot) pairs.
+/// Limit on tracked runs of peers.
 pub const PEERS_MAX: usize = 16_384;
 
 const HEADER_BYTES: usize = 1 + 4 + 16 + 8;
@@ -63,10 +63,10 @@ pub enum DatagramDrop {
     /// Its key id names none of this node's cluster keys.
     #[error("unknown cluster key")]
     UnknownKey,
-    /// This node knows no boot of the sender, so it cannot derive the key.
+    /// This node knows no boot id of the sender, so it cannot derive the key.
     #[error("unknown sender")]
     UnknownSender,
-    /// Altered, or sealed for another node or boot.
+    /// Altered, or sealed for another node or run.
     #[error("authentication failed")]
     Forged,
     /// Its counter was seen before, or is older than the [`REPLAY_WINDOW`].
@@ -77,13 +77,13 @@ pub enum DatagramDrop {
     Crowded,
 }
 
-/// Seals and opens the datagrams of one boot.
+/// Seals and opens the datagrams of one run.
 #[derive(Debug)]
 pub struct Datagrams {
     keys: Option<KeyRing>,
     me: Endpoint,
     peers: BTreeMap<Endpoint, PeerKeys>,
-    /// The one boot of each node in `peers` that is active.
+    /// The one run of each node in `peers` that is active.
     active: BTreeMap<NodeId, Boot>,
     /// Eviction candidates, oldest first.
     inactive: BTreeMap<u64, Endpoint>,
@@ -126,8 +126,8 @@ struct Receiving {
 }
 
 impl Datagrams {
-    /// Without `keys`, encryption and authentication are off, for simulation. Layout, replay checks and boot binding
-    /// remain.
+    /// Without `keys`, encryption and authentication are off, for simulation. Layout, replay checks and the binding to
+    /// a run remain.
     #[must_use]
     pub fn new(keys: Option<KeyRing>, me: NodeId, boot: Boot) -> Self {
         Self {
@@ -185,7 +185,7 @@ impl Datagrams {
         peer.sending.as_mut()
     }
 
-    /// Returns sender and plaintext. `boot_of` looks up a node's current boot.
+    /// Returns sender and plaintext. `boot_of` looks up a node's current boot id.
     ///
     /// # Errors
     /// If the datagram must be dropped.
@@ -254,7 +254,7 @@ impl Datagrams {
         self.deactivate(node);
     }
 
-    /// Gets or creates a peer's state and deactivates its other boots.
+    /// Gets or creates a peer's state and deactivates its other runs.
     fn activate(&mut self, them: Endpoint) -> Option<&mut PeerKeys> {
         let Endpoint { node, boot } = them;
         if self.active.get(&node) != Some(&boot) {
@@ -332,7 +332,7 @@ impl Header {
 #[derive(Debug)]
 enum Cipher {
     Sealing(XChaCha20Poly1305),
-    /// No encryption: the tag only identifies the boots.
+    /// No encryption: the tag only identifies the runs.
     Bare([u8; TAG_BYTES]),
 }
 

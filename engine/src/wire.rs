@@ -3,9 +3,9 @@
 //! A frame is `kind (1 byte) | body (postcard)`. Unknown kinds are skipped for forward compatibility. No type is
 //! recursive or zero-sized, so decoded size is linear in input size.
 //!
-//! Repair sorts documents by a keyed hash of their id, the *hashed name*. A *range* is all documents whose hashed names
-//! share a prefix, and each next byte selects one of its 256 *subranges*. A *sum* adds up the hashes of the names and
-//! heads in a range, so equal sums mean equal data. A *window* is one page of the changes that a repair fetches.
+//! Repair sorts documents by a keyed hash of their id. A range is all documents whose hashes share a prefix, and each
+//! next byte selects one of its 256 subranges. The sum of a range adds up the hashes of its names and heads, so equal
+//! sums mean equal data.
 //!
 //! | Request | Answer | Purpose |
 //! |---|---|---|

@@ -3,23 +3,23 @@
 //! The tree partitions a ring, as in El-Ansary et al., "Efficient Broadcast in Structured P2P Networks" (2003).
 //!
 //! 1. The sender splits its zone's ring of node ids into [spans]. Each other zone is one span.
-//! 2. It sends the changes to one member of each span, the *head*. It prefers a *relative*, its parent or child
-//!    in the zone's tree, and then a connected member, as long as they [respond](heads).
-//! 3. The head splits the rest of its span and forwards the changes at once. They are durable at their author, so they
-//!    need not wait for the head's disk.
+//! 2. It sends the changes to one member of each span, its *forwarder*. It prefers a relative in the zone's tree, which
+//!    is its parent or a child, and then a connected member, as long as they [respond](forwarders).
+//! 3. The forwarder splits the rest of its span and forwards the changes at once. They are durable at their author, so
+//!    they need not wait for the forwarder's disk.
 //!
-//! Spans are id ranges, so nodes with different member lists still agree on which head covers a member. A span lies
-//! within the one that it was split from and excludes the sender, which rules out cycles.
-//! Repair delivers whatever times out.
+//! Spans are id ranges, so nodes with different member lists still agree on which forwarder covers a member. A span
+//! lies within the one that it was split from and excludes the sender, which rules out cycles. Repair delivers whatever
+//! times out.
 //!
 //! For example, node 0 of nodes 0 to 6 might send to 1 for the span 1-3, and to 4 for 4-6. Node 1 then forwards to 2
-//! and 3, and node 4 to 5 and 6. The head of a span is a server, and has nothing to do with the heads of a document.
+//! and 3, and node 4 to 5 and 6.
 //!
-//! If a head has no session, the send waits in a queue while this node dials. After [`CONNECT_TIMEOUT`], it chooses a
-//! head again. A member has *failed as a head* if it has lately missed a dial or an acknowledgement. In a full
-//! mesh, another head then gets its [latest relays](unconfirmed).
+//! If a forwarder has no session, the send waits in a queue while this node dials. After [`CONNECT_TIMEOUT`], it
+//! chooses a forwarder again. The sender avoids a forwarder that has lately missed a dial or an acknowledgement. In a
+//! full mesh, another one then gets its [latest relays](unconfirmed).
 
-mod heads;
+mod forwarders;
 mod spans;
 mod unconfirmed;
 
@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::heads::Heads;
+use self::forwarders::Forwarders;
 use self::spans::Subspan;
 use self::unconfirmed::Unconfirmed;
 use super::context::Context;
@@ -55,7 +55,7 @@ const TRIES_MAX: usize = 3;
 
 pub(super) enum InEvent<'a> {
     Broadcast(Broadcast),
-    /// A peer made this node the head of `span`.
+    /// A peer made this node the forwarder of `span`.
     Forward {
         from: NodeId,
         span: Span,
@@ -106,8 +106,8 @@ pub(super) struct Broadcast {
 
 #[derive(Debug, Default)]
 pub(super) struct BroadcastTree {
-    heads: Heads,
-    /// The sends that wait for a session, by head.
+    forwarders: Forwarders,
+    /// The sends that wait for a session, by forwarder.
     queued: BTreeMap<NodeId, Vec<SpanSend>>,
     queued_count: usize,
     unconfirmed: Unconfirmed,
@@ -131,7 +131,7 @@ struct SpanSend {
     push: Arc<SharedContent>,
     zone: String,
     to: Subspan,
-    /// The heads that were dialed. `deadline` applies to the last one.
+    /// The forwarders that were dialed. `deadline` applies to the last one.
     tried: Vec<NodeId>,
     deadline: Instant,
 }
@@ -148,23 +148,23 @@ impl BroadcastTree {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),
             InEvent::Forward { from, span, changes, seq, ack, first } => {
-                let is_closing_probe = ack && changes.is_empty();
+                let is_empty_test = ack && changes.is_empty();
                 let received = changes.len();
                 let changes = forwardable(cx, from, changes);
                 // The numbers describe only the whole push.
                 let first = if changes.len() == received { first } else { None };
-                if is_closing_probe || !changes.is_empty() {
+                if is_empty_test || !changes.is_empty() {
                     self.forward(cx, span, SharedContent { seq, ack, bytes: bytes_of(&changes), changes, first }, now);
                 }
             }
             InEvent::Held { peer, seq } => {
-                if self.heads.on_held(peer, seq, now) {
+                if self.forwarders.on_held(peer, seq, now) {
                     self.unconfirmed.confirm(peer, seq);
                 }
             }
             InEvent::SessionOpened { peer, session } => {
                 for send in self.take_queued(peer) {
-                    self.send_to_head(cx, peer, session, send, now);
+                    self.send_to_forwarder(cx, peer, session, send, now);
                 }
             }
             InEvent::Timeout => self.on_timeout(cx, now),
@@ -177,8 +177,8 @@ impl BroadcastTree {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let dials = self.queued.values().flatten().map(|send| send.deadline);
-        let probes = self.unconfirmed.heads().filter_map(|head| self.heads.due_at(head));
-        dials.chain(probes).min()
+        let requests = self.unconfirmed.forwarders().filter_map(|forwarder| self.forwarders.due_at(forwarder));
+        dials.chain(requests).min()
     }
 
     pub(super) fn queues(&self) -> [Queue; 2] {
@@ -188,7 +188,7 @@ impl BroadcastTree {
         ]
     }
 
-    /// Splits each zone that should get this node's changes into spans, and sends to their heads.
+    /// Splits each zone that should get this node's changes into spans, and sends to their forwarders.
     fn broadcast(&mut self, cx: &mut Context<'_, impl Document>, broadcast: Broadcast, now: Instant) {
         let Broadcast { scope, seq, acks_needed, zones: only, changes, first } = broadcast;
         let whole_ring = Span { from: cx.node, to: cx.node };
@@ -218,14 +218,14 @@ impl BroadcastTree {
             } else if remote_fanout > 1 {
                 spans::evenly(cx, whole_ring, &zone, remote_fanout)
             } else {
-                // The push crosses to that zone once, and its head forwards it to any other members.
+                // The push crosses to that zone once, and its forwarder forwards it to any other members.
                 vec![Subspan { span: whole_ring, is_shared: members > 1, relative: None }]
             };
             self.send_to_spans(cx, &push, &zone, spans, now);
         }
     }
 
-    /// Passes a peer's changes on to the rest of `span`, whose head this node is.
+    /// Passes a peer's changes on to the rest of `span`, whose forwarder this node is.
     fn forward(&mut self, cx: &mut Context<'_, impl Document>, span: Span, push: SharedContent, now: Instant) {
         planted!(cx.faults, RelayNotTaken, return);
         if cx.has_left {
@@ -251,12 +251,12 @@ impl BroadcastTree {
         }
     }
 
-    /// Sends the push to a head of its span, or queues it until that head is connected.
+    /// Sends the push to a forwarder of its span, or queues it until that forwarder is connected.
     fn send_to_span(&mut self, cx: &mut Context<'_, impl Document>, mut send: SpanSend, now: Instant) {
-        // Without another candidate, retry the last head.
-        let Some(head) = self.choose_head(cx, &send, now).or(send.tried.last().copied()) else { return };
-        if let Some(session) = cx.sessions.of(head) {
-            self.send_to_head(cx, head, session, send, now);
+        // Without another candidate, retry the last forwarder.
+        let Some(forwarder) = self.choose_forwarder(cx, &send, now).or(send.tried.last().copied()) else { return };
+        if let Some(session) = cx.sessions.of(forwarder) {
+            self.send_to_forwarder(cx, forwarder, session, send, now);
             return;
         }
 
@@ -265,16 +265,16 @@ impl BroadcastTree {
             return;
         }
 
-        send.tried.push(head);
+        send.tried.push(forwarder);
         send.deadline = now + CONNECT_TIMEOUT;
         self.queued_count += 1;
-        self.queued.entry(head).or_default().push(send);
-        self.events.push_back(OutEvent::Connect(head));
+        self.queued.entry(forwarder).or_default().push(send);
+        self.events.push_back(OutEvent::Connect(forwarder));
     }
 
-    /// Prefers a member that has not failed as a head, then a relative in the tree, a connected member, an unsuspected
-    /// one and a direct session.
-    fn choose_head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
+    /// Prefers a member that has not failed as a forwarder, then a relative in the tree, a connected member, an
+    /// unsuspected one and a direct session.
+    fn choose_forwarder(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
         if let Some(relative) = send.to.relative
             && is_reachable(cx, relative)
             && send.may_try(relative, cx.node)
@@ -283,22 +283,27 @@ impl BroadcastTree {
             return Some(relative);
         }
 
-        let connected = self.best_connected_head(cx, send, now);
+        let connected = self.best_connected_forwarder(cx, send, now);
         if let Some(peer) = connected
-            && (self.heads.failed_at(peer, now).is_none() || cx.membership.is_full_mesh())
+            && (self.forwarders.failed_at(peer, now).is_none() || cx.membership.is_full_mesh())
         {
             return Some(peer);
         }
 
-        // Dialing a healthy member is better than using a connected one that has failed as a head.
+        // Dialing a healthy member is better than using a connected one that has failed as a forwarder.
         let untried =
             || cx.membership.live_in_span(&send.to.span, &send.zone).filter(|node| send.may_try(*node, cx.node));
         let healthy = untried().find(|node| self.is_healthy(cx, *node, now));
         healthy.or(connected).or(untried().next())
     }
 
-    /// The best head among the members of the span whose sessions have room.
-    fn best_connected_head(&self, cx: &Context<'_, impl Document>, send: &SpanSend, now: Instant) -> Option<NodeId> {
+    /// The best forwarder among the members of the span whose sessions have room.
+    fn best_connected_forwarder(
+        &self,
+        cx: &Context<'_, impl Document>,
+        send: &SpanSend,
+        now: Instant,
+    ) -> Option<NodeId> {
         let candidates = cx.sessions.peers().filter(|&(peer, session)| {
             let is_in_span = send.to.span.holds(&peer) && is_live_in_zone(cx, peer, &send.zone);
             is_in_span && send.may_try(peer, cx.node) && !cx.is_congested(session)
@@ -307,21 +312,21 @@ impl BroadcastTree {
         let (best, _) = candidates.min_by_key(|&(peer, session)| {
             let is_suspected = !cx.membership.is_alive(&peer);
             let is_on_circuit = !cx.sessions.is_direct(session);
-            (self.heads.failed_at(peer, now), is_suspected, is_on_circuit)
+            (self.forwarders.failed_at(peer, now), is_suspected, is_on_circuit)
         })?;
         Some(best)
     }
 
-    /// Whether the member is alive, and has not failed as a head lately.
+    /// Whether the member is alive, and has not failed as a forwarder lately.
     fn is_healthy(&self, cx: &Context<'_, impl Document>, node: NodeId, now: Instant) -> bool {
-        cx.membership.is_alive(&node) && self.heads.failed_at(node, now).is_none()
+        cx.membership.is_alive(&node) && self.forwarders.failed_at(node, now).is_none()
     }
 
-    /// Sends a `Relay` if the head has other members to forward to, and otherwise a plain `Push`.
-    fn send_to_head(
+    /// Sends a `Relay` if the forwarder has other members to forward to, and otherwise a plain `Push`.
+    fn send_to_forwarder(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        head: NodeId,
+        forwarder: NodeId,
         session: SessionId,
         send: SpanSend,
         now: Instant,
@@ -333,12 +338,12 @@ impl BroadcastTree {
 
         let SharedContent { seq, ack, .. } = *send.push;
         let changes = send.push.changes.clone();
-        let head_must_forward = send.to.is_shared;
-        let frame = if head_must_forward {
-            let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
-            // The frame may ask for an acknowledgement only to test whether the head responds.
-            let is_probe = self.heads.probe(head, seq, round_trip, now);
-            Frame::Relay { seq, ack: is_probe || ack, span: send.to.span, changes }
+        let must_forward = send.to.is_shared;
+        let frame = if must_forward {
+            let round_trip = || cx.membership.member(&forwarder).and_then(|member| member.rtt);
+            // The frame may ask for an acknowledgement only to test whether the forwarder responds.
+            let is_ack_test = self.forwarders.request_ack(forwarder, seq, round_trip, now);
+            Frame::Relay { seq, ack: is_ack_test || ack, span: send.to.span, changes }
         } else {
             Frame::Push { seq, ack, changes }
         };
@@ -347,26 +352,26 @@ impl BroadcastTree {
         if ack {
             self.events.push_back(OutEvent::Sent { seq, session });
         }
-        if head_must_forward && cx.membership.is_full_mesh() {
-            self.unconfirmed.push(head, send);
+        if must_forward && cx.membership.is_full_mesh() {
+            self.unconfirmed.push(forwarder, send);
         }
     }
 
-    /// Retries or gives up the sends whose heads have not connected in time.
+    /// Retries or gives up the sends whose forwarders have not connected in time.
     fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if self.poll_timeout().is_none_or(|at| at > now) {
             return;
         }
 
-        let is_due = |head: &NodeId| self.heads.due_at(*head).is_some_and(|at| at <= now);
-        let due: Vec<NodeId> = self.unconfirmed.heads().filter(is_due).collect();
-        for head in due {
-            if self.heads.failed_at(head, now).is_none()
-                && let Some(session) = cx.sessions.of(head)
+        let is_due = |forwarder: &NodeId| self.forwarders.due_at(*forwarder).is_some_and(|at| at <= now);
+        let due: Vec<NodeId> = self.unconfirmed.forwarders().filter(is_due).collect();
+        for forwarder in due {
+            if self.forwarders.failed_at(forwarder, now).is_none()
+                && let Some(session) = cx.sessions.of(forwarder)
             {
-                self.send_closing_probe(cx, head, session, now);
+                self.send_empty_relay(cx, forwarder, session, now);
             } else {
-                self.take_over_from(cx, head, now);
+                self.take_over_from(cx, forwarder, now);
             }
         }
 
@@ -374,7 +379,7 @@ impl BroadcastTree {
             if let Some(relative) = send.to.relative
                 && send.tried.last() == Some(&relative)
             {
-                self.heads.on_unreachable(relative, send.push.seq, now);
+                self.forwarders.on_unreachable(relative, send.push.seq, now);
             }
             if send.tried.len() >= TRIES_MAX {
                 cx.stats.dropped("push that reached nobody");
@@ -384,31 +389,31 @@ impl BroadcastTree {
         }
     }
 
-    /// Asks a head to acknowledge an empty relay, which confirms the relays before it.
-    fn send_closing_probe(
+    /// Asks a forwarder to acknowledge an empty relay, which confirms the relays before it.
+    fn send_empty_relay(
         &mut self,
         cx: &mut Context<'_, impl Document>,
-        head: NodeId,
+        forwarder: NodeId,
         session: SessionId,
         now: Instant,
     ) {
-        let Some(span) = self.unconfirmed.last_span(head) else { return };
+        let Some(span) = self.unconfirmed.last_span(forwarder) else { return };
         let seq = cx.ids.next_seq();
-        let round_trip = || cx.membership.member(&head).and_then(|member| member.rtt);
-        if self.heads.probe(head, seq, round_trip, now) {
+        let round_trip = || cx.membership.member(&forwarder).and_then(|member| member.rtt);
+        if self.forwarders.request_ack(forwarder, seq, round_trip, now) {
             cx.send(session, &Frame::Relay { seq, ack: true, span, changes: Vec::new() });
         }
     }
 
-    /// Sends the latest relays of a failed head to another one.
+    /// Sends the latest relays of a failed forwarder to another one.
     fn take_over_from(&mut self, cx: &mut Context<'_, impl Document>, failed: NodeId, now: Instant) {
         for send in self.unconfirmed.take(failed) {
-            // If every head fails, the link is probably congested, and more traffic would make that worse.
-            if let Some(head) = self.best_connected_head(cx, &send, now)
-                && self.is_healthy(cx, head, now)
-                && let Some(session) = cx.sessions.of(head)
+            // If every forwarder fails, the link is probably congested, and more traffic would make that worse.
+            if let Some(forwarder) = self.best_connected_forwarder(cx, &send, now)
+                && self.is_healthy(cx, forwarder, now)
+                && let Some(session) = cx.sessions.of(forwarder)
             {
-                self.send_to_head(cx, head, session, send, now);
+                self.send_to_forwarder(cx, forwarder, session, send, now);
             }
         }
     }

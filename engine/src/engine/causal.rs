@@ -46,8 +46,8 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn seal_token(&self, token: &CausalToken) -> String {
         match self.token_keys().next() {
-            Some((key, secret)) => token.seal(prefix(&self.record.cluster.0), key, &secret),
-            None => CausalToken::default().seal(prefix(&self.node.0), NO_KEY, &NO_SECRET),
+            Some((key, secret)) => token.sign(prefix(&self.record.cluster.0), key, &secret),
+            None => CausalToken::default().sign(prefix(&self.node.0), NO_KEY, &NO_SECRET),
         }
     }
 

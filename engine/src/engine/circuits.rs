@@ -1,5 +1,5 @@
-//! Circuits: reaches a member through another one, the *carrier*, when none of its addresses works, or
-//! when its direct streams [carry no data](super::sessions).
+//! Circuits: reaches a member through another one, the *carrier*, when none of its addresses works, or when its direct
+//! sessions [carry no data](super::sessions).
 //!
 //! The design resembles libp2p's circuit relay. [`crate::circuit`] describes the messages and flow control.
 //!
@@ -10,11 +10,9 @@
 //! Circuits never nest, which rules out loops. A circuit ends with either underlying session, because frames on a
 //! replacement session could overtake those still in flight.
 //!
-//! Flow control uses credit. An end may have only a window of bytes in flight, and the other end returns credit with
-//! `Step::Room` as it reads them.
-//!
-//! A *step* is one message of a circuit: `Open`, `Bytes`, `Room` or `End`. Its *weight* is the credit that it uses or
-//! returns. A node is either an *end* of a circuit (its opener or its target), or its carrier.
+//! Flow control uses credit. An end may have only a limited number of bytes in flight, and the other end returns credit
+//! with `Step::Room` as it reads them. A [`Step`] is one message of a circuit, and its `weight` is the credit that it
+//! uses or returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -11,7 +11,7 @@
 //! # Who holds the data
 //!
 //! A peer with an equal root does. But roots are rarely equal while other servers take writes. So this node also puts a
-//! numbered *fetch request* into its reports, which a peer confirms once it has collected such a report.
+//! numbered request to fetch its data into its reports, which a peer confirms once it has collected such a report.
 //!
 //! Each change that this node takes from a client or a leaf needs another fetch request. A change from a peer does not,
 //! because that peer holds it too.

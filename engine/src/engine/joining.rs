@@ -7,16 +7,17 @@
 //! *joining*, and stays in stability [round](crate::replication::Report) 0, where no history is dropped, until one of
 //! these holds:
 //!
-//! - It has synced with a member that has left round 0. That member vouches for the list of members. A server that has
-//!   left round 0, or has synced with such a member, is *established*.
-//! - It has met most of the servers that its *seeds*, the configured addresses, name. This is how a new cluster begins.
-//!   A *replacement* (a restored member) knows that the cluster exists already, so it must meet them all, and sync.
+//! - It has synced with a member that has left round 0. That member vouches for the list of members. `is_established`
+//!   is true from then on.
+//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A member that is restored
+//!   from a backup knows that the cluster exists already, so it must meet them all, and sync.
 //!
 //! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
 //!
 //! # The first sync
 //!
-//! A server's [`JoinPhase`] tells clients whether it may still lack what its peers hold:
+//! In its *first sync*, a new server fetches its peers' data. Its [`JoinPhase`] tells clients whether it may still lack
+//! what its peers hold:
 //!
 //! ```text
 //!            the seeds have                a peer has other data

@@ -1,6 +1,6 @@
 //! Push: sends each new change to its replicas as soon as it is durable.
 //!
-//! This is *direct mail* in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). It is
+//! This is direct mail in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). It is
 //! best effort: [`repair`](super::repair) delivers whatever a disconnected or congested peer misses.
 //!
 //! 1. The author groups changes by scope into numbered `Push` frames.
@@ -9,8 +9,6 @@
 //!    cluster, the broadcast tree carries all pushes.
 //! 3. If an edit waits for replicas, each receiver acknowledges with `Held` once the frame is durable there.
 //! 4. The edit completes when enough peers have acknowledged or reported an equal root, or when it times out.
-//!
-//! A *full mesh* is a cluster so small that all members keep sessions to each other.
 
 mod acks;
 
@@ -97,7 +95,7 @@ pub(super) struct OwedAck {
 
 /// This node's new changes in one scope.
 #[derive(Default)]
-struct Authored {
+struct NewChanges {
     changes: Vec<(DocumentId, Bytes)>,
     /// The number of the first change. The others follow in their order.
     first: Option<WriteNumber>,
@@ -208,7 +206,7 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         repair: &Repair,
-        by_scope: BTreeMap<Scope, Authored>,
+        by_scope: BTreeMap<Scope, NewChanges>,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
@@ -269,7 +267,7 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        changes: Authored,
+        changes: NewChanges,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
@@ -293,7 +291,7 @@ impl Push {
         &mut self,
         cx: &mut Context<'_, impl Document>,
         scope: &Scope,
-        changes: Authored,
+        changes: NewChanges,
         edits: Vec<DurableEdit>,
         now: Instant,
     ) {
@@ -357,7 +355,7 @@ impl Push {
     }
 }
 
-impl Authored {
+impl NewChanges {
     /// The contents of each frame, with the number of its first change.
     fn into_frames(self) -> impl Iterator<Item = (Vec<DocumentChanges>, Option<WriteNumber>)> {
         let mut next = self.first;
@@ -373,8 +371,8 @@ fn group_by_scope(
     cx: &Context<'_, impl Document>,
     authored: Vec<(DocumentId, Bytes)>,
     numbers: [Option<WriteNumber>; 2],
-) -> BTreeMap<Scope, Authored> {
-    let mut by_scope: BTreeMap<Scope, Authored> = BTreeMap::new();
+) -> BTreeMap<Scope, NewChanges> {
+    let mut by_scope: BTreeMap<Scope, NewChanges> = BTreeMap::new();
     for (id, chunk) in authored {
         by_scope.entry(id.scope().clone()).or_default().changes.push((id, chunk));
     }

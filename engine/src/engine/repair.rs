@@ -1,14 +1,14 @@
 //! Repair: finds and fetches the changes that push did not deliver. Convergence depends on repair alone.
 //!
-//! This is pull *anti-entropy* (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", 1987), using
+//! This is pull anti-entropy (Demers et al., "Epidemic Algorithms for Replicated Database Maintenance", 1987), using
 //! range-based set reconciliation to locate the differences.
 //!
-//! 1. Peers exchange each scope's *root*: the sum of its documents' fingerprints.
-//! 2. A peer that reports a recent local root is merely behind. Any other root is a mismatch.
-//!    A timer, the *tick*, counts the mismatches and [announces](announce) the local roots.
-//! 3. Several consecutive mismatches start a *pull*, from the [nearest](sources) peer first. It asks for [`hints`],
-//!    the peer's cheap guess at what differs. A pull from a *far* peer, which is in another zone, waits for this
-//!    zone's [`head`], a member with a lower id that fetches for the others.
+//! 1. Peers exchange each scope's root, a digest of all its documents.
+//! 2. A peer that reports a recent local root is merely behind. Any other root is a mismatch. A periodic `tick` counts
+//!    the mismatches and [announces](announce) the local roots.
+//! 3. Several consecutive mismatches start a *pull*: one repair of one scope from one peer, the [nearest](sources)
+//!    first. It asks for [`hints`], the peer's cheap guess at what differs. A pull from another zone [waits](deferral)
+//!    for the members of this zone that have a lower id, which fetch for the others.
 //! 4. Unless those explain the mismatch, the pull sends the sums of 256 key ranges in `Compare`.
 //! 5. For each differing range, the peer lists the documents, offers the whole range, or suggests another split.
 //! 6. The pull requests the changes that it lacks with `Want`, and asks for the next `Window` once the previous one is
@@ -16,28 +16,27 @@
 //!
 //! Each side pulls for itself. Pulls that fetch nothing back off exponentially.
 //!
-//! Other protocols start pulls too. Retention asks for a *full sync*, which always compares sums and leaves no document
-//! out. Expiry asks for a *check*, which fetches named documents.
+//! Other protocols start pulls too. Retention asks for a full sync, which always compares sums and leaves no document
+//! out. Expiry asks for a `check`, which fetches named documents.
 //!
-//! A *window* is one page of changes, and a *ticket* matches the replica's answer with the pull that waits for it.
-//! *Landmarks* are older changes of a document, by which a peer can find the history that both share.
+//! A *window* is one answer with changes, of limited size.
 //!
 //! # What a node remembers
 //!
-//! The *root history* has the recent local roots. A root is *held* if it is there, so this node has all that it covers.
-//! For each scope of a peer, a `PeerScope` records these facts until the session ends:
+//! The [recent local roots](roots) tell whether this node holds all that a peer's root covers. For each scope of a
+//! peer, a `PeerScope` records these facts until the session ends:
 //!
 //! | Field | Meaning |
 //! |---|---|
-//! | `theirs`, `streamed` | the peer's latest root, and the latest that came on the stream instead of in a datagram |
+//! | `theirs`, `in_session` | the peer's latest root, and the latest that came on the session instead of in a datagram |
 //! | `announced` | the last root that a tick has sent to the peer; `None` before the first tick or pull |
 //! | `mismatches`, `threshold` | the mismatches in a row, and how many start a pull; a new session begins with enough |
 //! | `is_fetched` | this node has caught up with the peer at least once |
-//! | `deferred_since` | since when a pull has waited for the zone's head |
+//! | `deferred_since` | since when a pull has waited for another member of this zone |
 //! | `answered` | the root that the peer has returned to `InEvent::Confirm`, and the time of that question |
 
 mod announce;
-mod head;
+mod deferral;
 mod hints;
 mod peer;
 mod pull;
@@ -58,8 +57,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::announce::{Announcements, Announcer};
-use self::head::HeadProgress;
-use self::peer::{PeerScope, Peers, ROOT_STABLE_AFTER};
+use self::deferral::Deferral;
+use self::peer::{PeerScope, PeerScopes, ROOT_STABLE_AFTER};
 use self::pull::{Hinted, Pull, PullProgress, PullTask, Purpose};
 use self::pulls::{PULLS_MAX, Pulls};
 use self::respond::respond;
@@ -208,8 +207,8 @@ pub(super) enum CatchUp {
 /// Decides when to pull, and from which peer. [`Pulls`] then sends the requests.
 #[derive(Debug)]
 pub(super) struct Repair {
-    peers: Peers,
-    zone_head: HeadProgress,
+    peers: PeerScopes,
+    deferral: Deferral,
     history: RootHistory,
     pulls: Pulls,
     /// The earliest time at which the peers may be asked for their roots again.
@@ -234,8 +233,8 @@ enum Trigger {
 impl Repair {
     pub(super) fn new(node: NodeId, random: Random) -> Self {
         Self {
-            peers: Peers::default(),
-            zone_head: HeadProgress::default(),
+            peers: PeerScopes::default(),
+            deferral: Deferral::default(),
             history: RootHistory::default(),
             pulls: Pulls::default(),
             confirm_after: Instant::ZERO,
@@ -460,16 +459,16 @@ impl Repair {
         for Root { scope, sum } in roots {
             let Some(state) = self.peers.entry(peer, &scope) else { continue };
             if via == Via::Stream {
-                state.streamed = Some(sum);
+                state.in_session = Some(sum);
             }
 
-            // A datagram may be older than the last root on the stream.
-            let sum = self.history.later(&scope, sum, state.streamed, now);
+            // A datagram may be older than the last root on the session.
+            let sum = self.history.later(&scope, sum, state.in_session, now);
             let ours = cx.replica.index().root(&scope);
             differs |= ours != sum;
             planted!(cx.faults, RootCountOnly, let sum = Sum { count: sum.count, ..ours });
-            let held = self.history.note_report(&scope, peer, sum, now);
-            state.on_report(sum, held, now);
+            let held = self.history.note_peer_root(&scope, peer, sum, now);
+            state.on_root(sum, held, now);
         }
 
         planted!(cx.faults, RootWakeLost, let differs = false);
@@ -527,12 +526,12 @@ impl Repair {
     ) -> bool {
         let Some(state) = self.peers.entry(peer, scope) else { return false };
 
-        // A root from a datagram may be older than the one from the stream. That shows only once this node has held
+        // A root from a datagram may be older than the one from the session. That shows only once this node has held
         // both, which may have happened since the report.
         if let Some(theirs) = state.theirs {
-            let latest = self.history.later(scope, theirs, state.streamed, now);
+            let latest = self.history.later(scope, theirs, state.in_session, now);
             if latest != theirs {
-                state.on_report(latest, self.history.held_until(scope, &latest, now), now);
+                state.on_root(latest, self.history.held_until(scope, &latest, now), now);
             }
         }
 
@@ -540,10 +539,10 @@ impl Repair {
         // report may differ only by newer writes. It then counts only if it came after the last change or tick.
         let changed_at = self.history.changed_at(scope);
         let is_quiet = now.since(changed_at) >= ROOT_STABLE_AFTER * 2;
-        let reports_count_from = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
-        planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let reports_count_from = now);
+        let roots_count_from = if is_quiet { state.reported_at } else { changed_at.min(previous_tick) };
+        planted!(cx.faults, RepairWaitsForCalm if !is_quiet, let roots_count_from = now);
 
-        state.compare(|theirs| self.history.note_report(scope, peer, theirs, now).is_some(), reports_count_from);
+        state.compare(|theirs| self.history.note_peer_root(scope, peer, theirs, now).is_some(), roots_count_from);
         state.may_have_more()
     }
 
@@ -592,22 +591,23 @@ impl Repair {
             Trigger::Tick => has_enough_mismatches,
             // The first report of a session does not wait for a tick.
             Trigger::Report(_) if has_enough_mismatches && state.announced.is_none() => true,
-            // Neither does the report of a head to which this node has deferred a pull.
+            // Neither does the root of a member to which this node has deferred a pull.
             Trigger::Report(_) => {
                 state.may_have_more()
                     && *scope == Scope::Global
-                    && head::is_zone_head(cx, peer)
-                    && self.awaits_zone_head()
+                    && deferral::goes_first(cx, peer)
+                    && self.has_deferred_first_pull()
             }
         }
     }
 
     /// Asks for the present roots of the far peers whose first pull is deferred, unless they have reported `since`.
     ///
-    /// The zone's head may have supplied all that such a peer has, but only a root that this node has held proves that.
-    /// Under steady writes, the peer's next announcement can be seconds away, and a first sync would wait for it.
+    /// Another member of this zone may have supplied all that such a peer has, but only a root that this node has held
+    /// proves that. Under steady writes, the peer's next announcement can be seconds away, and a first sync would wait
+    /// for it.
     fn refresh_deferred_roots(&self, cx: &mut Context<'_, impl Document>, since: Instant, now: Instant) {
-        if self.zone_head.is_fetching(now) {
+        if self.deferral.is_fetching(now) {
             return;
         }
 
@@ -621,8 +621,8 @@ impl Repair {
         }
     }
 
-    /// Whether the first pull from some peer is deferred to the head of this zone.
-    fn awaits_zone_head(&self) -> bool {
+    /// Whether the first pull from some peer is deferred to another member of this zone.
+    fn has_deferred_first_pull(&self) -> bool {
         self.peers.range(..).any(|(.., state)| state.is_first_pull_deferred())
     }
 
@@ -636,7 +636,7 @@ impl Repair {
         }
 
         let Some(state) = self.peers.get_mut(peer, &scope) else { return };
-        if self.zone_head.defers(cx, peer, state, now) {
+        if self.deferral.defers(cx, peer, state, now) {
             return;
         }
 
@@ -697,11 +697,11 @@ impl Repair {
             return;
         }
 
-        // Only a large transfer waits for the zone's head. Once this node has caught up, a full sync fetches little,
-        // and waiting would delay the stability rounds.
+        // Only a large transfer waits for another member of this zone. Once this node has caught up, a full sync
+        // fetches little, and waiting would delay the stability rounds.
         if let Some(state) = self.peers.get_mut(peer, scope) {
-            let may_be_bulk = !state.is_fetched || self.zone_head.is_fetching(now);
-            if may_be_bulk && self.zone_head.defers(cx, peer, state, now) {
+            let may_be_bulk = !state.is_fetched || self.deferral.is_fetching(now);
+            if may_be_bulk && self.deferral.defers(cx, peer, state, now) {
                 return;
             }
         }
@@ -721,7 +721,7 @@ impl Repair {
 
         for pull in self.pulls.drive(cx, needs_comparison, now) {
             if pull.seeks_all_differences() && pull.has_fetched() && sources::is_far(cx, pull.peer) {
-                head::tell_zone(cx);
+                deferral::tell_zone(cx);
             }
             self.finish_pull(pull, now);
         }
@@ -828,9 +828,9 @@ impl Repair {
                 let theirs = self.peers.get(peer, scope).and_then(|state| state.theirs);
                 if let Some(root) = theirs
                     && *scope == Scope::Global
-                    && head::is_zone_head(cx, peer)
+                    && deferral::goes_first(cx, peer)
                 {
-                    self.zone_head.on_busy(root, now);
+                    self.deferral.on_busy(root, now);
                 }
                 (Hinted::Busy, Vec::new(), None)
             }

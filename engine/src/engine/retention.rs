@@ -2,20 +2,15 @@
 //!
 //! # Rounds and reports
 //!
-//! Members pass through numbered *stability rounds*. A node has *collected* a round from a member once it holds all
-//! that the member held on entering it. The node enters the next round once it has collected this one from every
-//! member. Its *report* lists the last round that it has collected from each.
+//! The [replica](crate::replication::Rounds) counts the stability rounds, and this module carries their reports. A
+//! report lists the last round that its sender has collected from each member.
 //!
 //! 1. B reports "B: 7, C: 7" to A, along with its root.
 //! 2. If A has had that root, it holds all that B held. It collects the report at once: round 7 from both B and C.
-//! 3. In a busy cluster, roots are seldom equal. If the report is *news*, which means that it is worth the cost, A
+//! 3. In a busy cluster, roots are seldom equal. If the report tells enough that is new to be worth the cost, A
 //!    runs a full sync with B. It collects the report once that sync is complete.
 //!
-//! A peer whose data this node has fetched in either way is a *source*.
-//!
-//! In a large cluster, lists of all members cost too much. Reports then carry *tallies*, which sum up many members in
-//! a fixed size, up a [`tree`] to the member at its *top* and down again. A *branch* is the part of a report that
-//! concerns the tree.
+//! In a large cluster, lists of all members cost too much. Reports then carry tallies up a [`tree`] and down again.
 //!
 //! # Syncs for the replica
 //!
@@ -41,7 +36,7 @@
 //! | [`Purges`] | spreads the knowledge of what was purged |
 //! | [`diverged`] | decides between two different base snapshots of a document |
 //! | [`Handover`] | finds the peers that stay, and so keep the data, when this node retires |
-//! | [`Witnesses`] | knows the *witnesses*: the peers that can confirm doubtful documents |
+//! | [`Witnesses`] | knows the peers that can confirm doubtful documents |
 
 mod diverged;
 mod purges;
@@ -76,7 +71,7 @@ use crate::wire::history::HistoryMessage;
 use crate::wire::report::{ScopeReport, SenderFlags};
 use crate::wire::{Frame, Root};
 
-/// The pause between two steps of the *sweep*, the search for history to drop.
+/// The pause between two steps of the sweep for history to drop.
 const SWEEP_STEP: Duration = Duration::from_millis(5);
 /// The pause before another attempt at a full sync. It doubles after each failed one.
 const SYNC_RETRY: Duration = Duration::from_millis(125);
@@ -111,7 +106,7 @@ pub(super) enum InEvent {
     },
     SessionClosed,
     OutlookChanged(Outlook),
-    /// Roots from the peer's stream, which are therefore no older than its last report.
+    /// Roots from the peer's session, which are therefore no older than its last report.
     Roots {
         peer: NodeId,
         roots: Vec<Root>,
@@ -613,7 +608,7 @@ impl Retainer {
         now: Instant,
     ) {
         let (peer, _) = from;
-        let ScopeReport { root, purged, rounds, branch, flags, asks_to_fetch, has_fetched, .. } = received;
+        let ScopeReport { root, purged, rounds, tree_report, flags, asks_to_fetch, has_fetched, .. } = received;
         self.witnesses.handle_report(peer, &scope, flags);
         if !self.peers.contains_key(&(scope.clone(), peer)) {
             self.on_first_report(cx, from, &scope, now);
@@ -623,13 +618,13 @@ impl Retainer {
         }
         compare_purged(cx, from, &scope, purged);
 
-        let branch = branch.unwrap_or_default();
+        let tree_report = tree_report.unwrap_or_default();
         self.update_members(cx);
-        self.trees.handle_branch(&scope, peer, branch);
+        self.trees.handle_tree_report(&scope, peer, tree_report);
         self.trees.schedule_update(now);
 
         // This node collects the report at once if it holds all that the peer held. Otherwise news needs a full sync.
-        let rounds = Report { list: rounds, subtree: branch.subtree, all: branch.all };
+        let rounds = Report { list: rounds, subtree: tree_report.subtree, all: tree_report.all };
         let report = Collectable { rounds, fetch_request: asks_to_fetch };
         if repair.has_held(&scope, &root, now) {
             self.collect(cx, &scope, peer, &report, now);
@@ -850,7 +845,7 @@ impl Retainer {
             let has_never_fetched = cx.replica.scope_state(scope).is_none_or(|state| !state.sources().contains(&peer));
             let mut report = ScopeReport {
                 flags: SenderFlags { has_never_fetched, has_doubts, lacks_zone },
-                branch: self.trees.take_branch(cx, scope, (peer, session)),
+                tree_report: self.trees.take_tree_report(cx, scope, (peer, session)),
                 ..common.clone()
             };
             // The peer's own report shows that it takes part in rounds.

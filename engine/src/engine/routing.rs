@@ -7,8 +7,6 @@
 //!
 //! The replica queues [`Effect`]s, and membership queues [`Action`]s. [`Engine::settle`] routes both at the end of each
 //! call into the engine.
-//!
-//! A *delivery* is a group of changes from a peer. Its *ticket* lets the replica report when all of them are durable.
 
 use bytes::Bytes;
 
@@ -26,7 +24,7 @@ use crate::replication::{DurableEdit, Effect, Origin, Outgoing, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::counts::{Counts, WriteNumber};
-use crate::wire::history::{Branch, HistoryMessage, Progress};
+use crate::wire::history::{HistoryMessage, Progress, TreeReport};
 use crate::wire::{DocumentChanges, Frame, Incoming, Packet, Root, count_changes};
 
 impl<D: Document> Engine<D> {
@@ -199,8 +197,8 @@ impl<D: Document> Engine<D> {
             Incoming::History(scope, HistoryMessage::Progress(progress)) => {
                 self.on_earlier_report((peer, session), scope, progress, None, now);
             }
-            Incoming::History(scope, HistoryMessage::TreeProgress(progress, branch)) => {
-                self.on_earlier_report((peer, session), scope, progress, Some(branch), now);
+            Incoming::History(scope, HistoryMessage::TreeProgress(progress, tree_report)) => {
+                self.on_earlier_report((peer, session), scope, progress, Some(tree_report), now);
             }
             Incoming::History(scope, message) => {
                 self.run_retention(retention::InEvent::Message { peer, session, scope, message }, now);
@@ -213,11 +211,11 @@ impl<D: Document> Engine<D> {
         from: (NodeId, SessionId),
         scope: Scope,
         progress: Progress,
-        branch: Option<Branch>,
+        tree_report: Option<TreeReport>,
         now: Instant,
     ) {
         let (peer, session) = from;
-        let translated = releases::reports::decode(&mut context!(self), from, progress, branch);
+        let translated = releases::reports::decode(&mut context!(self), from, progress, tree_report);
         self.run_counting(counting::InEvent::Mentioned(&translated.runs), now);
         self.on_peer_message(session, peer, Incoming::Report(scope, translated.report), now);
     }
@@ -240,8 +238,9 @@ impl<D: Document> Engine<D> {
                 self.receive_push(peer, ack.then_some(owed), changes, first, now);
             }
             Frame::Relay { seq, ack, span, changes } => {
-                // In a full mesh, no edit waits for the acknowledgement of a relay. It only tests this node as a head.
-                let is_probe = ack && self.membership.is_full_mesh();
+                // In a full mesh, no edit waits for the acknowledgement of a relay. It only tests this node as a
+                // forwarder.
+                let is_ack_test = ack && self.membership.is_full_mesh();
                 let forwarded_as = self.ids.next_seq();
 
                 // A purge must reach each peer before a new document with the purged name does.
@@ -251,13 +250,13 @@ impl<D: Document> Engine<D> {
                     span,
                     changes: &changes,
                     seq: forwarded_as,
-                    ack: is_probe,
+                    ack: is_ack_test,
                     first,
                 };
                 self.run_broadcast(forward, now);
 
                 planted!(self.faults, RelayBeforePersist if ack, self.send(session, &Frame::Held { seq }));
-                let owed = OwedAck { session, seq, forwarded_as: is_probe.then_some(forwarded_as) };
+                let owed = OwedAck { session, seq, forwarded_as: is_ack_test.then_some(forwarded_as) };
                 self.receive_push(peer, ack.then_some(owed), changes, first, now);
             }
             Frame::Held { seq } => {

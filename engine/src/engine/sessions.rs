@@ -1,13 +1,13 @@
 //! The session lifecycle: one active session per peer.
 //!
-//! The protocols send only on the *active* session. A second one to the same run of the peer may *stand by*, and takes
+//! The protocols send only on the active session. A second one to the same run of the peer may stand by, and takes
 //! over when the peer sends on it or the active one ends. The [`table`] holds the state of all sessions.
 //!
 //! After its handshake, a session passes through `on_opened`, which checks the peer and its cluster id, `establish`,
 //! which chooses between two sessions, and `activate`. It ends in `close_session` if the engine closes it, or else
 //! in `on_closed`.
 //!
-//! A direct stream can connect and still carry no data. The driver notices that, and moves the pair to a circuit
+//! A direct session can connect and still carry no data. The driver notices that, and moves the pair to a circuit
 //! without giving up the direct session first:
 //!
 //! 1. One end calls [`Engine::avoid_direct_route`]. It opens a circuit, which stands by at both ends.
@@ -17,9 +17,7 @@
 //!
 //! If no member can carry the circuit, the direct session stays.
 //!
-//! A *boot* is one run of a node. A large cluster forms a *partial mesh*: a node keeps sessions only to some members,
-//! its *neighbours*, and closes the others when they are idle. A *foreign* peer has the cluster key but another cluster
-//! id.
+//! In a partial mesh, a node closes the idle sessions to members that are not its neighbours.
 
 mod table;
 
@@ -42,7 +40,7 @@ use crate::wire::counts::WriteNumber;
 use crate::wire::{BadFrame, Frame, Incoming};
 
 /// Sessions opened this close together are simultaneous. Covers connecting and the handshake.
-const COLLISION_WINDOW: Duration = Duration::from_secs(7);
+const COLLISION_PERIOD: Duration = Duration::from_secs(7);
 /// How much longer the higher node id waits before it opens a standby circuit. Two at once would close each other.
 const HIGHER_ID_CIRCUIT_DELAY: Duration = Duration::from_secs(5);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -59,7 +57,7 @@ struct CollisionRank {
 }
 
 impl<D: Document> Engine<D> {
-    /// Reports that direct streams to the member `peer` connect but carry no data.
+    /// Reports that direct sessions to the member `peer` connect but carry no data.
     ///
     /// The engine looks for a circuit to stand by, which takes over when the direct session ends or the peer calls
     /// [`Engine::switch_to_circuit`]. Each call makes at most one search, so repeat it every few seconds.
@@ -71,7 +69,7 @@ impl<D: Document> Engine<D> {
         self.sessions.avoided.insert(peer);
 
         // A younger direct session would win against the circuit as a simultaneous one.
-        let age_min = COLLISION_WINDOW + if self.node < peer { Duration::ZERO } else { HIGHER_ID_CIRCUIT_DELAY };
+        let age_min = COLLISION_PERIOD + if self.node < peer { Duration::ZERO } else { HIGHER_ID_CIRCUIT_DELAY };
         if self.sessions.of(peer).is_some_and(|session| self.sessions.age(session, now) > age_min) {
             self.run_circuits(circuits::InEvent::Unreachable(peer), now);
         }
@@ -293,9 +291,9 @@ impl<D: Document> Engine<D> {
         self.replica.save_node(&self.record);
     }
 
-    /// Activates a session, unless the same boot of the peer already has one.
+    /// Activates a session, unless the same run of the peer already has one.
     ///
-    /// Otherwise the first matching row applies. Two sessions *collide* if they are simultaneous and differ in their
+    /// Otherwise the first matching row applies. Two sessions collide if they are simultaneous and differ in their
     /// [`CollisionRank`]. Without a collision the opener decides, since only it knows why it has connected again.
     ///
     /// | The new session | Result |

@@ -1,7 +1,7 @@
 //! The engine's queries: what a driver can ask about members, documents, replication and queues without any I/O.
 //!
-//! A *sequence number* is a position in this node's change feed. In a large cluster, a node keeps sessions only to its
-//! *neighbours*. The module [`completeness`](super::completeness) tells whether this node may lack data.
+//! A sequence number is a position in this node's change feed. In a large cluster, a node keeps sessions only to its
+//! neighbours. The module [`completeness`](super::completeness) tells whether this node may lack data.
 
 use std::sync::Arc;
 use std::time::Duration;

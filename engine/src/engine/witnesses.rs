@@ -1,14 +1,13 @@
 //! Decides which peers can confirm doubtful documents, and which must not receive them.
 //!
-//! A store that has lost commits holds *doubtful* documents: they look intact, but a lost commit may have changed them.
-//! A *witness* is a peer that has fetched this node's data before, and has no doubts itself. A full sync with a witness
-//! ends the doubts. Until then, this node withholds the scope from peers that have never fetched it.
+//! After a store has lost commits, only a full sync with a witness ends the doubts about its documents. Until then,
+//! this node withholds the scope from peers that have never fetched it.
 //!
 //! A peer that was away when the lost commits were written would confirm outdated documents. So a sync ends doubts only
 //! if this node is then known to hold all the writes that it has [counted](super::counting).
 //!
 //! Peers describe themselves with [`SenderFlags`] in their [retention](super::retention) reports. One flag concerns
-//! another gap: the sender lacks writes to its zone. That tells the servers of other zones that it is no full copy.
+//! something else: the sender lacks writes to its zone. That tells the servers of other zones that it is no full copy.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +23,12 @@ pub(super) struct Witnesses {
     /// Peers that have reported in their current session.
     peers: BTreeMap<(Scope, NodeId), SenderFlags>,
     /// What this node lacked at the last call of [`Witnesses::take_changed_flags`].
-    own_gaps: Gaps,
+    own_flags: OwnFlags,
 }
 
 /// What this node may lack. The arrays have one entry for the global scope, and one for that of the zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Gaps {
+struct OwnFlags {
     has_doubts: [bool; 2],
     has_lost_commits: [bool; 2],
     lacks_zone: bool,
@@ -55,12 +54,12 @@ impl Witnesses {
 
     /// Whether what this node reports about itself has changed since the last call.
     pub(super) fn take_changed_flags(&mut self, cx: &Context<'_, impl Document>, lacks_zone: bool) -> bool {
-        let gaps = Gaps {
+        let flags = OwnFlags {
             has_doubts: cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope)),
             has_lost_commits: cx.scopes.each_ref().map(|scope| cx.replica.has_lost_commits(scope)),
             lacks_zone,
         };
-        std::mem::replace(&mut self.own_gaps, gaps) != gaps
+        std::mem::replace(&mut self.own_flags, flags) != flags
     }
 
     /// Whether to ignore a request. A doubt does not replicate, so a peer on its first fetch would serve doubtful

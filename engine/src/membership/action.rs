@@ -1,7 +1,4 @@
 //! Outputs and errors of the membership protocol.
-//!
-//! A *stream* is a peer session, and a *seed* is a configured address to join through. A *boot* is one run of a node. A
-//! node raises its *incarnation* to refute a suspicion. A *record* is a member's description of itself.
 
 use std::sync::Arc;
 
@@ -21,7 +18,7 @@ pub enum Action {
         /// The message, not yet encoded.
         message: Message,
     },
-    /// Open a stream, then call [`on_session_opened`](super::Membership::on_session_opened) or
+    /// Open a session, then call [`on_session_opened`](super::Membership::on_session_opened) or
     /// [`on_connect_failed`](super::Membership::on_connect_failed).
     Connect {
         /// The address to dial.
@@ -80,9 +77,9 @@ pub enum Action {
         /// The raised incarnation.
         incarnation: Incarnation,
     },
-    /// A duplicate process with a higher boot is running. This node has stopped sending.
+    /// A duplicate process with a higher boot id is running. This node has stopped sending.
     Fenced {
-        /// The boot of the other process.
+        /// The boot id of the other process.
         boot: Boot,
     },
     /// The graceful leave is complete.
@@ -119,7 +116,7 @@ pub enum TimerKind {
 /// Why a session or connection attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closed {
-    /// The peer closed the stream.
+    /// The peer closed the session.
     Eof,
     /// The connection broke without an orderly close.
     Reset,

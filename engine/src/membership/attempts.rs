@@ -34,7 +34,7 @@ impl Attempts {
         self.0.insert(address, Dial { node, boot, since: now });
     }
 
-    /// Ends the attempt at `address`. Returns the member and the boot that it was meant for.
+    /// Ends the attempt at `address`. Returns the member and the boot id that it was meant for.
     pub(super) fn end(&mut self, address: &Address) -> Option<(NodeId, Boot)> {
         self.0.remove(address).map(|dial| (dial.node, dial.boot))
     }

@@ -1,9 +1,9 @@
 //! Estimates wall clock offsets from probe replies. The membership protocol does not depend on them, but the server
 //! uses them to correct the time of accounts, and expiry to tell whether this node's clock is right.
 //!
-//! Each reply gives a *sample* of the offset, with an error bound. If two samples differ by more than their bounds, one
-//! of the clocks was *stepped*: set to another time. A step of more than [`TOLERANCE_MS`] is a *jump*, which this node
-//! remembers until it restarts.
+//! Each reply gives a sample of the offset, with an error bound. If two samples differ by more than their bounds, one
+//! of the clocks was set to another time. If it has jumped by more than [`TOLERANCE_MS`], this node remembers that
+//! until it restarts.
 
 use std::time::Duration;
 

@@ -1,10 +1,8 @@
 //! Membership settings.
 //!
-//! A member that misses a probe becomes *suspect*, and *failed* unless it refutes that in time. Each further member
-//! that suspects it *confirms* the suspicion, which shortens that time. The *local health factor* grows while this node
+//! A member that misses a probe becomes suspect, and failed unless it refutes that in time. Each further member
+//! that suspects it confirms the suspicion, which shortens that time. The local health factor grows while this node
 //! misses replies, so that a struggling node accuses fewer healthy members.
-//!
-//! A *seed* is a configured address to join through, and a *stream* is a peer session.
 
 use std::time::Duration;
 
@@ -68,7 +66,7 @@ pub struct Config {
     pub restored_grace: Duration,
     /// Upper bound on the time spent announcing a graceful leave.
     pub leave_timeout: Duration,
-    /// Largest cluster in which every pair of members keeps a stream.
+    /// Largest cluster in which every pair of members keeps a session.
     pub full_mesh: usize,
     /// Lets engines in one process share equal records. The default shares nothing.
     pub records: Records,

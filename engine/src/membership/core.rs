@@ -1,8 +1,4 @@
 //! What every step of the protocol works on: the member table, the timers and the queue of actions.
-//!
-//! The *view hash* sums up the member table, so that two nodes can tell whether they agree. If they do not, a *sync*
-//! compares the hashes of the table's *buckets*, and exchanges those that differ. A *restored* member is known only
-//! from this node's previous run.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Tracks missing members and vacated addresses, for the operator's reports.
 //!
-//! A member is *missing* if it has failed or stopped, and is not retired. Operators need to see it even after it is
-//! *reaped*, which drops it from the member table. An address is *vacated* once its member has moved or retired.
-//! Connection errors there are expected, so operators need not see them.
+//! A [`Missing`] member has failed or stopped, and is not retired. Operators need to see it even after it is reaped.
+//! They need not see connection errors at an address that its member has vacated, by moving or retiring.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Connects to members, with backoff, and looks for better routes to connected ones.
 //!
-//! A *stream* is a peer session. The [`Mesh`] chooses the *neighbours*, with which this node keeps one. A member lists
-//! its addresses best first, so a route is *better* if it uses an earlier address, or replaces a circuit. A member is
-//! *live* while it is alive or suspect.
+//! The [`Mesh`] chooses the members to keep a session with. A member lists its addresses best first, so a route is
+//! better if it uses an earlier address, or replaces a circuit.
 //!
 //! Each member has one `Timer::Connect`. It first says when to dial, and then when the attempt times out:
 //!
@@ -49,7 +48,7 @@ impl Dialer {
             return;
         }
 
-        if mesh.request_stream(node) {
+        if mesh.request_session(node) {
             core.timers.arm_by(Timer::Connect(node), now);
         }
     }
@@ -57,7 +56,7 @@ impl Dialer {
     pub(super) fn on_session_opened(&mut self, core: &mut Core, mesh: &mut Mesh, peer: NodeId, now: Instant) {
         core.timers.disarm(&Timer::Connect(peer));
         schedule_route_upgrade(core, peer, now);
-        mesh.clear_stream_request(&peer);
+        mesh.clear_session_request(&peer);
         self.attempts.abandon(&peer, &[]);
     }
 
@@ -82,7 +81,7 @@ impl Dialer {
     /// Starts the next attempt to reach `node`, or ends one that the driver has not reported on in time.
     pub(super) fn on_connect_due(&mut self, core: &mut Core, mesh: &mut Mesh, node: NodeId, now: Instant) {
         let Some(entry) = core.table.get(&node).filter(|entry| should_dial(core, mesh, entry)) else {
-            mesh.clear_stream_request(&node);
+            mesh.clear_session_request(&node);
             return;
         };
 
@@ -129,7 +128,7 @@ pub(super) fn on_mesh_due(core: &mut Core, mesh: &mut Mesh, now: Instant) {
     }
 }
 
-/// Schedules the next attempt to reach a neighbour that has no stream.
+/// Schedules the next attempt to reach a neighbour that has no session.
 pub(super) fn schedule_connect(core: &mut Core, mesh: &Mesh, node: NodeId, time: DialTime, now: Instant) {
     let Some(entry) = core.table.get(&node) else {
         return;
@@ -151,7 +150,7 @@ pub(super) fn schedule_connect(core: &mut Core, mesh: &Mesh, node: NodeId, time:
     } else if core.me.record.node < node || !mesh.is_full() {
         Duration::ZERO
     } else {
-        // In a full mesh both sides want the stream, so the lower id dials first.
+        // In a full mesh both sides want the session, so the lower id dials first.
         core.config.connect_courtesy
     };
     arm_with_jitter(core, node, wait, now);
@@ -189,7 +188,7 @@ fn on_attempt_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bo
     // A restored entry comes from this node's previous run, and nothing has confirmed it yet.
     let is_live = entry.is_live() && !entry.restored;
 
-    mesh.clear_stream_request(&node);
+    mesh.clear_session_request(&node);
     schedule_connect(core, mesh, node, DialTime::AfterBackoff, now);
     if is_live && has_tried_all_addresses && core.is_running() && mesh.is_neighbour(&node) {
         // Ask for a circuit through a relay. The direct attempts continue.
@@ -200,18 +199,18 @@ fn on_attempt_failed(core: &mut Core, mesh: &mut Mesh, node: NodeId, refused: bo
     refused && is_live
 }
 
-/// Whether the member has no stream, and could get one.
+/// Whether the member has no session, and could get one.
 fn can_connect(core: &Core, entry: &Entry) -> bool {
     !entry.is_open() && entry.status != Status::Left && core.is_running()
 }
 
-/// Whether this node wants a stream to the member, and has none or could have a better one.
+/// Whether this node wants a session to the member, and has none or could have a better one.
 fn should_dial(core: &Core, mesh: &Mesh, entry: &Entry) -> bool {
-    let is_wanted = core.is_running() && mesh.wants_stream(&entry.node()) && entry.status != Status::Left;
+    let is_wanted = core.is_running() && mesh.wants_session(&entry.node()) && entry.status != Status::Left;
     is_wanted && (!entry.is_open() || entry.better_addresses() > 0)
 }
 
-/// Each failure moves on to the member's next address. While a stream is open, only better addresses take part.
+/// Each failure moves on to the member's next address. While a session is open, only better addresses take part.
 fn next_address(entry: &Entry) -> Option<Address> {
     let addresses = &entry.record().addresses;
     let candidates = if entry.is_open() { entry.better_addresses() } else { addresses.len() };

@@ -1,9 +1,6 @@
 //! What this node knows about one member: the state that gossip replicates, and its own contact with the member.
 //!
-//! A *record* is a member's description of itself. A *boot* is one run of a node, and its *incarnation* is a counter
-//! that only the node raises, to *outbid* what others say about it. An *accuser* is a node that suspects the member.
-//! Messages travel as datagrams or on a *stream*, a peer session. Datagrams are *verified* once one has arrived from
-//! the member.
+//! Datagrams count as verified once one has arrived from the member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +12,7 @@ use super::{Member, Record, Status};
 use crate::identity::{Boot, Incarnation, NodeId};
 use crate::time::Instant;
 
-/// Orders the records of one node: by incarnation, then by boot.
+/// Orders the records of one node: by incarnation, then by boot id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version {
     pub(super) incarnation: Incarnation,
@@ -110,7 +107,7 @@ pub(super) struct Contact {
     pub(super) last_seen: Option<Instant>,
     pub(super) rtt: Option<Duration>,
     pub(super) clock: Option<ClockOffset>,
-    /// The boot for which the member sent its own record, not through gossip.
+    /// The boot id for which the member sent its own record, not through gossip.
     pub(super) first_hand_boot: Option<Boot>,
     /// A version from gossip that this node has dropped, because the member itself insisted on a lower one.
     pub(super) disowned: Option<Version>,
@@ -120,12 +117,12 @@ pub(super) struct Contact {
 /// Transport state of a member. Failure counts are consecutive.
 #[derive(Clone, Debug)]
 pub(super) struct Link {
-    /// When the stream opened. `None` while there is none.
+    /// When the session opened. `None` while there is none.
     pub(super) opened_at: Option<Instant>,
     pub(super) route: Route,
-    /// Failed attempts to replace the stream with one by a better route.
+    /// Failed attempts to replace the session with one by a better route.
     pub(super) upgrade_failures: u32,
-    /// When the last message arrived by stream.
+    /// When the last message arrived on a session.
     pub(super) heard_at: Option<Instant>,
     /// Whether datagrams are verified.
     pub(super) datagrams: bool,
@@ -144,7 +141,7 @@ pub(super) struct Link {
     pub(super) differing_views: u8,
     /// When this node last began to compare member tables with it.
     pub(super) synced_at: Option<Instant>,
-    /// The version that it was asked to outbid on this stream.
+    /// The version that it was asked to outbid on this session.
     pub(super) challenged: Option<Version>,
     /// When this node last sent it a refutation of an accusation.
     pub(super) refutation_sent: Option<Instant>,
@@ -236,13 +233,13 @@ impl Entry {
         &mut self.contact_mut().link
     }
 
-    /// How many of the member's first addresses are preferable to the route of its stream.
+    /// How many of the member's first addresses are preferable to the route of its session.
     pub(super) fn better_addresses(&self) -> usize {
         let addresses = &self.record().addresses;
         self.link().route.better(addresses).min(addresses.len())
     }
 
-    /// Forgets all transport state except the stream itself.
+    /// Forgets all transport state except the session itself.
     pub(super) fn reset_link(&mut self) {
         if let Some(contact) = &mut self.contact {
             let route = std::mem::take(&mut contact.link.route);
@@ -259,9 +256,9 @@ impl Entry {
         }
     }
 
-    /// Whether the stream stayed silent throughout a suspicion. Retransmission backoff can stall it long after a
+    /// Whether the session stayed silent throughout a suspicion. Retransmission backoff can stall it long after a
     /// partition.
-    pub(super) fn is_stream_stuck(&self, timeout: Duration, now: Instant) -> bool {
+    pub(super) fn is_session_stuck(&self, timeout: Duration, now: Instant) -> bool {
         let since = self.since;
         let link = self.link();
         self.status == Status::Suspect
@@ -287,12 +284,12 @@ impl Entry {
         self.status != Status::Alive && !self.restored
     }
 
-    /// Whether the member itself has sent the record of this boot.
+    /// Whether the member itself has sent the record of this run.
     pub(super) fn is_first_hand(&self) -> bool {
         self.contact().first_hand_boot == Some(self.record.boot)
     }
 
-    /// Whether a stream to the member is open.
+    /// Whether a session to the member is open.
     pub(super) fn is_open(&self) -> bool {
         self.link().opened_at.is_some()
     }
@@ -306,7 +303,7 @@ impl Entry {
         self.link().refused && !self.is_open()
     }
 
-    /// Prefers datagrams, unless they are unverified and a stream is open.
+    /// Prefers datagrams, unless they are unverified and a session is open.
     pub(super) fn preferred_transport(&self) -> Via {
         if self.link().datagrams || !self.is_open() { Via::Datagram } else { Via::Stream }
     }

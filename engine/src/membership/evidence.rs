@@ -1,6 +1,6 @@
 //! Explains to operators why a member's status has changed.
 //!
-//! A node *accuses* a member when it cannot reach it, and a running member *refutes* that. A [`Standing`] is the status
+//! A node accuses a member when it cannot reach it, and a running member refutes that. A [`Standing`] is the status
 //! that an update reports, with its accuser.
 
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The gossip queue: one rumor per member, least transmitted first.
 //!
-//! When a member's state changes, the node queues a *rumor*. Messages *piggyback* an update for each rumor that fits.
-//! A rumor leaves the queue after a number of transmissions that grows with the logarithm of the cluster's size. A
-//! *full* update carries the member's whole description, and a *brief* one only its version and status.
+//! When a member's state changes, the node queues a rumor. Messages piggyback an update for each rumor that fits. A
+//! rumor leaves the queue after a number of transmissions that grows with the logarithm of the cluster's size. An
+//! update carries either the whole member record, or only its version and status.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::time::Instant;
 /// Message overhead besides the updates.
 pub(super) const HEAD_BYTES: usize = 24;
 /// The limit of a message on a peer session. It has room for full updates that are too large for a datagram.
-const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
+const SESSION_GOSSIP_BYTES_MAX: usize = 32 << 10;
 /// How often an update is sent for each decimal digit of the cluster size.
 const RETRANSMIT_FACTOR: u32 = 4;
 const RETRANSMIT_MIN: u32 = 8;
@@ -59,12 +59,12 @@ impl Queue {
         self.rumors.is_empty()
     }
 
-    /// The updates for a message to `to`. If this node does not list `to` as alive, that *accusation* comes first, so
+    /// The updates for a message to `to`. If this node does not list `to` as alive, that accusation comes first, so
     /// that the member can refute it.
     pub(super) fn piggyback(&mut self, core: &Core, to: &NodeId, via: Via, now: Instant) -> Vec<Update> {
         let message_bytes_max = match via {
             Via::Datagram => DATAGRAM_BYTES_MAX,
-            Via::Stream => STREAM_GOSSIP_BYTES_MAX,
+            Via::Stream => SESSION_GOSSIP_BYTES_MAX,
         };
         let mut budget = message_bytes_max - HEAD_BYTES;
 

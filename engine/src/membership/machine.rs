@@ -1,22 +1,6 @@
 //! The interface of membership. It routes each input to the parts, and their results back.
 //!
-//! The [parent module](super) explains the protocol, SWIM, and its parts. These terms recur here:
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | record | a member's description of itself |
-//! | boot | one run of a node |
-//! | stream | a peer session |
-//! | live | alive or suspect |
-//! | restored | known only from this node's previous run |
-//! | listed, reaped | in the member table; dropped from it, some time after failing or leaving |
-//! | stranger | a connected peer that is not in the table |
-//! | accuser | the member that has reported a suspicion, a failure or a forced leave |
-//! | standing | the status that an update reports, with its accuser |
-//! | incarnation | the version of a record, which its member raises to refute a suspicion |
-//! | departures | what this node remembers of members that are gone; a *missing* one is still expected |
-//! | view | the hash of a member table; if two differ, the nodes *sync* the differing parts, or *buckets* |
-//! | contest | a probe that verifies another node's report of a failure |
+//! The [parent module](super) explains the protocol, SWIM, and its parts.
 
 mod accuse;
 mod install;
@@ -37,11 +21,11 @@ use super::gossip::Queue;
 use super::health::LocalHealth;
 use super::mesh::Mesh;
 use super::message::{Message, Standing, Update, Via};
-use super::probe::{self, Finding, ProbeContext, ProbeKind, Prober};
+use super::probe::{self, ProbeContext, ProbeFailure, ProbeKind, Prober};
 use super::reaped::Reaped;
 use super::route::Route;
 use super::seeds::Seeds;
-use super::streams::Streams;
+use super::sessions::OpenSessions;
 use super::suspicion::Suspicion;
 use super::{MEMBERS_MAX, Member, Record, Status};
 use crate::faults::Faults;
@@ -65,7 +49,7 @@ pub struct Membership {
     clock: Clock,
     health: LocalHealth,
     gossip: Queue,
-    streams: Streams,
+    sessions: OpenSessions,
     mesh: Mesh,
     seeds: Seeds,
     dialer: Dialer,
@@ -103,7 +87,7 @@ impl Membership {
             clock: Clock::default(),
             health: LocalHealth::default(),
             gossip: Queue::default(),
-            streams: Streams::default(),
+            sessions: OpenSessions::default(),
             mesh: Mesh::default(),
             seeds: Seeds::new(now),
             dialer: Dialer::default(),
@@ -246,17 +230,17 @@ impl Membership {
 
         if let Some(entry) = self.core.table.get_mut(&peer) {
             if !entry.is_open() {
-                self.streams.open_to_member();
+                self.sessions.open_to_member();
             }
             let link = entry.link_mut();
             link.opened_at = Some(now);
             link.route = route;
             link.refused = false;
-            // A request to refute a version holds only for the stream that carried it.
+            // A request to refute a version holds only for the session that carried it.
             link.challenged = None;
             link.upgrade_failures = 0;
         } else {
-            self.streams.open_to_stranger(peer, route);
+            self.sessions.open_to_stranger(peer, route);
         }
         self.dialer.on_session_opened(&mut self.core, &mut self.mesh, peer, now);
 
@@ -264,14 +248,14 @@ impl Membership {
             // Both ends send a digest of their member table. Only one asks for the differences, so they sync once.
             let asks_for_differences = self.core.me.record.node < peer;
             self.send_digest(peer, asks_for_differences, now);
-            self.with_prober(|prober, cx| prober.probe_by_stream(cx, peer, now));
+            self.with_prober(|prober, cx| prober.probe_by_session(cx, peer, now));
         }
     }
 
     /// Reports that the last session with `peer` closed.
     pub fn on_session_closed(&mut self, peer: NodeId, why: Closed, now: Instant) {
-        if self.streams.close_to_stranger(&peer) {
-            self.seeds.on_session_closed(&mut self.core, &self.streams, now);
+        if self.sessions.close_to_stranger(&peer) {
+            self.seeds.on_session_closed(&mut self.core, &self.sessions, now);
             return;
         }
         let Some(entry) = self.core.table.get_mut(&peer) else {
@@ -284,8 +268,8 @@ impl Membership {
         let short = now.since(opened) < SHORT_SESSION;
         entry.link_mut().connect_failures = if short { entry.link().connect_failures.saturating_add(1) } else { 0 };
         let live = entry.is_live();
-        self.streams.close_to_member();
-        self.seeds.on_session_closed(&mut self.core, &self.streams, now);
+        self.sessions.close_to_member();
+        self.seeds.on_session_closed(&mut self.core, &self.sessions, now);
 
         if !self.core.is_running() {
             return;
@@ -310,7 +294,7 @@ impl Membership {
         }
     }
 
-    /// Reports an authentic datagram from the current boot of `peer`.
+    /// Reports an authentic datagram from the current run of `peer`.
     pub fn on_datagram_verified(&mut self, peer: NodeId, _now: Instant) {
         self.mesh.record_datagram();
         if let Some(entry) = self.core.table.get_mut(&peer) {
@@ -338,7 +322,7 @@ impl Membership {
                 Timer::Suspicion(node) => self.on_suspicion_timeout(node, now),
                 Timer::Gossip => self.on_gossip_due(now),
                 Timer::Connect(node) => self.dialer.on_connect_due(&mut self.core, &mut self.mesh, node, now),
-                Timer::Seeds => self.seeds.on_due(&mut self.core, &self.streams, now),
+                Timer::Seeds => self.seeds.on_due(&mut self.core, &self.sessions, now),
                 Timer::Failed => self.with_prober(|prober, cx| prober.on_failed_due(cx, now)),
                 Timer::Mesh => dialer::on_mesh_due(&mut self.core, &mut self.mesh, now),
                 Timer::Reap(node) => self.on_reap(node),
@@ -395,17 +379,17 @@ impl Membership {
             let Some(entry) = self.core.table.get(&to) else {
                 continue;
             };
-            let has_stream = entry.is_open();
+            let has_session = entry.is_open();
             let has_datagrams = entry.link().datagrams;
 
             let leave = Message::Leave { boot, incarnation, retired };
-            if has_stream {
+            if has_session {
                 self.core.send(to, Via::Stream, leave.clone());
             }
             if has_datagrams {
                 self.core.send(to, Via::Datagram, leave);
             }
-            notified |= has_stream || has_datagrams;
+            notified |= has_session || has_datagrams;
         }
         notified
     }
@@ -516,13 +500,13 @@ impl Membership {
     }
 
     pub(crate) fn strangers(&self) -> usize {
-        self.streams.strangers()
+        self.sessions.strangers()
     }
 
-    /// Whether no stream is open.
+    /// Whether no session is open.
     #[must_use]
     pub const fn isolated(&self) -> bool {
-        self.streams.is_empty()
+        self.sessions.is_empty()
     }
 
     /// See [`Action::Fenced`].
@@ -553,13 +537,13 @@ impl Membership {
         std::mem::take(&mut self.dirty) || have_departures_changed
     }
 
-    /// Whether this node keeps a stream to every reachable member.
+    /// Whether this node keeps a session to every reachable member.
     #[must_use]
     pub const fn is_full_mesh(&self) -> bool {
         self.mesh.is_full()
     }
 
-    /// Whether the stream to `node` stays open when idle.
+    /// Whether the session to `node` stays open when idle.
     #[must_use]
     pub fn is_neighbour(&self, node: &NodeId) -> bool {
         self.mesh.is_neighbour(node)
@@ -589,7 +573,7 @@ impl Membership {
         self.dialer.dial_once(&mut self.core, &mut self.mesh, node, now);
     }
 
-    /// Pings a member on its stream, unless it has just been heard. No probe waits for the answer.
+    /// Pings a member on its session, unless it has just been heard. No probe waits for the answer.
     pub(crate) fn ping_if_silent(&mut self, node: NodeId, now: Instant) {
         let is_silent = |seen: Instant| now.since(seen) >= self.core.config.gossip_interval;
         if self.member(&node).is_some_and(|member| member.last_seen.is_none_or(is_silent)) {
@@ -716,11 +700,11 @@ impl Membership {
     fn with_prober_then_accuse(
         &mut self,
         now: Instant,
-        call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> Option<Finding>,
+        call: impl FnOnce(&mut Prober, &mut ProbeContext<'_>) -> Option<ProbeFailure>,
     ) {
         match self.with_prober(call) {
-            Some(Finding::Unanswered { node, refused }) => self.suspect(node, refused, now),
-            Some(Finding::ContestLost { node, standing }) => self.fail(node, &standing, now),
+            Some(ProbeFailure::Unanswered { node, refused }) => self.suspect(node, refused, now),
+            Some(ProbeFailure::ContestLost { node, standing }) => self.fail(node, &standing, now),
             None => {}
         }
     }

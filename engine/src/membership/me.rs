@@ -1,8 +1,7 @@
 //! This node's own entry in the cluster: its record, its status, and the limits on raising its incarnation.
 //!
-//! The *incarnation* counts the node's starts and refutations. The node *outbids* what others say about it by
-//! publishing a higher one. A *boot* is one run of a node, so another boot that keeps outbidding this one is a
-//! duplicate process.
+//! The incarnation counts the node's starts and refutations. The node outbids what others say about it by publishing a
+//! higher one. Another run that keeps outbidding this one is a duplicate process.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -23,7 +22,7 @@ pub(super) struct Me {
     hash: u64,
     /// The highest start count that peers can force during this run.
     starts_max: u32,
-    /// Other boots with this node's id, and how often each has outbid this one again.
+    /// Other runs with this node's id, and how often each has outbid this one again.
     duplicate_boots: BTreeMap<Boot, u8>,
 }
 
@@ -79,7 +78,7 @@ impl Me {
         (next.starts <= self.starts_max).then_some(next)
     }
 
-    /// Records that another boot has outbid this one. Returns how often it had done so before.
+    /// Records that another run has outbid this one. Returns how often it had done so before.
     pub(super) fn record_duplicate(&mut self, boot: Boot) -> u8 {
         let before = self.duplicate_boots.get(&boot).map_or(0, |count| count.saturating_add(1));
         if before > 0 || self.duplicate_boots.len() < DUPLICATE_BOOTS_MAX {

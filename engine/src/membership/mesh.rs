@@ -1,13 +1,13 @@
-//! Selects the members to keep streams with.
+//! Selects the members to keep sessions with.
 //!
-//! A small cluster is a full mesh. In a large cluster each node keeps a few neighbours and opens other streams on
-//! demand. A full mesh would grow quadratically. The engine closes idle on-demand streams.
+//! A small cluster is a *full mesh*, in which every two members keep a session. In the *partial mesh* of a large
+//! cluster, each node keeps sessions to a few *neighbours*, and opens other sessions on demand. A full mesh would grow
+//! quadratically. The engine closes idle on-demand sessions.
 //!
 //! Ids are hashes and form a ring. A node's successors, in its zone and overall, keep the graph connected. The
 //! successors of a few hashed points keep its diameter small. A join or leave affects only a few nodes.
 //!
-//! A *stream* is a peer session. The mesh of a large cluster is *partial*. There, this module also picks the targets of
-//! gossip, and decides when differing *views*, the hashes of two member tables, call for a *sync* of those tables.
+//! In a partial mesh, this module also picks the targets of gossip, and decides when two member tables must be synced.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,11 +22,11 @@ use crate::time::Instant;
 const ZONE_POINTS: [u8; 3] = [0, 1, 2];
 /// The first member of any zone after each of these points becomes a neighbour too.
 const CLUSTER_POINTS: [u8; 2] = [0, 3];
-/// Limit on pending on-demand streams.
+/// Limit on pending on-demand sessions.
 const REQUESTS_MAX: usize = 256;
 const UPDATE_DELAY: Duration = Duration::from_millis(500);
-/// Every nth ping of a failed member also tries a stream, in case datagrams are blocked.
-const STREAM_RETRY_EVERY: u64 = 8;
+/// Every nth ping of a failed member also tries a session, in case datagrams are blocked.
+const SESSION_RETRY_EVERY: u64 = 8;
 /// How long views must differ before a sync.
 const DIFFERS_FOR: Duration = Duration::from_secs(3);
 const MESH_SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const MESH_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Mesh {
     partial: bool,
     neighbours: BTreeSet<NodeId>,
-    /// Targets of on-demand streams.
+    /// Targets of on-demand sessions.
     requested: BTreeSet<NodeId>,
     pings_of_failed_members: u64,
     has_received_datagram: bool,
@@ -46,22 +46,22 @@ pub(super) struct Mesh {
 }
 
 impl Mesh {
-    /// Whether this node keeps a stream to every reachable member.
+    /// Whether this node keeps a session to every reachable member.
     pub(super) const fn is_full(&self) -> bool {
         !self.partial
     }
 
-    /// Whether the stream to `node` stays open when idle.
+    /// Whether the session to `node` stays open when idle.
     pub(super) fn is_neighbour(&self, node: &NodeId) -> bool {
         self.is_full() || self.neighbours.contains(node)
     }
 
-    pub(super) fn wants_stream(&self, node: &NodeId) -> bool {
+    pub(super) fn wants_session(&self, node: &NodeId) -> bool {
         self.is_neighbour(node) || self.requested.contains(node)
     }
 
-    /// Asks for an on-demand stream. Returns false if too many are pending.
-    pub(super) fn request_stream(&mut self, node: NodeId) -> bool {
+    /// Asks for an on-demand session. Returns false if too many are pending.
+    pub(super) fn request_session(&mut self, node: NodeId) -> bool {
         let has_room = self.requested.len() < REQUESTS_MAX;
         if has_room {
             self.requested.insert(node);
@@ -69,7 +69,7 @@ impl Mesh {
         has_room
     }
 
-    pub(super) fn clear_stream_request(&mut self, node: &NodeId) {
+    pub(super) fn clear_session_request(&mut self, node: &NodeId) {
         self.requested.remove(node);
     }
 
@@ -86,7 +86,7 @@ impl Mesh {
         }
     }
 
-    /// Chooses the neighbours again, and returns the members to keep streams with.
+    /// Chooses the neighbours again, and returns the members to keep sessions with.
     pub(super) fn choose(&mut self, core: &Core) -> Vec<NodeId> {
         if self.partial {
             self.neighbours = pick_neighbours(core);
@@ -146,9 +146,9 @@ impl Mesh {
     }
 
     /// Counts a ping of a failed member, and returns whether to dial that member too.
-    pub(super) fn should_retry_stream(&mut self) -> bool {
+    pub(super) fn should_retry_session(&mut self) -> bool {
         self.pings_of_failed_members += 1;
-        self.partial && self.pings_of_failed_members.is_multiple_of(STREAM_RETRY_EVERY)
+        self.partial && self.pings_of_failed_members.is_multiple_of(SESSION_RETRY_EVERY)
     }
 }
 

@@ -1,7 +1,4 @@
 //! Membership messages, encoded with postcard. No type is recursive and every list is bounded.
-//!
-//! A *record* is a member's description of itself. Its version is an *incarnation*, which only that member raises, and
-//! a *boot*, which identifies one run. A *sync* exchanges the parts of two member tables that differ.
 
 use std::sync::Arc;
 
@@ -76,7 +73,7 @@ pub enum Message {
         /// At most [`UPDATES_MAX`] updates.
         updates: Vec<Update>,
     },
-    /// Starts a table sync. Stream only.
+    /// Starts a table sync. Only on a session.
     SyncDigest {
         /// The sender's own record.
         record: Arc<Record>,
@@ -85,7 +82,7 @@ pub enum Message {
         /// A hash of each bucket of the sender's table; exactly [`BUCKETS`] of them.
         buckets: Vec<u64>,
     },
-    /// The sender's entries in some buckets, possibly in several parts. Stream only.
+    /// The sender's entries in some buckets, possibly in several parts. Only on a session.
     Sync {
         /// One bit per bucket.
         mask: u64,

@@ -1,19 +1,15 @@
 //! Direct and indirect probes.
 //!
-//! A probe has two phases. In the *direct* phase, this node pings the target. If that times out, the *indirect* phase
-//! asks a few other members, the *helpers*, to ping it too. Each helper replies with a vouch or a nack.
+//! A *probe* first pings its target directly. If that times out, it asks a few other members to ping the target too.
+//! Each of these helpers replies with a vouch if the target has answered it, and otherwise with a nack.
 //!
-//! The [`Prober`] changes no member's status. It returns a [`Finding`], and its caller raises the suspicion.
+//! The [`Prober`] changes no member's status. It returns a [`ProbeFailure`], and its caller raises the suspicion.
 //!
-//! A *vouch* says that the target has answered the helper, and a *nack* that it has not. Pings travel as datagrams or
-//! on a *stream*, a peer session. In a *partial mesh*, which large clusters use, most pairs have no stream. *Local
-//! health* falls when this node misses replies, and then stretches its timeouts.
+//! The [`Rotation`] chooses the targets of routine probes. Other probes verify a failure that another node has
+//! reported.
 //!
-//! The [`Rotation`] chooses the targets of routine probes. A *contest* is a probe that verifies another node's report
-//! of a failure, and a *standing* is the status in such a report, with its accuser.
-//!
-//! A routine probe that succeeds only by stream or through a helper has lost its datagram. After a few such losses,
-//! this node tries the member's next address. After a few more, it falls back to the stream.
+//! A routine probe that succeeds only on a session or through a helper has lost its datagram. After a few such losses,
+//! this node tries the member's next address. After a few more, it falls back to the session.
 
 mod rotation;
 
@@ -37,7 +33,7 @@ use crate::time::{Instant, Wall};
 
 const PROBES_MAX: usize = 1_024;
 const DELEGATED_MAX: usize = 256;
-/// Consecutive lost datagram probes before falling back to the stream.
+/// Consecutive lost datagram probes before falling back to the session.
 const LOSSES_WHILE_VERIFIED_MAX: u8 = 5;
 /// Consecutive lost datagram probes before trying the next address.
 const LOSSES_AT_ADDRESS_MAX: u8 = 3;
@@ -74,7 +70,7 @@ pub(super) struct ProbeContext<'a> {
 
 /// The result of a probe that has failed.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Finding {
+pub(super) enum ProbeFailure {
     /// The member is suspect. `refused` means that its host has refused a connection.
     Unanswered { node: NodeId, refused: bool },
     /// The member stayed silent, so the reported failure holds.
@@ -86,7 +82,7 @@ pub(super) enum Finding {
 pub(super) enum ProbeKind {
     /// Poor local health stretches the timeout.
     Routine,
-    /// There is a sign of trouble, such as a broken stream. The probe uses both transports and ignores local health.
+    /// There is a sign of trouble, such as a broken session. The probe uses both transports and ignores local health.
     Urgent,
     /// An urgent probe that verifies a reported failure. It has no indirect phase.
     Contest(Contested),
@@ -97,7 +93,7 @@ struct Probe {
     target: NodeId,
     sent: Instant,
     timeout: Duration,
-    /// Triggered by a broken stream or reported failure; ignores local health.
+    /// Triggered by a broken session or reported failure; ignores local health.
     urgent: bool,
     contested: Option<Contested>,
     /// How many helpers were asked, and how many of them have reported a failure.
@@ -175,7 +171,7 @@ impl Prober {
         let Some(entry) = cx.core.table.get(&target) else {
             return;
         };
-        let uses_stream = entry.is_open() && (!entry.link().datagrams || urgent);
+        let uses_session = entry.is_open() && (!entry.link().datagrams || urgent);
         let mut timeout = timeout_of(cx.core, entry);
         if !urgent {
             timeout *= cx.health.slowdown();
@@ -184,7 +180,7 @@ impl Prober {
         let seq = self.next_seq();
         // Always send a datagram, or the path would never be verified.
         ping(cx, target, Via::Datagram, seq, now);
-        if uses_stream {
+        if uses_session {
             ping(cx, target, Via::Stream, seq, now);
         }
 
@@ -193,8 +189,8 @@ impl Prober {
         cx.core.timers.arm(Timer::ProbeDirect(seq), now + timeout);
     }
 
-    /// Repeats a pending probe on a newly opened stream. Only in a partial mesh does a probe dial its target.
-    pub(super) fn probe_by_stream(&self, cx: &mut ProbeContext<'_>, peer: NodeId, now: Instant) {
+    /// Repeats a pending probe on a newly opened session. Only in a partial mesh does a probe dial its target.
+    pub(super) fn probe_by_session(&self, cx: &mut ProbeContext<'_>, peer: NodeId, now: Instant) {
         if cx.mesh.is_full() {
             return;
         }
@@ -209,7 +205,12 @@ impl Prober {
     }
 
     /// Ends a probe whose direct phase has timed out, or starts its indirect phase.
-    pub(super) fn on_direct_timeout(&mut self, cx: &mut ProbeContext<'_>, seq: u32, now: Instant) -> Option<Finding> {
+    pub(super) fn on_direct_timeout(
+        &mut self,
+        cx: &mut ProbeContext<'_>,
+        seq: u32,
+        now: Instant,
+    ) -> Option<ProbeFailure> {
         let Probe { target, contested, sent, timeout, .. } = *self.pending.get(&seq)?;
         let Some(entry) = cx.core.table.get(&target).filter(|entry| entry.is_live()) else {
             self.pending.remove(&seq);
@@ -225,10 +226,10 @@ impl Prober {
             sometimes!("probe refused");
             self.pending.remove(&seq);
             cx.health.record_miss(target, now);
-            return Some(Finding::Unanswered { node: target, refused: true });
+            return Some(ProbeFailure::Unanswered { node: target, refused: true });
         }
 
-        // Only datagrams may be lost, so try a stream while the helpers probe.
+        // Only datagrams may be lost, so try a session while the helpers probe.
         let wait = timeout_max(cx.core, entry) + timeout;
         if entry.is_open() {
             ping(cx, target, Via::Stream, seq, now);
@@ -253,7 +254,12 @@ impl Prober {
     }
 
     /// Ends a probe whose indirect phase has timed out too.
-    pub(super) fn on_indirect_timeout(&mut self, cx: &mut ProbeContext<'_>, seq: u32, now: Instant) -> Option<Finding> {
+    pub(super) fn on_indirect_timeout(
+        &mut self,
+        cx: &mut ProbeContext<'_>,
+        seq: u32,
+        now: Instant,
+    ) -> Option<ProbeFailure> {
         let probe = self.pending.remove(&seq)?;
         planted!(cx.core.faults, ProbeKept, self.pending.insert(seq, probe.clone()));
 
@@ -275,19 +281,19 @@ impl Prober {
         // Suspect a member only after a real attempt to reach it. In a partial mesh, indirect probes count.
         let tried = !cx.mesh.is_full() && probe.helpers > 0;
         if entry.is_reachable() || entry.link().connect_failures > 0 || tried {
-            return Some(Finding::Unanswered { node: probe.target, refused: entry.refuses_connections() });
+            return Some(ProbeFailure::Unanswered { node: probe.target, refused: entry.refuses_connections() });
         }
         None
     }
 
     /// A refused connection ends a probe that has already missed its direct reply. Otherwise it starts one.
-    pub(super) fn on_refused(&mut self, cx: &mut ProbeContext<'_>, node: NodeId, now: Instant) -> Option<Finding> {
+    pub(super) fn on_refused(&mut self, cx: &mut ProbeContext<'_>, node: NodeId, now: Instant) -> Option<ProbeFailure> {
         if let Some(seq) = self.indirect_probe_of(node) {
             sometimes!("probe settled by refusal");
             self.pending.remove(&seq);
             cx.core.timers.disarm(&Timer::ProbeEnd(seq));
             cx.health.record_miss(node, now);
-            Some(Finding::Unanswered { node, refused: true })
+            Some(ProbeFailure::Unanswered { node, refused: true })
         } else {
             self.probe(cx, node, ProbeKind::Urgent, now);
             None
@@ -304,7 +310,7 @@ impl Prober {
         clock: Option<Wall>,
         now: Instant,
     ) {
-        // A reply by stream may already have finished the probe.
+        // A reply on a session may already have finished the probe.
         if via == Via::Datagram
             && let Some(entry) = cx.core.table.get_mut(&from)
         {
@@ -328,7 +334,7 @@ impl Prober {
         sometimes!("contest won", probe.contested.is_some());
         sometimes!("saved by its stream", via == Via::Stream && probe.indirect);
 
-        // An urgent probe races both transports, so its reply by stream says nothing about datagrams.
+        // An urgent probe races both transports, so its reply on a session says nothing about datagrams.
         if via == Via::Stream && !probe.urgent {
             count_loss_while_verified(cx.core, from);
             self.count_loss_at_address(cx, from);
@@ -415,7 +421,7 @@ impl Prober {
     pub(super) fn on_indirect_ack(&mut self, cx: &mut ProbeContext<'_>, from: NodeId, seq: u32, now: Instant) {
         if self.pending.get(&seq).is_some_and(|probe| probe.indirect && probe.target != from) {
             sometimes!("saved by a helper");
-            // Indirect acknowledgements may always beat the stream, so they count as datagram losses too.
+            // Indirect acknowledgements may always beat the session, so they count as datagram losses too.
             if let Some(probe) = self.finish(cx, seq, now).filter(|probe| !probe.urgent) {
                 count_loss_while_verified(cx.core, probe.target);
                 self.count_loss_at_address(cx, probe.target);
@@ -441,7 +447,7 @@ impl Prober {
         self.failed_cursor = node;
         let seq = self.next_seq();
         ping(cx, node, Via::Datagram, seq, now);
-        if cx.mesh.should_retry_stream() {
+        if cx.mesh.should_retry_session() {
             cx.dialer.dial_once(cx.core, cx.mesh, node, now);
         }
 
@@ -470,7 +476,7 @@ fn ping(cx: &mut ProbeContext<'_>, to: NodeId, via: Via, seq: u32, now: Instant)
 }
 
 /// Accepts a reported failure if the member has neither spoken nor changed its version since the ping was `sent`.
-fn judge_contest(core: &Core, entry: &Entry, contested: Contested, sent: Instant) -> Option<Finding> {
+fn judge_contest(core: &Core, entry: &Entry, contested: Contested, sent: Instant) -> Option<ProbeFailure> {
     let is_silent = entry.contact().last_seen.is_none_or(|seen| seen < sent);
     let is_current = entry.version() == contested.version;
     planted!(core.faults, ContestOutlivesBoot, let is_current = true);
@@ -480,7 +486,7 @@ fn judge_contest(core: &Core, entry: &Entry, contested: Contested, sent: Instant
     }
 
     sometimes!("contest lost");
-    Some(Finding::ContestLost { node: entry.node(), standing: contested.standing })
+    Some(ProbeFailure::ContestLost { node: entry.node(), standing: contested.standing })
 }
 
 fn timeout_of(core: &Core, entry: &Entry) -> Duration {
@@ -505,7 +511,7 @@ fn choose_helpers(core: &mut Core, target: &NodeId) -> Vec<(NodeId, Via)> {
     found
 }
 
-/// Counts a lost datagram probe. After several, falls back to the stream.
+/// Counts a lost datagram probe. After several, falls back to the session.
 fn count_loss_while_verified(core: &mut Core, node: NodeId) {
     let Some(entry) = core.table.get_mut(&node).filter(|entry| entry.link().datagrams && entry.is_open()) else {
         return;

@@ -1,8 +1,8 @@
 //! Keeps gossip from bringing back members that were recently dropped from the table.
 //!
-//! A node drops, or *reaps*, a member some time after it has failed or left. A peer that restarts begins that wait
-//! again, and so may still gossip the member. This list tells such old news from a member that has really returned,
-//! which has a higher version.
+//! A node reaps a member some time after it has failed or left. A peer that restarts begins that wait again, and so may
+//! still gossip the member. This list tells such old news from a member that has really returned, which has a higher
+//! version.
 
 use std::collections::VecDeque;
 

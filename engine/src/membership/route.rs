@@ -1,9 +1,9 @@
-//! How a peer session, or *stream*, reaches a member, and which addresses would be better. A member lists its addresses
+//! How a peer session reaches a member, and which addresses would be better. A member lists its addresses
 //! best first.
 
 use crate::identity::Address;
 
-/// How a stream reaches a member.
+/// How a session reaches a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Route {
     /// Inbound. The peer is responsible for finding a better route.

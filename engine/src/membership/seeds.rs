@@ -1,11 +1,11 @@
 //! Connects to seeds: often while this node is isolated, and rarely afterwards.
 //!
-//! A *seed* is a configured address through which a node joins its cluster. A node is *isolated* while it has no peer
-//! session, or *stream*, with a member.
+//! A *seed* is a configured address through which a node joins its cluster. A node is isolated while it has no session
+//! with a member.
 
 use super::action::Action;
 use super::core::{Core, Timer};
-use super::streams::Streams;
+use super::sessions::OpenSessions;
 use crate::identity::Address;
 use crate::sometimes;
 use crate::time::Instant;
@@ -32,8 +32,8 @@ impl Seeds {
         }
     }
 
-    pub(super) fn on_due(&mut self, core: &mut Core, streams: &Streams, now: Instant) {
-        let wait = if streams.reaches_a_member() {
+    pub(super) fn on_due(&mut self, core: &mut Core, sessions: &OpenSessions, now: Instant) {
+        let wait = if sessions.reaches_a_member() {
             self.refresh_one(core);
             core.config.seed_refresh * core.retry_slowdown()
         } else {
@@ -64,8 +64,8 @@ impl Seeds {
         }
     }
 
-    pub(super) fn on_session_closed(&mut self, core: &mut Core, streams: &Streams, now: Instant) {
-        if streams.is_empty() && !self.addresses.is_empty() && core.is_running() {
+    pub(super) fn on_session_closed(&mut self, core: &mut Core, sessions: &OpenSessions, now: Instant) {
+        if sessions.is_empty() && !self.addresses.is_empty() && core.is_running() {
             self.isolated_since = now;
             core.timers.arm_by(Timer::Seeds, now + core.config.seed_retry);
         }

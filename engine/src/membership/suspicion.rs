@@ -1,8 +1,8 @@
 //! Suspicion timeouts (Lifeguard, section IV-B).
 //!
-//! A suspected member is declared failed unless it refutes the suspicion in time. Its *accusers* are the members whose
-//! probes it has missed, and each accuser after the first is a *confirmation*. The timeout starts at its maximum, and
-//! confirmations shorten it to its minimum. Both grow with the logarithm of `live`, the number of live members.
+//! A suspected member is declared failed unless it refutes the suspicion in time. Each member after the first whose
+//! probe it has missed confirms the suspicion. The timeout starts at its maximum, and confirmations shorten it to its
+//! minimum. Both grow with the logarithm of `live`, the number of live members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,10 +1,7 @@
 //! The member table, and the hashes by which two nodes compare their tables.
 //!
-//! Ids form a ring. A *block* is a sorted vector of the members whose ids share a prefix. A *bucket* is the unit of a
-//! sync; unlike blocks, buckets are the same on all nodes.
-//!
-//! A *sync* exchanges the buckets whose hashes differ. A member is *live* while it is alive or suspect, and *restored*
-//! if it is known only from this node's previous boot.
+//! Ids form a ring. A block is a sorted vector of the members whose ids share a prefix. Two nodes compare their tables
+//! by the hashes of buckets, and exchange the buckets that differ. Unlike blocks, buckets are the same on all nodes.
 
 use std::collections::BTreeMap;
 

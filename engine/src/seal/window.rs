@@ -1,4 +1,4 @@
-//! Rejects a datagram that has arrived before, with the sliding window of IPsec.
+//! Rejects a datagram that has arrived before, with the anti-replay window of IPsec.
 //!
 //! Each datagram has a counter. The window remembers the highest one, and which of the counters just below it have
 //! arrived. It therefore accepts reordered datagrams, but each only once.

@@ -50,7 +50,7 @@ pub struct NoiseHandshake {
 }
 
 enum HandshakeStep {
-    /// The initiator has yet to send the first message, the *hello*.
+    /// The initiator has yet to send the first message, the hello.
     Start,
     /// The responder awaits the hello.
     Hello,

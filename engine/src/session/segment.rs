@@ -1,6 +1,6 @@
-//! Encrypts the byte stream of a peer session in *segments*: `length u16 | ciphertext | tag 16`.
+//! Encrypts the byte stream of a peer session in segments: `length u16 | ciphertext | tag 16`.
 //!
-//! The sender appends plaintext to one *open* segment, and encrypts that in place once it is full or has to be sent.
+//! The sender appends plaintext to one open segment, and encrypts that in place once it is full or has to be sent.
 //! The nonce is the segment's number. An empty segment triggers Noise's REKEY, so a leaked key does not expose earlier
 //! traffic.
 

@@ -1,8 +1,8 @@
 //! Hints: the messages that let a repair skip the costly comparison of all ranges. They share one frame kind.
 //!
-//! The *asker* wants to know what has changed since it last held all the data of its peer, the *responder*. The answer
-//! lists those documents, the *news*. The question can carry a *settled root*, which leaves out the latest changes. If
-//! the responder's is equal, the two differ only by pushes in flight. `engine/repair/hints.rs` has the protocol.
+//! A node asks what has changed since it last held all the data of its peer, and the answer lists those documents. The
+//! question can carry a settled root. If the peer's is equal, the two differ only by pushes in flight.
+//! `engine/repair/hints.rs` has the protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,12 @@
 //! The messages with which nodes agree on what to trim and purge. They share one frame kind, which earlier releases
 //! skip.
 //!
-//! - **Stability rounds.** A node enters the next round once it holds all that every member held on entering this one.
-//!   In a small cluster, a report lists a round for each member. A large cluster forms a tree, and sends *tallies*
-//!   along it: the sum of some members' ids, with a round that they have all entered.
+//! - **Stability rounds.** In a small cluster, a report lists a round for each member. A large cluster sends tallies
+//!   along a tree.
 //! - **Purges.** Each actor writes one document, so a purge records the document's actors, as ranges of their numbers.
-//!   Nodes compare these sets by one hash sum for each *bucket* of actors.
+//!   Nodes compare these sets by one hash sum for each bucket of actors.
 //! - **Base snapshots.** If two nodes have trimmed a document so that they cannot exchange changes, the base snapshot
-//!   with the higher *rank* wins.
+//!   with the higher rank wins.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -45,7 +44,7 @@ pub(crate) enum HistoryMessage {
     /// Answers [`Self::Retiring`]: the sender stays.
     Staying { attempt: u64 },
     /// As `Progress`, in a large cluster of wire version 2.
-    TreeProgress(Progress, Branch),
+    TreeProgress(Progress, TreeReport),
 }
 
 /// Only `engine/releases/reports.rs` reads and writes it.
@@ -61,7 +60,7 @@ const OWN_ENTRIES_MAX: usize = 5;
 
 /// What a node tells one neighbour about the tree of rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Branch {
+pub(crate) struct TreeReport {
     /// The top of the tree, and the sender's hops to it. `None` if it knows no way there.
     pub(crate) route_to_top: Option<(NodeId, u8)>,
     /// The tally of the sender's subtree. Only its parent receives it.
@@ -73,7 +72,7 @@ pub(crate) struct Branch {
     pub(crate) borders_earlier_release: bool,
 }
 
-impl Branch {
+impl TreeReport {
     pub(super) fn is_valid(&self) -> bool {
         self.subtree.iter().chain(&self.all).all(|tally| tally.round <= ROUND_MAX)
     }
@@ -98,7 +97,7 @@ impl HistoryMessage {
     fn is_valid(&self, scope: &Scope) -> bool {
         match self {
             Self::Progress(progress) => are_valid_rounds(&progress.list),
-            Self::TreeProgress(progress, branch) => are_valid_rounds(&progress.list) && branch.is_valid(),
+            Self::TreeProgress(progress, tree_report) => are_valid_rounds(&progress.list) && tree_report.is_valid(),
             Self::CompareAll { prefix, sums, .. } => prefix.len() < PREFIX_BYTES_MAX && sums.len() == FANOUT,
             Self::Purged { ranges, documents } => are_valid_ranges(ranges) && documents.len() <= RANGES_MAX,
             Self::WantPurged { sums, .. } => sums.len() == BUCKETS,

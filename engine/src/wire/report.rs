@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::history::{Branch, are_valid_rounds};
+use super::history::{TreeReport, are_valid_rounds};
 use super::{BadFrame, decode_growing_body, encode_frame};
 use crate::documents::Scope;
 use crate::replication::{RoundList, Sum};
@@ -20,7 +20,7 @@ pub(crate) struct ScopeReport {
     /// For each listed member, a round: the sender holds all that the member held on entering it.
     pub(crate) rounds: RoundList,
     /// In a large cluster, the sender's place in the tree of rounds.
-    pub(crate) branch: Option<Branch>,
+    pub(crate) tree_report: Option<TreeReport>,
     pub(crate) flags: SenderFlags,
     /// The sender retires, and asks the receiver to fetch the scope. The number identifies that request.
     pub(crate) asks_to_fetch: Option<u64>,
@@ -53,7 +53,7 @@ impl ScopeReport {
     }
 
     fn is_valid(&self) -> bool {
-        are_valid_rounds(&self.rounds) && self.branch.is_none_or(|branch| branch.is_valid())
+        are_valid_rounds(&self.rounds) && self.tree_report.is_none_or(|tree_report| tree_report.is_valid())
     }
 }
 

@@ -1,12 +1,11 @@
 //! Splits a span of a zone's ring into the spans that a node hands on.
 //!
-//! The *ring* is all node ids in order, wrapping around, and a *span* is a range of it. A push goes to one member of
-//! each span, the *head*, which forwards it to the others.
+//! The ring is all node ids in order, wrapping around, and a [`Span`] is a range of it.
 //!
 //! A small zone gets one span for each member. In a large zone, the cuts follow a tree that depends only on the ids of the
 //! members. So the writes of all authors use the same few sessions of each node, and a join moves only a few edges.
 //!
-//! Read the ids as digits of base 4. A *cell* is the ids with a common prefix, and its lowest member leads it. A node's
+//! Read the ids as digits of base 4. The ids with a common prefix form a cell, and its lowest member leads it. A node's
 //! subtree is the largest cell that it leads, and its parent leads the next larger cell:
 //!
 //! ```text
@@ -27,7 +26,7 @@ const DIGIT_BITS: u32 = 2;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Subspan {
     pub(super) span: Span,
-    /// The span has members besides its head.
+    /// The span has members besides its forwarder.
     pub(super) is_shared: bool,
     /// This node's parent or child in the tree, if the span holds one.
     pub(super) relative: Option<NodeId>,

@@ -24,8 +24,8 @@ fn spans_cover_every_other_member_once() {
         let frames = local.frames();
         assert!(frames.len() <= FANOUT);
         for n in 0..=40 {
-            let covers = |(head, frame): &&(u8, Frame)| {
-                if let Frame::Relay { span, .. } = frame { span.holds(&node(n)) } else { *head == n }
+            let covers = |(forwarder, frame): &&(u8, Frame)| {
+                if let Frame::Relay { span, .. } = frame { span.holds(&node(n)) } else { *forwarder == n }
             };
             assert_eq!(frames.iter().filter(covers).count(), usize::from(n != 0));
         }
@@ -56,31 +56,33 @@ fn forwards_at_once_what_its_zone_holds() {
 }
 
 #[test]
-fn replaces_a_head_that_does_not_acknowledge_in_time() {
+fn replaces_a_forwarder_that_does_not_acknowledge_in_time() {
     let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["b"; 3]));
-    let mut heads = Vec::new();
+    let mut forwarders = Vec::new();
     for (turn, held_after_ms) in [(0, 900), (1, 1_100), (2, 1_100), (3, 1_100), (4, 0), (5, 0)] {
         let now = NOW + Duration::from_secs(2 * turn);
         tree.handle(&mut local.cx(), broadcast(0), now);
-        let [(head, Frame::Relay { ack: true, seq, .. })] = local.frames()[..] else { panic!("expected one relay") };
+        let [(forwarder, Frame::Relay { ack: true, seq, .. })] = local.frames()[..] else {
+            panic!("expected one relay")
+        };
         tree.handle(
             &mut local.cx(),
-            InEvent::Held { peer: node(head), seq },
+            InEvent::Held { peer: node(forwarder), seq },
             now + Duration::from_millis(held_after_ms),
         );
-        heads.push(head);
+        forwarders.push(forwarder);
     }
-    let [first, second, third] = [heads[0], heads[2], heads[3]];
-    assert!(first != second && second != third && third != first, "{heads:?}");
+    let [first, second, third] = [forwarders[0], forwarders[2], forwarders[3]];
+    assert!(first != second && second != third && third != first, "{forwarders:?}");
     assert_eq!(
-        heads,
+        forwarders,
         [first, first, second, third, first, first],
         "once all have failed, the earliest gets another turn"
     );
 }
 
 #[test]
-fn another_head_takes_over_the_relays_since_the_last_acknowledgement() {
+fn another_forwarder_takes_over_the_relays_since_the_last_acknowledgement() {
     let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["b"; 2]));
     let mut relays = Vec::new();
     for seq in 1..=3 {
@@ -92,7 +94,7 @@ fn another_head_takes_over_the_relays_since_the_last_acknowledgement() {
         tree.handle(&mut local.cx(), InEvent::Held { peer: node(relays[0].0), seq: 1 }, now);
     }
 
-    // The second head misses its acknowledgement too, and the relays do not return to the first.
+    // The second forwarder misses its acknowledgement too, and the relays do not return to the first.
     let mut repeated = Vec::new();
     while let Some(now) = tree.poll_timeout() {
         tree.handle(&mut local.cx(), InEvent::Timeout, now);
@@ -105,7 +107,7 @@ fn another_head_takes_over_the_relays_since_the_last_acknowledgement() {
 }
 
 #[test]
-fn sends_once_the_head_is_connected() {
+fn sends_once_the_forwarder_is_connected() {
     let (mut tree, mut local) = (BroadcastTree::default(), Fixture::disconnected(&["a"]));
     tree.handle(&mut local.cx(), broadcast(1), NOW);
     assert_eq!(tree.poll_event(), Some(OutEvent::Connect(node(1))));
@@ -116,7 +118,7 @@ fn sends_once_the_head_is_connected() {
 }
 
 #[test]
-fn tries_other_heads_then_gives_up() {
+fn tries_other_forwarders_then_gives_up() {
     let (mut tree, mut local) = (BroadcastTree::default(), Fixture::disconnected(&["b"; 5]));
     tree.handle(&mut local.cx(), broadcast(0), NOW);
     let mut tried = Vec::new();

@@ -1,6 +1,6 @@
-//! Holds back the answer to an edit until as many peers hold it as the client has asked for.
+//! Delays the answer to an edit until as many peers hold it as the client has asked for.
 //!
-//! Edits that were pushed together form a *group*. Their push consists of *frames*, each with a number, `seq`. An edit
+//! Edits that were pushed together form a [`Group`]. Their push consists of frames, each with a number, `seq`. An edit
 //! leaves its group with an answer once enough peers count, or at its deadline. The group ends with its last edit.
 //!
 //! A peer counts once it has acknowledged every frame of a push on the session that carried it. Other acknowledgements

@@ -102,7 +102,7 @@ fn large_cluster_broadcasts_through_relay() {
 }
 
 #[test]
-fn a_probe_is_acknowledged_once_it_is_durable_here_and_on_a_recipient() {
+fn a_tested_relay_is_acknowledged_once_it_is_durable_here_and_on_a_recipient() {
     for is_durable_first in [true, false] {
         let (mut push, mut local, repair) = setup(&["b", "a"]);
         let ticket = Ticket(1);

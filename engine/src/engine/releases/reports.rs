@@ -3,9 +3,9 @@
 //! There, a report is only a list with a round for each member. All else is disguised as further entries with round 0,
 //! which a release ignores unless it knows them:
 //!
-//! - A *flag* about the sender is a reserved id at the end of the list.
-//! - A *claim* about a member is that member's id, with the kind of claim and one number mixed in.
-//! - A *mention* is four claims in a row about a reserved id. They name a member, a zone and one number.
+//! - A flag about the sender is a reserved id at the end of the list.
+//! - A claim about a member is that member's id, with the kind of claim and one number mixed in.
+//! - A mention of a run is four claims in a row about a reserved id. They name a member, a zone and one number.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::engine::counting::{AbsentMember, uncounted};
 use crate::identity::{Incarnation, NodeId, SessionId};
 use crate::replication::RoundList;
 use crate::wire::counts::{Count, Seal, Statement, ZoneHash};
-use crate::wire::history::{Branch, HistoryMessage, Progress};
+use crate::wire::history::{HistoryMessage, Progress, TreeReport};
 use crate::wire::report::{ScopeReport, SenderFlags};
 
 // The flags, in their order.
@@ -84,8 +84,8 @@ pub(in crate::engine) fn encode(
     list.push(KEEPS_NOTES);
 
     let progress = Progress { root: report.root, list, purged: report.purged };
-    let message = match report.branch {
-        Some(branch) => HistoryMessage::TreeProgress(progress, branch),
+    let message = match report.tree_report {
+        Some(tree_report) => HistoryMessage::TreeProgress(progress, tree_report),
         None => HistoryMessage::Progress(progress),
     };
     message.encode(scope)
@@ -96,7 +96,7 @@ pub(in crate::engine) fn decode(
     cx: &mut Context<'_, impl Document>,
     (peer, session): (NodeId, SessionId),
     Progress { root, mut list, purged }: Progress,
-    branch: Option<Branch>,
+    tree_report: Option<TreeReport>,
 ) -> Translated {
     let mut take = |flag| list.pop_if(|last| *last == flag).is_some();
     if take(KEEPS_NOTES) {
@@ -113,7 +113,7 @@ pub(in crate::engine) fn decode(
     // Claims name no member. The sender's first report can precede its record.
     list.retain(|(node, round)| *round > 0 || *node == peer || cx.membership.expected_record(node).is_some());
     let flags = SenderFlags { has_never_fetched, has_doubts, lacks_zone };
-    let report = ScopeReport { root, purged, rounds: list, branch, flags, asks_to_fetch, has_fetched };
+    let report = ScopeReport { root, purged, rounds: list, tree_report, flags, asks_to_fetch, has_fetched };
     Translated { report, runs }
 }
 

@@ -1,6 +1,6 @@
-//! Decides which peers hear a new local root at each *tick*, the periodic comparison of roots.
+//! Decides which peers hear a new local root at each periodic comparison of roots.
 //!
-//! While a root keeps changing, a tick tells only a few peers, the *fanout*, and the peers take turns. Once the root
+//! While a root keeps changing, each comparison tells only a few peers, and the peers take turns. Once the root
 //! has stayed the same for [`ROOT_STABLE_AFTER`], all peers hear it.
 
 use super::peer::{PeerScope, ROOT_STABLE_AFTER};

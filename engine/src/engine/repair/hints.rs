@@ -1,7 +1,4 @@
-//! Hints: what a pull tries before it compares sums.
-//!
-//! A *pull* is one repair of a scope from a peer. It can always find the differences by comparing *sums*, the digests
-//! of ranges of documents. The *root* is the sum of the whole scope, and the *settled* root omits the latest changes.
+//! *Hints*: the cheap questions that a pull tries before it compares sums.
 //!
 //! A comparison costs about 5 kB for each range that differs, and finds one missed change among 200,000 documents with
 //! 69 kB. So a pull first asks its peer, which has three cheaper answers:
@@ -12,18 +9,17 @@
 //! | `Busy` | the peer is catching up itself | ends, up to [`BUSY_ANSWERS_MAX`] times in a row |
 //! | `News` | otherwise; it lists what has changed since the asker last had all of the peer's data | fetches that |
 //!
-//! For news, the peer remembers a *position* for each asker: the sequence number in its own change feed up to which
-//! the asker had everything.
+//! For news, the peer remembers for each asker the index position up to which the asker had everything.
 //!
 //! News proves nothing: the asker may have been restored since, and the peer forgets positions when it restarts. Unless
 //! the roots are equal afterwards, this pull or the next one compares sums.
 //!
 //! The asker begins with [`question`], and its peer replies with [`answer`]. Once the asker has fetched the news,
-//! [`needs_comparison`] decides whether the pull goes on. A pull that ends although the roots still differ has
-//! *postponed* its comparison; the next mismatches start another pull.
+//! [`needs_comparison`] decides whether the pull goes on. If a pull ends although the roots still differ, the next
+//! mismatches start another pull.
 //!
-//! Pulls are *initial* until this node has caught up with the peer once in their session, which
-//! `PeerScope::is_fetched` records.
+//! `PeerScope::is_fetched` records whether this node has caught up with the peer once in their session. Until then, a
+//! pull counts as the initial one.
 
 use std::time::Duration;
 
@@ -44,7 +40,7 @@ use crate::wire::hint::{Answer, Positions};
 
 /// How many `Busy` answers in a row a pull accepts. They take about half a minute.
 const BUSY_ANSWERS_MAX: u32 = 20;
-/// A scope receives *steady* writes if it has changed within this time. Otherwise no push is on its way.
+/// A scope receives steady writes if it has changed within this time. Otherwise no push is on its way.
 const STEADY_FOR: Duration = Duration::from_secs(2);
 /// The updates that one page looks at. The feed mixes global and zone documents, so it may list fewer.
 const PAGE_UPDATES: usize = 8_192;
@@ -141,7 +137,7 @@ pub(super) fn needs_comparison(
     assert!(pull.is_done(), "roots can agree only after the pull has stored what it fetched");
 
     // The fetched news may have given this node the peer's last root. If so, `compare` sets `has_nothing_new`.
-    state.compare(|theirs| history.note_report(&pull.scope, pull.peer, theirs, now).is_some(), now);
+    state.compare(|theirs| history.note_peer_root(&pull.scope, pull.peer, theirs, now).is_some(), now);
     let has_caught_up = state.has_nothing_new || (hinted == Hinted::Same && state.is_fetched);
     if has_caught_up {
         state.postponed_comparisons = 0;

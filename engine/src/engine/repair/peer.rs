@@ -1,16 +1,15 @@
 //! What a node knows about the scopes of its connected peers, and when that calls for a pull.
 //!
-//! A peer reports its root. If the local scope has or once had that root, the peer has nothing new. Otherwise each
-//! *tick*, the periodic comparison of roots, counts a *mismatch*. Enough of them in a row start a *pull*, which fetches
-//! the differences.
+//! A peer reports its root. If the local scope has or once had that root, the peer has nothing new. Otherwise each tick
+//! counts a mismatch. Enough of them in a row start a pull.
 //!
 //! A root arrives in one of three ways:
 //!
 //! | Way | What it tells |
 //! |---|---|
 //! | a datagram | a recent root, which a later one may have overtaken |
-//! | the *stream*, which is the peer session | the peer's roots in their order |
-//! | the *answer* to a question of this node | a root that the peer had after the question was sent |
+//! | the peer session | the peer's roots in their order |
+//! | the answer to a question of this node | a root that the peer had after the question was sent |
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -26,15 +25,15 @@ use crate::time::Instant;
 pub(super) const ROOT_STABLE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct Peers(BTreeMap<NodeId, BTreeMap<Scope, PeerScope>>);
+pub(super) struct PeerScopes(BTreeMap<NodeId, BTreeMap<Scope, PeerScope>>);
 
 /// What this node has learnt about one scope of a peer during their current session.
 #[derive(Debug)]
 pub(super) struct PeerScope {
     /// The peer's latest root.
     pub(super) theirs: Option<Sum>,
-    /// The last root that came on the stream, which keeps the order and reports every lasting change.
-    pub(super) streamed: Option<Sum>,
+    /// The last root that came on the session, which keeps the order and reports every lasting change.
+    pub(super) in_session: Option<Sum>,
     pub(super) reported_at: Instant,
     /// Whether `theirs` is the current local root or an earlier one.
     pub(super) has_nothing_new: bool,
@@ -57,11 +56,11 @@ pub(super) struct PeerScope {
     pub(super) threshold: u32,
     /// How many pulls in a row have skipped the search for differing documents, because the roots might soon agree.
     pub(super) postponed_comparisons: u32,
-    /// Since when a pull from another zone has waited for the [head](super::head), a member that fetches for this zone.
+    /// Since when a pull from another zone has waited for a member that [goes first](super::deferral).
     pub(super) deferred_since: Option<Instant>,
 }
 
-impl Peers {
+impl PeerScopes {
     pub(super) fn on_session_opened(&mut self, peer: NodeId) {
         self.0.insert(peer, BTreeMap::new());
     }
@@ -96,7 +95,7 @@ impl Default for PeerScope {
     fn default() -> Self {
         Self {
             theirs: None,
-            streamed: None,
+            in_session: None,
             reported_at: Instant::default(),
             has_nothing_new: false,
             is_fetched: false,
@@ -116,7 +115,7 @@ impl Default for PeerScope {
 
 impl PeerScope {
     /// Records a root of the peer. `held` is when the local scope last had this root.
-    pub(super) fn on_report(&mut self, theirs: Sum, held: Option<Instant>, now: Instant) {
+    pub(super) fn on_root(&mut self, theirs: Sum, held: Option<Instant>, now: Instant) {
         self.theirs = Some(theirs);
         self.reported_at = now;
 

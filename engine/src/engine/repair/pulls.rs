@@ -1,20 +1,17 @@
 //! The running pulls, and the limits that they share.
 //!
-//! A *pull* fetches changes of one scope from one peer, in responses of limited size, the *windows*.
-//!
 //! | Kind of pull | Looks for | Started by |
 //! |---|---|---|
-//! | *repair* or full sync | all differences | [`Pulls::begin`] |
-//! | *fetch* | named documents, such as the dependencies of a push | [`Pulls::fetch`] |
-//! | *check* | renewals of documents that are about to expire | [`Pulls::start_check`] |
+//! | repair or full sync | all differences | [`Pulls::begin`] |
+//! | fetch | named documents, such as the dependencies of a push | [`Pulls::fetch`] |
+//! | check | renewals of documents that are about to expire | [`Pulls::start_check`] |
 //!
 //! A pull holds a queue of tasks. [`Pulls::drive`] sends them as requests, [`Pulls::on_window`] passes an answer to the
 //! replica, and [`Pulls::on_delivered`] lets the task continue once that is stored. The pull ends when it has no task
-//! left, when it expires, or with its session. A repair first asks for *hints*, the peer's cheap guess at what differs,
-//! and compares digests only if those do not suffice.
+//! left, when it expires, or with its session.
 //!
-//! Two pulls are *rivals* if they may fetch the same changes. A repair or full sync from a *far* peer, which is in
-//! another zone, is *catch-up traffic*. It is *paced* if the operator has capped that traffic with a [`Budget`].
+//! Pulls that may fetch the same changes wait for each other. The operator can cap the traffic of repairs and full
+//! syncs from other zones, and a [`Budget`] then paces them.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;

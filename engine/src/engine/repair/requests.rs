@@ -1,8 +1,8 @@
 //! Turns the tasks of a pull into frames.
 //!
-//! A *pull* is the requesting side of a repair. A peer's heads can differ from the local ones just because the peer is
-//! behind. So before it requests a document, the pull *searches* the stored log for those heads. If one is missing, the
-//! request names *landmarks*: earlier local changes, from which the peer can tell the common history.
+//! A peer's heads can differ from the local ones just because the peer is behind. So before it requests a document, the
+//! pull searches the stored log for those heads. If one is missing, the request names landmarks: earlier local changes,
+//! from which the peer can tell the common history.
 //!
 //! A document that the peer lists thus passes three steps:
 //!
@@ -68,7 +68,7 @@ pub(super) fn send(cx: &mut Context<'_, impl Document>, pull: &Pull, request: u3
     let scope = pull.scope.clone();
 
     match task {
-        // *Hints* are a shortcut: the peer tells what has changed, in pages of *news*, which can spare a comparison.
+        // With hints, the peer tells what has changed, which can spare a comparison.
         &PullTask::Ask { settled, may_wait } => {
             cx.send_hint(session, &scope, &Hint::Ask { request, settled, may_wait })
         }

@@ -1,12 +1,12 @@
 //! The earlier roots of each local scope: the recent ones, and the last that each peer has shared.
 //!
-//! A peer that reports an earlier local root is only behind, so this node need not fetch from it. The report also gives
-//! the peer's *position*: the sequence number of the local change feed up to which it has every update. When the peer
-//! asks what it lacks, this node lists the documents that have changed after that position.
+//! A peer that reports an earlier local root is only behind, so this node need not fetch from it. That root also gives
+//! the local index position up to which the peer has every update. When the peer asks what it lacks, this node lists
+//! the documents that have changed after that position.
 //!
 //! For example, a scope reaches the roots `a`, `b` and `c` at the sequence numbers 10, 11 and 12. A peer reports `b`,
-//! so its position is 11. This node keeps that pair as its *agreement* with the peer. It therefore still recognises `b`
-//! if the peer returns after `b` has left the recent roots.
+//! so its position is 11. This node keeps that pair for the peer. It therefore still recognises `b` if the peer returns
+//! after `b` has left the recent roots.
 //!
 //! A root is a [`Sum`], whose `count` is the number of documents. Nothing here survives a restart.
 
@@ -136,7 +136,7 @@ impl RootHistory {
     }
 
     /// Like [`RootHistory::held_until`] for a root that `peer` has reported. Remembers a recent one for that peer.
-    pub(super) fn note_report(&mut self, scope: &Scope, peer: NodeId, root: Sum, now: Instant) -> Option<Instant> {
+    pub(super) fn note_peer_root(&mut self, scope: &Scope, peer: NodeId, root: Sum, now: Instant) -> Option<Instant> {
         let until = self.held_until(scope, &root, now)?;
         let roots = self.0.get_mut(scope)?;
 

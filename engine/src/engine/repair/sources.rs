@@ -1,7 +1,6 @@
 //! Chooses where a pull fetches from, and paces what it fetches from other zones.
 //!
-//! A *pull* is a repair from one peer, which answers in *windows* of limited size. A peer is *near* if it is in this
-//! node's zone, and *far* otherwise.
+//! A peer is far if it is in another zone.
 
 use std::num::NonZeroU64;
 use std::time::Duration;

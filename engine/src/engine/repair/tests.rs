@@ -47,7 +47,7 @@ fn earlier_root_starts_a_pull_only_after_the_scope_shrank() {
 }
 
 #[test]
-fn only_the_stream_takes_a_peer_back_to_an_earlier_root() {
+fn only_the_session_takes_a_peer_back_to_an_earlier_root() {
     let (mut repair, mut local) = setup();
     let earlier = local.cx().replica.index().root(&Scope::Global);
     local.write(DocumentId::new(Scope::Global, "notes", "second").unwrap(), NOW);

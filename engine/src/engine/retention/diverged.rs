@@ -1,8 +1,7 @@
 //! Decides between two different base snapshots of a document.
 //!
-//! A document has *diverged* if a peer's change does not follow the local base snapshot. The node then sends that peer
-//! the *rank* of its base snapshot, by which all nodes order base snapshots alike. The base snapshot with the higher
-//! rank wins.
+//! If a peer's change does not follow the local base snapshot, the node sends that peer the rank of that snapshot. The
+//! base snapshot with the higher rank wins.
 
 use super::send::send_history;
 use crate::documents::{Document, DocumentId};

@@ -1,14 +1,14 @@
 //! Spreads the knowledge of what was purged, so that a purged document does not return.
 //!
-//! A node remembers the actors of a purged document's changes. Peers learn of these *purged actors* in two ways:
+//! A node remembers the actors of a purged document's changes. Peers learn of these purged actors in two ways:
 //!
 //! - A node announces its purges, and each receiver passes on those that are new to it.
 //! - Every report of stability rounds carries a digest of the sender's purged actors. A receiver with a different
 //!   digest asks for those that it lacks, page by page. This makes up for lost announcements.
 //!
-//! The second way is a *comparison*. [`compare_purged`] begins it, and the last [`Purges::handle_page`] ends it.
-//! Meanwhile, the replica refuses the peer's new documents if their names exist here: the peer may have purged such a
-//! document and created it again, and the two must not merge.
+//! [`compare_purged`] begins that comparison, and the last [`Purges::handle_page`] ends it. Meanwhile, the replica
+//! refuses the peer's new documents if their names exist here: the peer may have purged such a document and created it
+//! again, and the two must not merge.
 
 use std::collections::BTreeMap;
 

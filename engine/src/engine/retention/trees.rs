@@ -1,11 +1,7 @@
 //! Keeps this node's place in the spanning tree of each scope, and tells its neighbours.
 //!
-//! A *report* tells a peer how far the members have come in the stability rounds. In a large cluster, reports cannot
-//! list every member. They carry *tallies* instead: the sum of some members' ids, with the lowest round among them.
-//! Tallies add up along a [tree](super::tree) to the member at its *top*, which sends the total down again.
-//!
-//! A *branch* is the part of a report that differs for each receiver. It holds the sender's route to the top, with the
-//! tally of its subtree for its parent, or the total for a child.
+//! [`tree`](super::tree) explains the protocol. Each neighbour gets its own [`TreeReport`]: this node's route to the
+//! top, with the tally of its subtree for its parent, or the total for a child.
 
 use std::time::Duration;
 
@@ -16,7 +12,7 @@ use crate::engine::context::{Context, scope_index};
 use crate::identity::{NodeId, SessionId};
 use crate::replication::Report;
 use crate::time::{Instant, take_due};
-use crate::wire::history::Branch;
+use crate::wire::history::TreeReport;
 
 /// Gathers changes of a tree into one report.
 const TREE_DELAY: Duration = Duration::from_millis(20);
@@ -51,9 +47,9 @@ impl Trees {
         take_due(&mut self.update_at, now)
     }
 
-    pub(super) fn handle_branch(&mut self, scope: &Scope, peer: NodeId, branch: Branch) {
+    pub(super) fn handle_tree_report(&mut self, scope: &Scope, peer: NodeId, tree_report: TreeReport) {
         if let Some(tree) = self.tree_mut(scope) {
-            tree.handle_branch(peer, branch);
+            tree.handle_tree_report(peer, tree_report);
         }
     }
 
@@ -65,7 +61,7 @@ impl Trees {
 
     /// Chooses this node's parent and, at the top, records the round that all members have reached.
     ///
-    /// Returns the peers whose branch differs from the last that they were sent.
+    /// Returns the peers whose tree report differs from the last that they were sent.
     pub(super) fn update(
         &mut self,
         cx: &mut Context<'_, impl Document>,
@@ -87,7 +83,7 @@ impl Trees {
         let own = Report { all: Some(tree.subtree(cx.node, state.rounds())), ..Report::default() };
         cx.replica.collect(scope, cx.node, &own, now);
 
-        peers.retain(|&(peer, session)| self.has_new_branch_for(cx, scope, peer, session));
+        peers.retain(|&(peer, session)| self.has_new_tree_report_for(cx, scope, peer, session));
         peers
     }
 
@@ -107,43 +103,43 @@ impl Trees {
     }
 
     /// What to tell the peer about the tree. `None` unless the peer takes part in one.
-    fn branch(
+    fn tree_report(
         &self,
         cx: &Context<'_, impl Document>,
         scope: &Scope,
         peer: NodeId,
         session: SessionId,
-    ) -> Option<Branch> {
+    ) -> Option<TreeReport> {
         let tree = self.tree(scope)?;
         if !knows_trees(cx, session) {
             return None;
         }
 
         let state = if has_losses(cx, scope) { None } else { cx.replica.scope_state(scope) };
-        Some(tree.branch(cx.node, peer, state.map(|state| state.rounds())))
+        Some(tree.tree_report(cx.node, peer, state.map(|state| state.rounds())))
     }
 
-    fn has_new_branch_for(
+    fn has_new_tree_report_for(
         &self,
         cx: &Context<'_, impl Document>,
         scope: &Scope,
         peer: NodeId,
         session: SessionId,
     ) -> bool {
-        let Some(branch) = self.branch(cx, scope, peer, session) else { return false };
-        self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &branch))
+        let Some(tree_report) = self.tree_report(cx, scope, peer, session) else { return false };
+        self.tree(scope).is_some_and(|tree| !tree.has_told(peer, &tree_report))
     }
 
-    /// The branch for a report that the peer is about to get. `None` unless the peer takes part in a tree.
-    pub(super) fn take_branch(
+    /// The tree report for a report that the peer is about to get. `None` unless the peer takes part in a tree.
+    pub(super) fn take_tree_report(
         &mut self,
         cx: &Context<'_, impl Document>,
         scope: &Scope,
         (peer, session): PeerSession,
-    ) -> Option<Branch> {
-        let branch = self.branch(cx, scope, peer, session)?;
-        self.tree_mut(scope)?.on_told(peer, branch);
-        Some(branch)
+    ) -> Option<TreeReport> {
+        let tree_report = self.tree_report(cx, scope, peer, session)?;
+        self.tree_mut(scope)?.on_told(peer, tree_report);
+        Some(tree_report)
     }
 }
 

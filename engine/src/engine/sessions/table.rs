@@ -1,6 +1,6 @@
 //! The table of sessions: their peers, routes and queues, and which one is active for each peer.
 //!
-//! A session is *direct*, or a circuit through a third member. The parent module takes it through these states:
+//! A session is direct, or a circuit through a third member. The parent module takes it through these states:
 //!
 //! | State | In the table |
 //! |---|---|
@@ -10,13 +10,13 @@
 //! | standby | The peer has another active session, which this one may replace. |
 //! | closed | The entry is removed. |
 //!
-//! A direct session can connect and then *stall*, so that no data arrives. The driver reports that, and the engine then
+//! A direct session can connect and then stall, so that no data arrives. The driver reports that, and the engine then
 //! prefers a circuit to that peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::COLLISION_WINDOW;
+use super::COLLISION_PERIOD;
 use crate::engine::releases::Abilities;
 use crate::engine::zone_traffic::ByteCounts;
 use crate::identity::{Address, Boot, NodeId, SessionId};
@@ -257,7 +257,7 @@ impl Sessions {
     /// Whether the session is so young that a second one means that both ends have dialed at the same time.
     pub(super) fn is_fresh(&self, session: SessionId, now: Instant) -> bool {
         let since = self.sessions.get(&session).and_then(|session| session.active_since);
-        since.is_some_and(|since| now.since(since) < COLLISION_WINDOW)
+        since.is_some_and(|since| now.since(since) < COLLISION_PERIOD)
     }
 
     /// Whether `node` has opened the session. It must be one of the two ends: the peer, or this node, `me`.

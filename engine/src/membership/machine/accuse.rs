@@ -6,17 +6,14 @@
 //!     '---the member refutes----'
 //! ```
 //!
-//! Each node whose probe fails is an *accuser*, and further accusers *confirm* the suspicion, which shortens its
-//! timeout. A [`Standing`] is the status that an update reports, with its accuser. A *restored* member is known only
-//! from this node's previous run. In a *partial mesh*, which large clusters use, a node has sessions with only a few
-//! members.
+//! Each further node whose probe fails confirms the suspicion, which shortens its timeout.
 //!
 //! A suspicion passes through these methods:
 //!
 //! 1. `suspect` handles this node's failed probe. Like gossip, it writes the new status to the table with `install`.
 //! 2. `install` leads to `begin_suspicion`, which starts the timeout.
 //! 3. `add_accuser` shortens the timeout for each further accuser.
-//! 4. `on_suspicion_timeout` fails the member, or *holds* the failure back while a partition seems likely.
+//! 4. `on_suspicion_timeout` fails the member, or defers the failure while a partition seems likely.
 
 use std::time::Duration;
 
@@ -183,7 +180,7 @@ impl Membership {
             && (self.health.seems_partitioned(now) || self.is_zone_suspect(&entry.record().zone));
         sometimes!("cut off", self.health.seems_partitioned(now));
         sometimes!("zone suspect at once", self.is_zone_suspect(&entry.record().zone));
-        if may_be_partition && now.since(since) < self.longest_hold() {
+        if may_be_partition && now.since(since) < self.longest_suspicion() {
             self.core.timers.arm(Timer::Suspicion(node), now + HOLD_STEP);
             return;
         }
@@ -192,7 +189,7 @@ impl Membership {
     }
 
     /// How long a suspicion can last while a partition seems likely.
-    fn longest_hold(&self) -> Duration {
+    fn longest_suspicion(&self) -> Duration {
         max_timeout(&self.core.config, self.core.live()) + self.core.config.cut_off_hold
     }
 

@@ -1,9 +1,6 @@
 //! Applies a member's new state and its side effects.
 //!
-//! The callers have decided that the state replaces the one in the member table. A *record* is a member's description
-//! of itself, and a *boot* is one run of it. A *restored* member is known only from this node's previous run. A
-//! *stranger* is a peer with a session, or *stream*, but no entry in the table. To *reap* a member is to drop its
-//! entry, some time after it has failed or left.
+//! The callers have decided that the state replaces the one in the member table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +76,7 @@ impl Membership {
         let difference = EntryDifference::between(old.as_ref(), &state);
         let transition = difference.transition;
         let timeout = self.core.config.cross_zone_timeout_max;
-        let is_stream_stuck = old.as_ref().is_some_and(|entry| entry.is_stream_stuck(timeout, now));
+        let is_session_stuck = old.as_ref().is_some_and(|entry| entry.is_session_stuck(timeout, now));
 
         let entry = old.unwrap_or_else(|| self.newcomer(&state, now));
         self.store(entry, state, &difference, &standing, now);
@@ -88,9 +85,9 @@ impl Membership {
 
         self.report(&record, &difference, &standing, now);
 
-        // The member is alive, yet its stream was silent throughout the suspicion. Retransmission backoff can stall a
-        // stream long after a partition, so close it.
-        if is_stream_stuck && transition.to == Status::Alive {
+        // The member is alive, yet its session was silent throughout the suspicion. Retransmission backoff can stall a
+        // session long after a partition, so close it.
+        if is_session_stuck && transition.to == Status::Alive {
             sometimes!("stuck stream closed");
             self.core.act(Action::Disconnect { peer: node });
         }
@@ -113,7 +110,7 @@ impl Membership {
         now: Instant,
     ) {
         let transition = difference.transition;
-        // The link is the state of the connection to the member, and belongs to one boot.
+        // The link is the state of the connection to the member, and belongs to one run.
         let is_link_stale = transition.is_new_boot;
         planted!(self.core.faults, LinkOutlivesBoot, let is_link_stale = false);
         if is_link_stale {
@@ -179,7 +176,7 @@ impl Membership {
     /// In a full table, a connected peer displaces a member known only from gossip. Returns whether there is room now.
     fn make_room(&mut self, newcomer: &NodeId) -> bool {
         let is_gossip_only = |entry: &Entry| entry.contact().last_seen.is_none() && !entry.is_open() && !entry.restored;
-        if !self.streams.is_stranger(newcomer) {
+        if !self.sessions.is_stranger(newcomer) {
             return false;
         }
         let Some(node) = self.core.table.next_after(newcomer, is_gossip_only) else {
@@ -194,10 +191,10 @@ impl Membership {
         true
     }
 
-    /// Creates the entry of a new member, with the stream that it may have opened as a stranger.
+    /// Creates the entry of a new member, with the session that it may have opened as a stranger.
     fn newcomer(&mut self, state: &MemberState, now: Instant) -> Entry {
         let mut entry = Entry::new(state.clone(), now);
-        if let Some(route) = self.streams.introduce(&state.record.node) {
+        if let Some(route) = self.sessions.introduce(&state.record.node) {
             sometimes!("stranger introduced");
             entry.contact_mut().last_seen = Some(now);
             let link = entry.link_mut();
@@ -245,7 +242,7 @@ impl Membership {
                 if changed {
                     self.schedule_reap(node, self.core.config.left_retention, standing, now);
                     self.core.timers.disarm(&Timer::Connect(node));
-                    self.mesh.clear_stream_request(&node);
+                    self.mesh.clear_session_request(&node);
                     if standing.accuser.is_some() {
                         self.let_refute_removal(node, now);
                     }
@@ -256,7 +253,7 @@ impl Membership {
 
     /// Tells a connected member that it was removed by force.
     ///
-    /// If the member takes this node for removed too, neither probes the other, and their open stream keeps both from
+    /// If the member takes this node for removed too, neither probes the other, and their open session keeps both from
     /// dialing. They would never meet again.
     fn let_refute_removal(&mut self, node: NodeId, now: Instant) {
         let is_connected = self.core.table.get(&node).is_some_and(Entry::is_open);
@@ -306,17 +303,17 @@ impl Membership {
         self.reaped.push(node, entry.version());
         self.cancel_pending_work(node);
         if entry.is_open() {
-            self.streams.demote_to_stranger(node, entry.link().route.clone());
+            self.sessions.demote_to_stranger(node, entry.link().route.clone());
         }
 
         self.dirty = true;
         self.core.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
     }
 
-    /// Ends the suspicion, stream request and timers of a member that was dropped from the table.
+    /// Ends the suspicion, session request and timers of a member that was dropped from the table.
     fn cancel_pending_work(&mut self, node: NodeId) {
         self.suspicions.remove(&node);
-        self.mesh.clear_stream_request(&node);
+        self.mesh.clear_session_request(&node);
         for timer in [Timer::Connect(node), Timer::Suspicion(node), Timer::Reap(node)] {
             self.core.timers.disarm(&timer);
         }

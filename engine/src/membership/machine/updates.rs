@@ -1,25 +1,21 @@
 //! Applies and sends updates: gossip, refutation and table sync.
 //!
-//! An update *claims* a status for one version of a member's *record*, its description of itself. A version is an
-//! *incarnation* (counts of starts and refutations) and a *boot* (the random id of one run). The higher version wins.
-//! For example, a node that hears "suspect at 3.0" about itself *outbids* that with "alive at 3.1".
+//! An update claims a status for one version of a member record. The higher version wins. For example, a node that
+//! hears "suspect at 3.0" about itself outbids that with "alive at 3.1".
 //!
-//! Probes carry a *view*, the hash of the sender's member table. If views keep differing, a *sync* compares the hashes
-//! of the tables' *buckets*, and exchanges those that differ. A *reaped* member was dropped from the table, and a
-//! *restored* one is known only from this node's previous run.
+//! Probes carry the hash of the sender's member table. If the hashes keep differing, the nodes [sync their
+//! tables](crate::membership::table).
 //!
-//! A record is *first-hand* if its member sent it, and *second-hand* if another member gossiped it. A member *disowns*
-//! a version that is too high to outbid, by insisting on its first-hand record.
-//!
-//! An update's *standing* is the status that it claims, with its accuser and age. A *brief* update leaves the record
-//! out. To *install* a state is to write it into the table, and to *contest* a failure is to probe the member first.
+//! A record that its member has sent counts for more than one that another member has gossiped. If gossip claims a
+//! version that is too high to outbid, the member disowns it by sending its record itself. A node that hears of a
+//! failure may contest it: it probes the member before it believes the update.
 //!
 //! The file has four parts, in this order:
 //!
 //! | Starts at | Handles |
 //! |---|---|
 //! | `on_peer_update` | a claim about another member: ignore, contest or install it |
-//! | `on_own_update` | a claim about this node: outbid (*refute*) or disown it, or yield to a duplicate process |
+//! | `on_own_update` | a claim about this node: outbid or disown it, or yield to a duplicate process |
 //! | `on_gossip_due` | sending queued updates to a few members |
 //! | `compare_view` | a sync: A sends its hashes, B the buckets that differ, and A its own side of those |
 
@@ -41,7 +37,7 @@ use crate::membership::{Record, STARTS_SKIPPED_MAX, Status};
 use crate::sometimes;
 use crate::time::Instant;
 
-/// How often another boot must outbid this node to count as running.
+/// How often another run must outbid this node to count as running.
 const DUPLICATE_OUTBIDS_MIN: u8 = 3;
 /// The least time between two accusations, or two refutations, sent to one member.
 const RESEND_INTERVAL: Duration = Duration::from_millis(200);
@@ -106,7 +102,7 @@ impl Membership {
             self.core.stats.disowned += 1;
             return;
         }
-        // Gossip cannot alter a first-hand record of the same boot.
+        // Gossip cannot alter a first-hand record of the same run.
         if is_second_hand && entry.is_first_hand() && claimed.boot == held.boot {
             state.record = with_incarnation(entry.record(), claimed.incarnation);
         }
@@ -241,8 +237,8 @@ impl Membership {
         }
     }
 
-    /// Detects a duplicate process. Stale gossip about a dead boot can outbid this node a few times; only a running
-    /// process keeps doing so. The lower boot fences itself, so exactly one survives.
+    /// Detects a duplicate process. Stale gossip about a dead run can outbid this node a few times; only a running
+    /// process keeps doing so. The lower boot id fences itself, so exactly one survives.
     fn on_duplicate_boot(&mut self, from: NodeId, incarnation: Incarnation, boot: Boot, now: Instant) {
         planted!(self.core.faults, IncarnationNotRaised, return);
         sometimes!("former start heard of");
@@ -394,12 +390,12 @@ impl Membership {
             return;
         };
         let has_datagrams = entry.link().datagrams;
-        let has_stream = entry.is_open();
+        let has_session = entry.is_open();
 
-        if has_datagrams || (!has_stream && !self.is_full_mesh()) {
+        if has_datagrams || (!has_session && !self.is_full_mesh()) {
             self.core.send(to, Via::Datagram, Message::Gossip { updates: updates.clone() });
         }
-        if has_stream {
+        if has_session {
             self.core.send(to, Via::Stream, Message::Gossip { updates });
         }
     }
@@ -413,7 +409,7 @@ impl Membership {
             if self.core.table.get(&from).is_some_and(Entry::is_open) {
                 self.send_digest(from, true, now);
             } else {
-                // Opening a stream starts a sync.
+                // Opening a session starts a sync.
                 self.call(from, now);
             }
         }

@@ -1,6 +1,6 @@
 //! Chooses the target of each routine probe.
 //!
-//! A node *watches* the members of its own zone, and probes each once in a *pass*, in random order. A *small* zone has
+//! A node watches the members of its own zone, and probes each once in a pass, in random order. A small zone has
 //! too few members to watch itself, so members of other zones watch it too. Now and then a probe goes to any member.
 
 use crate::faults::planted;

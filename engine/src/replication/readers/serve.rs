@@ -4,9 +4,9 @@
 //! responder keeps no state between windows. There are two kinds of request:
 //!
 //! - For a range of keys, the responder loads the rows once, and sends them as they are stored.
-//! - For documents, the peer names the heads that it holds. Each document has up to two [stages](Stage). A [`LogScan`]
-//!   reads the log backwards, one page with each load, to find the changes that the peer lacks. Then the responder
-//!   loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
+//! - For documents, the peer names the heads that it holds. Each document has up to two [stages](ServeStep). A
+//!   [`LogScan`] reads the log backwards, one page with each load, to find the changes that the peer lacks. Then the
+//!   responder loads and sends those. The cursor lists the unsent ones, so each log is scanned once.
 //!
 //! A response holds one window, one page and the scan in memory. Window and page may each exceed `window_bytes` by
 //! one change.
@@ -65,12 +65,12 @@ struct RequestedDocument {
 struct CurrentDocument {
     key: DocKey,
     id: DocumentId,
-    stage: Stage,
+    stage: ServeStep,
 }
 
 /// What a response is doing for its current document.
 #[derive(Debug)]
-enum Stage {
+enum ServeStep {
     Scan(LogScan),
     Send(MissingRanges),
 }
@@ -132,11 +132,11 @@ impl RepairResponse {
                         self.current = begin_document(record, log, asked, store.faults());
                     }
                 }
-                Some(CurrentDocument { key, stage: Stage::Scan(scan), .. }) => match scan.next_page() {
+                Some(CurrentDocument { key, stage: ServeStep::Scan(scan), .. }) => match scan.next_page() {
                     Some((from, to)) => return Some(changes_between(key, from, to, self.window_bytes)),
                     None => self.end_stage(),
                 },
-                Some(CurrentDocument { key, stage: Stage::Send(missing), .. }) => match missing.first() {
+                Some(CurrentDocument { key, stage: ServeStep::Send(missing), .. }) => match missing.first() {
                     Some(_) if self.is_full => return None,
                     Some((from, to)) => {
                         let room = self.window_bytes.saturating_sub(self.bytes);
@@ -154,7 +154,7 @@ impl RepairResponse {
 
     /// Returns `None` if this window is the last one.
     fn cursor(&self) -> Option<Cursor> {
-        if let Some(CurrentDocument { key, stage: Stage::Send(missing), .. }) = &self.current {
+        if let Some(CurrentDocument { key, stage: ServeStep::Send(missing), .. }) = &self.current {
             return Some(Cursor { key: key.0, missing: Some(missing.clone()) });
         }
         self.left.front().map(|next| Cursor { key: next.key.0, missing: next.missing.clone() })
@@ -162,7 +162,7 @@ impl RepairResponse {
 
     /// Adds the missing changes among these rows to the window, as far as they fit.
     fn fill_window(&mut self, entries: &[(Bytes, Bytes)]) {
-        let Some(CurrentDocument { id, stage: Stage::Send(missing), .. }) = &mut self.current else { return };
+        let Some(CurrentDocument { id, stage: ServeStep::Send(missing), .. }) = &mut self.current else { return };
         for change in entries.iter().filter_map(|(key, value)| StoredChange::read(key, value)) {
             if !missing.contains(change.order) {
                 continue;
@@ -295,7 +295,7 @@ impl RepairResponses {
                 self.finish_range(store, number, entries, complete);
                 return;
             }
-            Some(CurrentDocument { stage: Stage::Scan(scan), .. }) => {
+            Some(CurrentDocument { stage: ServeStep::Scan(scan), .. }) => {
                 // The scan ends at the start of the log. If no previous page had a missing change, this one has all.
                 let is_last_page = complete && scan.next_page().is_some_and(|(from, _)| from == 0);
                 let page_has_all_missing = is_last_page && scan.found_nothing();
@@ -310,7 +310,7 @@ impl RepairResponses {
                     response.fill_window(entries);
                 }
             }
-            Some(CurrentDocument { stage: Stage::Send(missing), .. }) => {
+            Some(CurrentDocument { stage: ServeStep::Send(missing), .. }) => {
                 let unsent_before = missing.first();
                 response.fill_window(entries);
 
@@ -341,9 +341,9 @@ impl RepairResponses {
             // Rows that are being replaced are not damaged.
             Some(_) if store.is_replacing(&current.key) => {}
             // A trim overtook the scan. The peer assumes a complete answer, so send the whole document.
-            Some(record) if matches!(current.stage, Stage::Scan(_)) && (is_trimming || record.base.changes > 0) => {
+            Some(record) if matches!(current.stage, ServeStep::Scan(_)) && (is_trimming || record.base.changes > 0) => {
                 response.current =
-                    Some(CurrentDocument { stage: Stage::Send(MissingRanges::all(record.changes)), ..current });
+                    Some(CurrentDocument { stage: ServeStep::Send(MissingRanges::all(record.changes)), ..current });
             }
             Some(_) => stats.dropped("document unreadable"),
             None => {}
@@ -389,15 +389,15 @@ impl CurrentDocument {
     /// Moves to the next stage. Returns `None` when the document is done.
     fn next(self) -> Option<Self> {
         match self.stage {
-            Stage::Scan(scan) => Some(Self { stage: Stage::Send(scan.into_missing()), ..self }),
-            Stage::Send(_) => None,
+            ServeStep::Scan(scan) => Some(Self { stage: ServeStep::Send(scan.into_missing()), ..self }),
+            ServeStep::Send(_) => None,
         }
     }
 
     fn missing(&self) -> Option<&MissingRanges> {
         match &self.stage {
-            Stage::Scan(_) => None,
-            Stage::Send(missing) => Some(missing),
+            ServeStep::Scan(_) => None,
+            ServeStep::Send(missing) => Some(missing),
         }
     }
 }
@@ -418,11 +418,11 @@ fn begin_document(
         && missing.is_valid(record.changes)
     {
         // An earlier window has found the missing changes.
-        Stage::Send(missing)
+        ServeStep::Send(missing)
     } else if peer_has_all {
         return None;
     } else if heads.is_empty() {
-        Stage::Send(MissingRanges::all(record.changes))
+        ServeStep::Send(MissingRanges::all(record.changes))
     } else if let Some(mut lacking) = log.and_then(|log| log.lacking(&heads)) {
         sometimes!("log at hand");
         // The log may have more than is durable.
@@ -430,10 +430,10 @@ fn begin_document(
         if lacking.is_empty() {
             return None;
         }
-        Stage::Send(MissingRanges::from_indexes(&lacking))
+        ServeStep::Send(MissingRanges::from_indexes(&lacking))
     } else {
         sometimes!("log scanned");
-        Stage::Scan(LogScan::new(record.changes, heads).trimmed(record.base.changes, record.heads))
+        ServeStep::Scan(LogScan::new(record.changes, heads).trimmed(record.base.changes, record.heads))
     };
     Some(CurrentDocument { key, id, stage })
 }

@@ -1,28 +1,28 @@
-//! Counts open streams, and remembers those to *strangers*: peers whose record is not in the table.
+//! Counts open sessions, and remembers those to `strangers`: peers whose record is not in the table.
 //!
-//! A stream opens before its first message brings the peer's record, and it can outlive the entry of a reaped member.
+//! A session opens before its first message brings the peer's record, and it can outlive the entry of a reaped member.
 
 use std::collections::BTreeMap;
 
 use super::route::Route;
 use crate::identity::NodeId;
 
-/// Limit on streams to strangers. Further ones are not counted.
+/// Limit on sessions to strangers. Further ones are not counted.
 pub(crate) const STRANGERS_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams {
-    /// The number of open streams, including those to strangers.
+pub(super) struct OpenSessions {
+    /// The number of open sessions, including those to strangers.
     open: usize,
     strangers: BTreeMap<NodeId, Route>,
 }
 
-impl Streams {
+impl OpenSessions {
     pub(super) const fn is_empty(&self) -> bool {
         self.open == 0
     }
 
-    /// Strangers do not count, because a host may accept streams for a hung process.
+    /// Strangers do not count, because a host may accept sessions for a hung process.
     pub(super) fn reaches_a_member(&self) -> bool {
         self.open > self.strangers.len()
     }
@@ -56,12 +56,12 @@ impl Streams {
         was_open
     }
 
-    /// The record of `peer` has arrived. Returns the route of its stream, which now counts as a member's.
+    /// The record of `peer` has arrived. Returns the route of its session, which now counts as a member's.
     pub(super) fn introduce(&mut self, peer: &NodeId) -> Option<Route> {
         self.strangers.remove(peer)
     }
 
-    /// A member with an open stream was reaped.
+    /// A member with an open session was reaped.
     pub(super) fn demote_to_stranger(&mut self, peer: NodeId, route: Route) {
         self.close_to_member();
         self.open_to_stranger(peer, route);
@@ -73,15 +73,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_counts_once_while_its_peer_enters_and_leaves_the_table() {
-        let (mut streams, peer) = (Streams::default(), NodeId([1; 16]));
-        streams.open_to_stranger(peer, Route::Accepted);
-        streams.open_to_stranger(peer, Route::Circuit);
-        assert!(!streams.is_empty() && !streams.reaches_a_member());
-        assert_eq!(streams.introduce(&peer), Some(Route::Circuit));
-        assert!(streams.reaches_a_member() && !streams.close_to_stranger(&peer));
-        streams.demote_to_stranger(peer, Route::Circuit);
-        assert!(!streams.reaches_a_member() && streams.close_to_stranger(&peer));
-        assert!(streams.is_empty());
+    fn a_session_counts_once_while_its_peer_enters_and_leaves_the_table() {
+        let (mut sessions, peer) = (OpenSessions::default(), NodeId([1; 16]));
+        sessions.open_to_stranger(peer, Route::Accepted);
+        sessions.open_to_stranger(peer, Route::Circuit);
+        assert!(!sessions.is_empty() && !sessions.reaches_a_member());
+        assert_eq!(sessions.introduce(&peer), Some(Route::Circuit));
+        assert!(sessions.reaches_a_member() && !sessions.close_to_stranger(&peer));
+        sessions.demote_to_stranger(peer, Route::Circuit);
+        assert!(!sessions.reaches_a_member() && sessions.close_to_stranger(&peer));
+        assert!(sessions.is_empty());
     }
 }

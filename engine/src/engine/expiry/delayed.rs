@@ -12,27 +12,27 @@ use crate::replication::QueuedEdit;
 use crate::time::{Instant, take_due};
 
 /// The longest time that an edit waits. Without a limit, a stalled expiry would block writes.
-pub(super) const HOLD_MAX: Duration = Duration::from_secs(2);
+pub(super) const DELAY_MAX: Duration = Duration::from_secs(2);
 /// On a leaf, its last edit must first reach the cluster, and the delete must come back.
-pub(super) const LEAF_HOLD_MAX: Duration = Duration::from_secs(5);
+pub(super) const LEAF_DELAY_MAX: Duration = Duration::from_secs(5);
 const EDITS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
-pub(super) struct HeldEdits {
-    /// The edits in the order of their arrival, each with the end of its hold.
+pub(super) struct DelayedEdits {
+    /// The edits in the order of their arrival, each with the end of its delay.
     edits: Vec<(Instant, QueuedEdit)>,
     poll_at: Option<Instant>,
 }
 
-impl HeldEdits {
+impl DelayedEdits {
     pub(super) fn has_room(&self) -> bool {
         self.edits.len() < EDITS_MAX
     }
 
-    pub(super) fn push(&mut self, edit: QueuedEdit, hold: Duration, now: Instant) {
+    pub(super) fn push(&mut self, edit: QueuedEdit, delay: Duration, now: Instant) {
         assert!(self.has_room(), "an edit without room is applied at once");
-        self.edits.push((now + hold, edit));
+        self.edits.push((now + delay, edit));
         self.poll_at.get_or_insert(now + POLL_INTERVAL);
     }
 
@@ -40,7 +40,7 @@ impl HeldEdits {
         self.poll_at
     }
 
-    /// Applies each held edit once its document has been deleted or renewed, or once its hold has ended.
+    /// Applies each delayed edit once its document has been deleted or renewed, or once its delay has ended.
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         if !take_due(&mut self.poll_at, now) {
             return;

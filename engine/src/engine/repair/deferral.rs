@@ -1,13 +1,12 @@
 //! Lets one server of a zone fetch from other zones, so that the others can fetch from that server.
 //!
 //! After a partition, all servers of a zone lack the same changes, and each would fetch them across the link. So a
-//! server lets its *zone heads* go first: the connected members of its zone with a lower id. The term has nothing to do
-//! with the heads of a document.
+//! server defers its pull, and lets the connected members of its zone with a lower id go first.
 //!
 //! For example, A, B and C share a zone, and A has the lowest id:
 //!
-//! 1. All three find that their roots differ from that of a *far* peer, one in another zone.
-//! 2. A has no zone head, and pulls. B and C defer their pulls.
+//! 1. All three find that their roots differ from that of a peer in another zone.
+//! 2. A pulls. B and C defer their pulls.
 //! 3. If they ask A for changes meanwhile, it answers `Busy`, which means that it is still fetching.
 //! 4. A sends them its new roots with [`tell_zone`], and they pull from A.
 //!
@@ -25,22 +24,22 @@ use crate::replication::Sum;
 use crate::time::Instant;
 use crate::wire::Frame;
 
-/// How long a pull waits without a sign of progress from a zone head.
+/// How long a pull waits without a sign of progress from a member that goes first.
 const DEFERRED_FOR: Duration = Duration::from_secs(5);
 
-/// The latest sign that a zone head is fetching successfully.
+/// The latest sign that a member that goes first is fetching successfully.
 #[derive(Debug, Default)]
-pub(super) struct HeadProgress(Option<BusyRoot>);
+pub(super) struct Deferral(Option<BusyRoot>);
 
-/// The root of a busy zone head.
+/// The root of a busy member that goes first.
 #[derive(Clone, Copy, Debug)]
 struct BusyRoot {
     root: Sum,
     first_seen: Instant,
 }
 
-impl HeadProgress {
-    /// Call when a zone head with this root answers `Busy`. Only a new root counts as progress.
+impl Deferral {
+    /// Call when a member that goes first and has this root answers `Busy`. Only a new root counts as progress.
     pub(super) fn on_busy(&mut self, root: Sum, now: Instant) {
         if self.0.is_none_or(|latest| latest.root != root) {
             self.0 = Some(BusyRoot { root, first_seen: now });
@@ -59,7 +58,7 @@ impl HeadProgress {
         state: &mut PeerScope,
         now: Instant,
     ) -> bool {
-        if !is_far(cx, peer) || !cx.sessions.peers().any(|(other, _)| is_zone_head(cx, other)) {
+        if !is_far(cx, peer) || !cx.sessions.peers().any(|(other, _)| goes_first(cx, other)) {
             return false;
         }
 
@@ -68,7 +67,7 @@ impl HeadProgress {
     }
 }
 
-pub(super) fn is_zone_head(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
+pub(super) fn goes_first(cx: &Context<'_, impl Document>, peer: NodeId) -> bool {
     peer < cx.node && cx.sessions.of(peer).is_some_and(|session| takes_part(cx, peer, session))
 }
 
@@ -82,8 +81,8 @@ pub(super) fn tell_zone(cx: &mut Context<'_, impl Document>) {
     }
 }
 
-/// Whether the peer is in this zone and follows these rules. `Busy` is one of the repair messages called *hints*, and
-/// a release without those neither sends it nor defers.
+/// Whether the peer is in this zone and follows these rules. `Busy` is a hint, and a release without hints neither
+/// sends it nor defers.
 fn takes_part(cx: &Context<'_, impl Document>, peer: NodeId, session: SessionId) -> bool {
     !is_far(cx, peer) && cx.sessions.abilities(session).takes_hints
 }

@@ -119,6 +119,8 @@ pub(super) struct Reserve {
     is_short: AtomicBool,
     /// What a compaction has copied from segments that it has yet to delete.
     borrowed_bytes: AtomicU64,
+    /// The size that the segment which a compaction is writing may reach.
+    output_bytes: AtomicU64,
 }
 
 impl Reserve {
@@ -162,9 +164,20 @@ impl Reserve {
         self.borrowed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub(super) fn output_bytes(&self) -> u64 {
+        self.output_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Announces the size of a compaction's new segment. If that becomes the largest, commits must leave a larger reserve
+    /// before it exists. The store would otherwise lack room for deletes afterwards.
+    pub(super) fn expect_output(&self, bytes: u64) {
+        self.output_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Call once a compaction's old segments, or its unfinished copy, are deleted.
     pub(super) fn return_borrowed(&self) {
         self.borrowed_bytes.store(0, Ordering::Relaxed);
+        self.expect_output(0);
     }
 
     /// Counts what a running compaction has copied as free, because it comes out of the compaction's own part.

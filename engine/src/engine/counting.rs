@@ -582,7 +582,7 @@ impl Counting {
         self.sealer(cx, repair, now).review();
         self.review_own_data(cx, repair, now);
         if self.exchange.contact().is_informed() {
-            self.table.correct_unnumbered();
+            self.table.note_informed();
         }
 
         self.tell_zone_writes(cx, repair, now);

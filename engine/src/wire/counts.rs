@@ -18,6 +18,8 @@ use crate::time::Wall;
 const KIND: u8 = 16;
 /// The entries of one message. So many fit into a frame even if each has the most ranges.
 pub(crate) const ENTRIES_MAX: usize = 512;
+/// A statement names no more [`Predecessor`]s.
+pub(crate) const PREDECESSORS_MAX: usize = 4;
 /// Unreachable in practice, and safe from overflow.
 const WRITES_MAX: u64 = 1 << 48;
 
@@ -43,6 +45,8 @@ pub(crate) struct Statement {
     pub(crate) run: RunTag,
     pub(crate) zone: ZoneHash,
     pub(crate) numbering: Numbering,
+    /// The runs just before this one that have written without meeting the cluster, oldest first.
+    pub(crate) predecessors: Vec<Predecessor>,
     /// The member's incarnation when it last stated its counts. A higher one voids the seal, and what was given up.
     pub(crate) incarnation: Incarnation,
     pub(crate) seal: Seal,
@@ -59,12 +63,22 @@ pub(crate) enum Numbering {
     Counted {
         /// The first run on that disk.
         lineage: RunTag,
+        /// The counts at the start of the run, or at that of its first [`Predecessor`].
         from: [u64; 2],
     },
     /// The run has told no counts, so one write in each scope stands for all that it has held.
     Uncounted,
     /// The member knows that it has had this run, but has lost the commits that describe it.
     Forgotten,
+}
+
+/// An earlier run on the same disk. No peer may have heard of it, and so none could tell that it has started from an
+/// older copy of the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub(crate) run: RunTag,
+    /// The counts with which it has ended on that disk.
+    pub(crate) counts: [u64; 2],
 }
 
 /// Whether the counts of a run can still rise.
@@ -172,6 +186,7 @@ impl WriteNumber {
 impl Entry {
     pub(crate) fn is_valid(&self) -> bool {
         self.statement.counts.iter().all(|count| count.writes <= WRITES_MAX)
+            && self.statement.predecessors.len() <= PREDECESSORS_MAX
             && self.held.iter().all(|held| held.is_valid() && held.count() <= WRITES_MAX)
     }
 }

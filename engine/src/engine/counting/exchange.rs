@@ -41,7 +41,7 @@ const ASK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Beyond a full mesh, one message passes on the news of this interval.
 const FLOOD_DELAY: Duration = Duration::from_millis(50);
 /// So many entries fit into a datagram, if they hold no ranges.
-const DATAGRAM_ENTRIES_MAX: usize = 8;
+const DATAGRAM_ENTRIES_MAX: usize = 6;
 
 #[derive(Debug)]
 pub(super) struct Exchange {

@@ -57,9 +57,18 @@ pub(in crate::engine) fn uncounted(node: NodeId, zone: ZoneHash, incarnation: In
     // Every node derives the same tag.
     let name = postcard::to_vec(&(node, zone, incarnation)).unwrap_or_default();
     let run = RunTag(blake3::hash(&name).as_bytes().first_chunk().copied().unwrap_or_default());
-    let counts = [Count { given_up: 0, writes: 1 }; 2];
-    let numbering = Numbering::Uncounted;
-    Statement { node, run, zone, numbering, incarnation, seal, counts, is_rolled_back: false, written_at: None }
+    Statement {
+        node,
+        run,
+        zone,
+        numbering: Numbering::Uncounted,
+        predecessors: Vec::new(),
+        incarnation,
+        seal,
+        counts: [Count { given_up: 0, writes: 1 }; 2],
+        is_rolled_back: false,
+        written_at: None,
+    }
 }
 
 /// What the first run of a member would state at its start. It need not say so, which keeps a table small.
@@ -70,6 +79,7 @@ pub(super) fn first_run(record: &Record) -> Statement {
         run,
         zone: ZoneHash::new(&record.zone),
         numbering: Numbering::Counted { lineage: run, from: [0; 2] },
+        predecessors: Vec::new(),
         incarnation: FIRST_INCARNATION,
         seal: Seal::Open,
         counts: [Count::default(); 2],
@@ -279,8 +289,18 @@ pub(super) fn supersedes(later: &Statement, earlier: &Statement) -> bool {
 
 /// Whether a later run on the same disk has started below the counts of an earlier one.
 pub(super) fn reuses_numbers(later: &Statement, earlier: &Statement) -> bool {
-    let Numbering::Counted { from, .. } = later.numbering else { return false };
-    follows(later, earlier) && from.iter().zip(earlier.counts).any(|(from, count)| *from < count.writes)
+    let Some(shared) = shared_counts(later, earlier) else { return false };
+    shared.iter().zip(earlier.counts).any(|(shared, count)| *shared < count.writes)
+}
+
+/// The counts up to which the numbers of two runs name the same writes. `None` unless one follows the other.
+pub(super) fn shared_counts(later: &Statement, earlier: &Statement) -> Option<[u64; 2]> {
+    let Numbering::Counted { from, .. } = later.numbering else { return None };
+    if !follows(later, earlier) {
+        return None;
+    }
+    let predecessor = later.predecessors.iter().find(|predecessor| predecessor.run == earlier.run);
+    Some(predecessor.map_or(from, |predecessor| predecessor.counts))
 }
 
 /// Whether both runs have used the same disk or copies of it, in this order.

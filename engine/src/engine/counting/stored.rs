@@ -11,7 +11,7 @@ use crate::engine::releases;
 use crate::identity::Incarnation;
 use crate::replication::{CountRows, Newcomer};
 use crate::time::{Instant, Wall};
-use crate::wire::counts::{Count, Entry, Numbering, Ranges, RunTag, Seal, Statement};
+use crate::wire::counts::{Count, Entry, Numbering, PREDECESSORS_MAX, Predecessor, Ranges, RunTag, Seal, Statement};
 
 /// More than any run has written. The first tables of its peers tell a node how many can matter.
 const UNNUMBERED_AFTER_UPGRADE: u64 = 1 << 48;
@@ -29,6 +29,8 @@ struct Row {
     /// How many changes of others the run had stored by then.
     received: [u64; 2],
     origin: Origin,
+    /// See [`Table::has_met_cluster`].
+    has_met_cluster: bool,
 }
 
 impl Row {
@@ -50,11 +52,17 @@ pub(super) fn save(cx: &mut Context<'_, impl Document>, table: &Table, origin: O
         entry: run.to_entry(now),
         first_lacked: run.writes.each_ref().map(Writes::first_lacked),
     };
-    let sequence = cx.replica.index().sequence();
+    let row = Row {
+        sequence: cx.replica.index().sequence(),
+        own: table.own_tag(),
+        runs: table.iter().map(store).collect(),
+        unnumbered: [0, 1].map(|scope| table.unnumbered(scope)),
+        received: table.received(),
+        origin,
+        has_met_cluster: table.has_met_cluster(),
+    };
     cx.replica.count_writes([0; 2]);
-    let unnumbered = [0, 1].map(|scope| table.unnumbered(scope));
-    let runs = table.iter().map(store).collect();
-    cx.replica.save_runs(&Row { sequence, own: table.own_tag(), runs, unnumbered, received: table.received(), origin });
+    cx.replica.save_runs(&row);
 }
 
 /// Builds the table with which this node starts, and stores it.
@@ -64,6 +72,8 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
     let has_started_before = cx.membership.me().record.incarnation.starts > FIRST_INCARNATION.starts;
     let is_new = cx.replica.newcomer().map_or(!has_started_before, |newcomer| newcomer == Newcomer::New);
     let origin = row.as_ref().map_or(if is_new { Origin::Unknown } else { Origin::Cluster }, |row| row.origin);
+    let has_peers = cx.membership.expected_peers().next().is_some();
+    let was_isolated = has_peers && row.as_ref().is_some_and(|row| !row.has_met_cluster);
     let mut runs = Vec::new();
     let mut previous = None;
     let mut unnumbered = [0; 2];
@@ -84,7 +94,7 @@ pub(super) fn begin_run(cx: &mut Context<'_, impl Document>, rows: &CountRows, n
         runs.extend(entries.into_iter().map(|entry| StoredRun { entry, first_lacked: [None; 2] }));
     }
 
-    let own = own_run(cx, previous.as_ref(), rows, now);
+    let own = own_run(cx, previous.as_ref(), was_isolated, rows, now);
     cx.replica.count_writes([own.count(0), own.count(1)]);
     let mut table = Table::new(own);
     for run in runs {
@@ -117,8 +127,14 @@ fn end_previous_run(entry: &mut Entry, saved_at: u64, rows: &CountRows) {
     }
 }
 
-/// This node's new run, which holds all of its own writes.
-fn own_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, rows: &CountRows, now: Instant) -> Run {
+/// This node's new run, which holds all of its own writes. The previous run `was_isolated` if it never met its cluster.
+fn own_run(
+    cx: &Context<'_, impl Document>,
+    previous: Option<&Statement>,
+    was_isolated: bool,
+    rows: &CountRows,
+    now: Instant,
+) -> Run {
     let record = &cx.membership.me().record;
     let mut own = Statement { incarnation: record.incarnation, ..first_run(record) };
 
@@ -130,6 +146,10 @@ fn own_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, rows: 
         own.numbering = Numbering::Counted { lineage, from: previous.counts.map(|count| count.writes) };
         own.counts = previous.counts;
         own.written_at = previous.written_at;
+        // Every copy of a disk descends from its first run.
+        if was_isolated && previous.run != lineage {
+            name_predecessor(&mut own, previous);
+        }
     }
 
     // Data that no run has counted, such as that of a backup or of an earlier release, is one more write.
@@ -144,6 +164,23 @@ fn own_run(cx: &Context<'_, impl Document>, previous: Option<&Statement>, rows: 
         writes.held = Ranges::up_to(count);
     }
     run
+}
+
+/// Lets a new run state where its isolated predecessor has started. If that one had an older copy of the data, its
+/// writes may have raised the counts past those of the lost run, which the new run would then seem to continue.
+fn name_predecessor(own: &mut Statement, previous: &Statement) {
+    let Numbering::Counted { lineage, mut from } = previous.numbering else { return };
+    let counts = previous.counts.map(|count| count.writes);
+    if counts == from {
+        return;
+    }
+
+    own.predecessors.clone_from(&previous.predecessors);
+    own.predecessors.push(Predecessor { run: previous.run, counts });
+    if own.predecessors.len() > PREDECESSORS_MAX {
+        from = own.predecessors.remove(0).counts;
+    }
+    own.numbering = Numbering::Counted { lineage, from };
 }
 
 /// A store that has lost commits no longer `holds` any write for certain, because it cannot tell which are gone.

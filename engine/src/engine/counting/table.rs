@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::run::{FIRST_INCARNATION, News, Run, first_run, reuses_numbers, supersedes};
+use super::run::{FIRST_INCARNATION, News, Run, first_run, reuses_numbers, shared_counts, supersedes};
 use crate::engine::context::ZONE_SCOPE;
 use crate::identity::NodeId;
 use crate::membership::{MEMBERS_MAX, Membership};
 use crate::time::Instant;
-use crate::wire::counts::{Numbering, Ranges, RunTag, Statement, WriteNumber, ZoneHash};
+use crate::wire::counts::{Ranges, RunTag, Statement, WriteNumber, ZoneHash};
 
 /// The table keeps no more runs of retired members.
 const RETIRED_MAX: usize = 256;
@@ -31,6 +31,8 @@ pub(super) struct Table {
     unnumbered: [i64; 2],
     /// For each scope: the changes of others that this node has stored in its present run.
     received: [u64; 2],
+    /// This node has been informed in its present run, so the table shows whether that run reuses numbers.
+    has_met_cluster: bool,
     /// Some member told no counts at the last review.
     pub(super) was_mixed: bool,
     /// When the last member that told no counts was upgraded or retired.
@@ -58,6 +60,7 @@ impl Table {
             latest: [run; 2],
             unnumbered: [0; 2],
             received: [0; 2],
+            has_met_cluster: false,
             was_mixed: false,
             upgraded_at: None,
             pending: Pending::default(),
@@ -148,9 +151,16 @@ impl Table {
         self.pending.save = true;
     }
 
-    /// Drops the unnumbered changes that no missing write explains. Changes and writes do not always match: a base
-    /// replaces many changes, one write stands for all of a backup, and healing fetches changes again.
-    pub(super) fn correct_unnumbered(&mut self) {
+    pub(super) const fn has_met_cluster(&self) -> bool {
+        self.has_met_cluster
+    }
+
+    /// Notes that the table has all that the cluster knows.
+    pub(super) fn note_informed(&mut self) {
+        self.pending.save |= !std::mem::replace(&mut self.has_met_cluster, true);
+
+        // No missing write explains the other unnumbered changes. Changes and writes do not always match: a base
+        // replaces many changes, one write stands for all of a backup, and healing fetches changes again.
         for scope in [0, ZONE_SCOPE] {
             let missing: u64 = self.lacking_any(scope).map(|run| run.count_missing(scope)).sum();
             self.unnumbered[scope] = self.unnumbered(scope).min(missing).cast_signed();
@@ -327,11 +337,11 @@ impl Table {
     /// An earlier run of this node has noted that already for a run that it has stored.
     fn hold_copied_writes(&mut self, lost: &Statement) {
         let own = self.own().statement.clone();
-        if let Numbering::Counted { from, .. } = own.numbering
+        if let Some(shared) = shared_counts(&own, lost)
             && reuses_numbers(&own, lost)
             && let Some(run) = self.runs.get_mut(&lost.run).filter(|run| !run.was_stored)
         {
-            for ((writes, copied), count) in run.writes.iter_mut().zip(from).zip(lost.counts) {
+            for ((writes, copied), count) in run.writes.iter_mut().zip(shared).zip(lost.counts) {
                 writes.held.insert(1, copied.min(count.writes));
             }
         }

@@ -185,8 +185,8 @@ pub struct Engine<D> {
     ids: IdCounters,
     /// The deliveries of changes between a leaf and its server.
     transfers: leaves::Transfers,
-    /// On a leaf: it has a session, and has caught up with its server in it.
-    follows_origin: bool,
+    /// On a leaf: until when it is complete without further news from its server.
+    leaf_complete_until: Option<Instant>,
     outputs: VecDeque<Output<D>>,
     /// When to write the member table to storage.
     save_members_at: Option<Instant>,
@@ -278,7 +278,7 @@ impl<D: Document> Engine<D> {
             circuits: Circuits::new(boot),
             ids: IdCounters::default(),
             transfers: leaves::Transfers::default(),
-            follows_origin: false,
+            leaf_complete_until: None,
             outputs: VecDeque::new(),
             save_members_at: None,
             idle_check_at: None,

@@ -4,6 +4,7 @@ use std::io::{BufReader, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use knot_server::config::Settings;
 use serde_json::{Value, json};
 use steps::leaves::fixture::{create, path};
 use support::accounts::{create_administrator, log_in, try_log_in};
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 use super::clock::Clock;
 use super::disk::FillableStorage;
 use super::proxy::{Mode, Proxy};
-use super::server::{JOIN_TIME_MAX, Server, cluster, settings};
+use super::server::{JOIN_TIME_MAX, Server, cluster, member_settings, next_member_settings, settings, standalone};
 
 const OFFLINE_LOGIN: Duration = Duration::from_secs(10);
 
@@ -92,6 +93,57 @@ fn a_leaf_confirms_a_write_only_once_its_server_has_stored_it() {
     });
 }
 
+#[test]
+fn a_leaf_is_complete_only_while_it_keeps_up() {
+    let clock = Clock::new();
+    let server = standalone(&clock);
+    let folder = TempDir::new().unwrap();
+    let storage = Arc::new(FillableStorage::open(folder.path()));
+    let settings = leaf_settings(&server, &server.running.url);
+    let leaf = clock.run(Server::start_on(storage.clone(), folder, settings));
+    clock.advance(JOIN_TIME_MAX);
+
+    for key in 0..40 {
+        server.client().put(&path(&format!("notes/{key}")), &json!({})).expect(201);
+        clock.advance(Duration::from_millis(500));
+        assert!(is_complete(&leaf), "after write {key}");
+    }
+
+    storage.set_full(true);
+    server.client().put(&path("notes/refused"), &json!({})).expect(201);
+    clock.advance(Duration::from_secs(4));
+    assert!(!is_complete(&leaf));
+
+    storage.set_full(false);
+    clock.advance_until("the leaf is complete again", Duration::from_secs(60), || is_complete(&leaf));
+    leaf.client().get(&path("notes/refused")).expect(200);
+}
+
+#[test]
+fn a_leaf_is_complete_only_while_its_server_is() {
+    let clock = Clock::new();
+    let folder = TempDir::new().unwrap();
+    let storage = Arc::new(FillableStorage::open(folder.path()));
+    let author = [clock.run(Server::start(member_settings("n0", &[], "")))];
+    let server = clock.run(Server::start_on(storage.clone(), folder, next_member_settings(&author, "")));
+    clock.advance(JOIN_TIME_MAX);
+    let leaf = start_leaf(&clock, &server, &server.running.url);
+    clock.advance_until("the leaf is complete", Duration::from_secs(10), || is_complete(&leaf));
+
+    storage.set_full(true);
+    author[0].client().put(&path("notes/a"), &json!({})).expect(201);
+    clock.advance(Duration::from_secs(10));
+    assert_eq!((&status(&leaf)["connected"], is_complete(&leaf)), (&json!(true), false));
+
+    storage.set_full(false);
+    clock.advance_until("the leaf is complete again", Duration::from_secs(60), || is_complete(&leaf));
+    leaf.client().get(&path("notes/a")).expect(200);
+}
+
+fn is_complete(leaf: &Server) -> bool {
+    leaf.client().get("/api/documents/notes").expect(200).json()["unconfirmed"] != true
+}
+
 fn status(leaf: &Server) -> Value {
     leaf.client().get("/api/leaf").expect(200).json()
 }
@@ -121,6 +173,13 @@ impl Office {
 
 /// Starts a leaf of the new user `ann`, which reaches `server` at `url`, and waits until it is in sync.
 fn start_leaf(clock: &Clock, server: &Server, url: &str) -> Server {
+    let leaf = clock.run(Server::start(leaf_settings(server, url)));
+    clock.advance(JOIN_TIME_MAX);
+    assert_eq!(status(&leaf)["synced"], true);
+    leaf
+}
+
+fn leaf_settings(server: &Server, url: &str) -> Settings {
     create_administrator(&server.client(), "ann");
     let ann = log_in(&server.client(), "ann");
     let token = create(&ann, "tokens", "token", &json!({"name": "laptop", "scopes": ["leaf"]}));
@@ -129,8 +188,5 @@ fn start_leaf(clock: &Clock, server: &Server, url: &str) -> Server {
         "[server.origin]\nserver = '{url}'\ntoken = '{token}'\ncollections = ['notes']\noffline_login = '{}s'",
         OFFLINE_LOGIN.as_secs(),
     );
-    let leaf = clock.run(Server::start(settings("laptop", &origin)));
-    clock.advance(JOIN_TIME_MAX);
-    assert_eq!(status(&leaf)["synced"], true);
-    leaf
+    settings("laptop", &origin)
 }

@@ -14,7 +14,7 @@
 //!
 //! In every stage, it can have a [`Gap`] for each member whose writes it may lack.
 //!
-//! A leaf has no members. It is complete while it follows a server of its cluster, and otherwise cannot tell.
+//! A leaf has no members. It is complete while it keeps up with a complete server, and otherwise cannot tell.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct Completeness {
     wall: Option<Wall>,
     /// Every member is alive, and this node holds what each has last reported.
     holds_last_reports: bool,
-    /// The node is a leaf that is offline, or has yet to catch up in its session.
+    /// The node is a leaf that does not keep up with a complete server.
     is_detached_leaf: bool,
 }
 
@@ -166,7 +166,8 @@ impl<D: Document> Engine<D> {
         let is_held = |member: Member| member.status == Status::Alive && self.holds_last_report(&member, scope);
         let holds_last_reports = self.expected_peers_of(scope).all(is_held);
 
-        let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !self.follows_origin;
+        let keeps_up = self.leaf_complete_until.is_some_and(|until| now <= until);
+        let is_detached_leaf = *scope == Scope::Global && self.replica.is_leaf() && !keeps_up;
         Completeness {
             stage: self.stage(now),
             gaps,
@@ -227,23 +228,26 @@ impl<D: Document> Engine<D> {
         !self.gaps_to(member, now).is_empty()
     }
 
-    /// The counted writes of a member that this node lacks in all its scopes together.
+    /// The counted writes that this node lacks in all its scopes together, and that may be only on the member's disk.
     #[doc(hidden)]
     #[must_use]
-    pub fn missing_writes_of(&self, member: &NodeId, now: Instant) -> Option<MissingWrites> {
-        sum_by_member(&self.gaps_to(member, now), self.membership.wall(now)).pop().filter(|missing| missing.writes > 0)
+    pub fn writes_at_stake(&self, member: &NodeId, now: Instant) -> Vec<MissingWrites> {
+        let mut missing = sum_by_member(&self.gaps_to(member, now), self.membership.wall(now));
+        missing.retain(|missing| missing.writes > 0);
+        missing
     }
 
     /// Stops waiting for the writes that this node lacks, unless they belong to a member's present run and that member
     /// is live. Returns them by scope, with a count of 0 for a member of which this node could not tell.
     ///
     /// The cluster keeps whatever some server holds, even if that server returns only later. Returns `None` and changes
-    /// nothing while a live peer has missing writes.
+    /// nothing while a live peer has missing writes, or while this node has yet to hear from its peers after its start.
     #[doc(hidden)]
     pub fn give_up_missing_writes(&mut self, now: Instant) -> Option<Vec<(Scope, Vec<MissingWrites>)>> {
         let peers =
             Peers { membership: &self.membership, sessions: &self.sessions, repair: &self.repair, faults: self.faults };
-        if self.counting.is_fetching(peers) || self.counting.awaits_live_member(peers, now) {
+        let awaits_counts = self.is_returning() && self.counting.expects_writes(peers);
+        if awaits_counts || self.counting.is_fetching(peers) || self.counting.awaits_live_member(peers, now) {
             return None;
         }
 
@@ -397,7 +401,8 @@ impl<D: Document> Engine<D> {
         self.counting.gaps(self.peers(), scope, now)
     }
 
-    /// The gaps to a member in all scopes. Once its run has ended, even its latest writes count.
+    /// The gaps that a member may be the last to fill, in all scopes. Once its run has ended, even its latest writes
+    /// count.
     fn gaps_to(&self, member: &NodeId, now: Instant) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for scope in &self.scopes {
@@ -406,10 +411,8 @@ impl<D: Document> Engine<D> {
             if in_scope.is_empty() {
                 in_scope.extend(self.gaps(scope, now).into_iter().filter(|gap| gap.member == *member));
             }
-            if others.iter().any(|gap| self.may_be_last_holder(member, scope, gap)) {
-                in_scope.push(Gap::unconfirmed(*member));
-            }
             gaps.append(&mut in_scope);
+            gaps.extend(others.into_iter().filter(|gap| self.may_be_last_holder(member, scope, gap)));
         }
         gaps
     }

@@ -50,14 +50,13 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     pub fn note_uplink(&mut self, is_online: bool, now: Instant) {
         self.run_expiry(super::expiry::InEvent::UplinkChanged(is_online), now);
-        self.follows_origin = false;
+        self.leaf_complete_until = None;
     }
 
-    /// On a leaf: reports that it has caught up in its session. It is then [complete](Engine::completeness) until that
-    /// ends.
+    /// On a leaf: reports until when it is [complete](Engine::completeness), unless its session ends first.
     #[doc(hidden)]
-    pub const fn note_caught_up(&mut self) {
-        self.follows_origin = true;
+    pub const fn note_complete_until(&mut self, until: Option<Instant>) {
+        self.leaf_complete_until = until;
     }
 
     /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.

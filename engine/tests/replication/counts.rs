@@ -166,7 +166,7 @@ fn a_goodbye_passes_a_backlog() {
 
     // A force-leave warns even of the writes that a complete server may still lack.
     let stopped = cluster.nodes[1].engine.me().record.clone();
-    assert_eq!(cluster.nodes[0].engine.missing_writes_of(&stopped.node, cluster.now).unwrap().writes, 30);
+    assert_eq!(cluster.nodes[0].engine.writes_at_stake(&stopped.node, cluster.now)[0].writes, 30);
 
     cluster.run(5_000);
     assert_eq!(missing(&cluster, 0, &zone()), [(1, 30)]);
@@ -339,6 +339,66 @@ fn a_copy_from_before_the_last_start_lacks_only_the_later_writes() {
 }
 
 #[test]
+fn an_older_copy_that_writes_and_restarts_in_isolation_does_not_hide_the_lost_writes() {
+    for restarts in [1, 4] {
+        let mut cluster = cluster(3);
+        write(&mut cluster, 1, &zone(), 0..3);
+        cluster.run(5_000);
+        let older = cluster.nodes[1].disk.clone();
+        stop(&mut cluster, 0, &[]);
+        write(&mut cluster, 1, &zone(), 3..8);
+        stop(&mut cluster, 1, &[0]);
+
+        cluster.start(1, older);
+        write_and_restart_in_isolation(&mut cluster, restarts);
+        cluster.heal();
+        cluster.restart(0);
+        cluster.run(DETECTION_MS);
+        assert_eq!([0, 1].map(|node| missing(&cluster, node, &zone())), [[(1, 5)]; 2]);
+    }
+}
+
+#[test]
+fn restarts_in_isolation_leave_no_gap_and_one_entry_for_each_member() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..3);
+    cluster.restart(1);
+    cluster.run(5_000);
+
+    write_and_restart_in_isolation(&mut cluster, 7);
+    cluster.heal();
+    cluster.run(DETECTION_MS);
+    assert_eq!([0, 1, 2].map(|node| answers(&cluster, node)), [["complete"; 2]; 3]);
+    assert_eq!([0, 1, 2].map(|node| runs(&cluster, node)), [3; 3]);
+}
+
+/// Server 1 takes ten writes before each restart.
+fn write_and_restart_in_isolation(cluster: &mut Cluster, restarts: usize) {
+    for round in 1..=restarts {
+        cluster.split(&[&[0], &[1]]);
+        write(cluster, 1, &zone(), 10 * round..10 * round + 10);
+        cluster.run(5_000);
+        cluster.restart(1);
+    }
+}
+
+#[test]
+fn a_restarted_server_gives_nothing_up_before_its_peers_can_answer() {
+    let mut cluster = cluster(3);
+    write(&mut cluster, 1, &zone(), 0..3);
+    cluster.run(5_000);
+
+    cluster.partition(&[0]);
+    cluster.restart(0);
+    cluster.run(1_000);
+    assert!(cluster.nodes[0].engine.give_up_missing_writes(cluster.now).is_none());
+
+    cluster.heal();
+    cluster.run(DETECTION_MS);
+    assert_eq!(give_up(&mut cluster, 0), 0);
+}
+
+#[test]
 fn writes_that_were_given_up_count_again_when_a_server_returns_with_them() {
     let mut cluster = cluster(3);
     stop(&mut cluster, 0, &[]);
@@ -466,6 +526,8 @@ fn the_writes_of_a_retired_member_stay_missing_while_a_stopped_one_may_hold_them
     cluster.run(5_000);
     assert_eq!(missing(&cluster, 0, &zone()), [(1, 12)]);
     assert!(cluster.nodes[0].engine.may_lack_last_writes(&holder, cluster.now));
+    let at_stake = cluster.nodes[0].engine.writes_at_stake(&holder, cluster.now);
+    assert_eq!(Vec::from_iter(at_stake.iter().map(|missing| (missing.member, missing.writes))), [(author, 12)]);
 
     cluster.nodes[0].engine.force_leave(&holder, false, cluster.now).unwrap();
     cluster.run(5_000);

@@ -20,6 +20,7 @@ mod checkpoint;
 mod connection;
 mod creations;
 mod documents;
+mod lag;
 mod mirror;
 mod probe;
 mod reason;

@@ -22,7 +22,8 @@
 //! - System records only travel to the leaf, as values. `Records` asks for those that differ.
 //!
 //! Release 4847fd2 ignores bytes after a message. Additions therefore follow it as an `Option`: a `Greeting` after the
-//! hello, `DroppedCreations` after a ping, and an `Addendum` after some messages of the hub.
+//! hello, `DroppedCreations` after a ping, and an `Addendum` after some messages of the hub. A `ServerState` follows
+//! the addendum of a pong.
 
 use std::fmt;
 
@@ -129,6 +130,13 @@ pub(super) enum Addendum {
     KeepsDeadlines,
     /// After the pong to a padded ping, with which netcheck loads the link. It needs no [`Greeting`].
     Padding(Bytes),
+}
+
+/// Follows the addendum of a pong, since 0.1.4. Later versions may only append fields.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct ServerState {
+    /// The server holds all global writes of its cluster, apart from those of the last few seconds.
+    pub(super) is_complete: bool,
 }
 
 /// A message from the leaf. The hub answers each with one [`Response`].

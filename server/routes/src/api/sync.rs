@@ -95,9 +95,9 @@ fn describe_missing(engine: &ServerEngine, missing: &knot_engine::MissingWrites)
     })
 }
 
-/// The writes of a member that this server lacks in all its scopes.
+/// The writes that this server lacks in all its scopes, and that may be only on the member's disk.
 pub(super) fn missing_of(engine: &ServerEngine, member: NodeId, now: Instant) -> Vec<MissingWrites> {
-    engine.missing_writes_of(&member, now).iter().map(|missing| describe_missing(engine, missing)).collect()
+    engine.writes_at_stake(&member, now).iter().map(|missing| describe_missing(engine, missing)).collect()
 }
 
 async fn give_up(State(api): State<Shared>, uri: Uri) -> Result<Json<GivenUp>, ApiError> {

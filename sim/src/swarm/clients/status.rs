@@ -12,6 +12,8 @@ use crate::swarm::scenario::Step;
 
 /// A server has announced a write to its leaves after this time.
 const ANNOUNCED_WITHIN: Duration = Duration::from_millis(500);
+/// A complete leaf has the writes that its server held this long ago: it pings every 5 s, and may then lag for 3 s.
+const LEAF_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// Asks a machine when it last agreed with each peer, and reads the step's document on both sides.
 pub(super) async fn compare(client: &Client, step: Step) {
@@ -26,6 +28,9 @@ pub(super) async fn compare(client: &Client, step: Step) {
     let nodes = &client.swarm.scenario.nodes;
     for peer in rows(&status["peers"]) {
         let Some(node) = holders.iter().copied().find(|node| peer["name"] == nodes[*node].name) else { continue };
+        if own.is_on_leaf {
+            ask_leaf_list(client, &step, node, &peer["name"]).await;
+        }
         let Some(agreed) = last_agreement(peer, sent) else { continue };
 
         let theirs = reads::lookup(client, node, &target, &request).await;
@@ -67,13 +72,31 @@ async fn is_ready_with_data(client: &Client, server: usize) -> bool {
         && client.get(server, "/readyz").await.is_ok()
 }
 
-/// Asks for a list of the step's collection, which has a flag unless the server is complete.
+/// Asks for a list of the step's collection, which has a flag unless the machine is complete.
+async fn is_list_complete(client: &Client, step: &Step) -> Option<bool> {
+    let path = format!("{}?values=false&limit=1", collection_path(step.zone.as_deref(), &step.collection));
+    let page = client.get(step.node, &path).await.ok()?;
+    Some(page["incomplete"] != true && page["unconfirmed"] != true)
+}
+
+/// A leaf whose list is complete claims to have the earlier writes of its server, which has that name.
+async fn ask_leaf_list(client: &Client, step: &Step, server: usize, name: &Value) {
+    let agreed = Instant::ZERO + client.now().since(Instant::ZERO + LEAF_LAG_MAX);
+    if is_list_complete(client, step).await != Some(true) {
+        return;
+    }
+
+    let target = step.target();
+    let lookup = reads::lookup(client, step.node, &target, &reads::request_for(&target)).await;
+    let has_stayed = read_status(client, step.node).await.is_some_and(|status| status["peers"][0]["name"] == *name);
+    if has_stayed {
+        client.history.lock().claims.push(SyncClaim { step: step.clone(), agreed, author: server, lookup });
+    }
+}
+
 async fn ask_list(client: &Client, step: Step) {
     let at = client.now();
-    let path = format!("{}?values=false&limit=1", collection_path(step.zone.as_deref(), &step.collection));
-    let Ok(page) = client.get(step.node, &path).await else { return };
-
-    let is_complete = page["incomplete"] != true && page["unconfirmed"] != true;
+    let Some(is_complete) = is_list_complete(client, &step).await else { return };
     record(
         client,
         CompletenessAnswer { step, at, is_list: true, is_complete, is_ready_with_data: false, lookup: None },

@@ -34,12 +34,12 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
 use crate::accounts::{Coverage, Secret};
-use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_extended, timed_out};
+use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_twice_extended, timed_out};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::Problem;
 use crate::leaves::wire::{
     Addendum, BATCH_MAX, Creation, Credential, DroppedCreations, FromHub, Grant, Greeting, Hello, PADDING, Pull,
-    Pulled, Request, Response, VERSION,
+    Pulled, Request, Response, ServerState, VERSION,
 };
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -65,6 +65,8 @@ pub(super) struct Connection {
     pub(super) owes_request: bool,
     /// The hub's changes from before this time are in `changed`, or call for a comparison.
     pub(super) announced_until: Option<Instant>,
+    /// An announcement was full, and no later one has shown that the hub has nothing left to announce.
+    pub(super) may_hold_back: bool,
     /// When the last answered request was sent. `None` if the announcement after its response has left changes out.
     asked_at: Option<Instant>,
     /// How long the hub may be silent while a response is due.
@@ -77,6 +79,8 @@ pub(super) struct Connection {
     pub(super) is_copied: bool,
     /// The last pong said that all members understand a change which keeps its document's deadline.
     pub(super) keeps_deadlines: bool,
+    /// The last pong said that the server is complete. A release before 0.1.4 says nothing, and counts as complete.
+    pub(super) is_server_complete: bool,
     /// The welcome said that the server lacks this leaf's last push.
     pub(super) is_push_lost: bool,
     /// The current boot of the server, then those of other live members. Release 4847fd2 reports none.
@@ -124,7 +128,7 @@ impl Connection {
         let open = async {
             let mut link = Link::new(dial(server.to_owned()).await?);
             link.send(&(hello, greeting)).await?;
-            let (FromHub::Grant(grant), addendum) = receive(&mut link).await? else { return Err(unexpected()) };
+            let (FromHub::Grant(grant), addendum, _) = receive(&mut link).await? else { return Err(unexpected()) };
             Ok(Self::new(link, grant, addendum))
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?
@@ -140,12 +144,14 @@ impl Connection {
             must_compare: true,
             owes_request: false,
             announced_until: None,
+            may_hold_back: false,
             asked_at: None,
             response_timeout: SILENCE_MAX,
             token_actor: None,
             url: None,
             is_copied: false,
             keeps_deadlines: false,
+            is_server_complete: true,
             is_push_lost: false,
             runs: Vec::new(),
         };
@@ -256,6 +262,7 @@ impl Connection {
                 // The hub announces its changes after each response, so they have arrived before the next one.
                 if let Some(previous) = self.asked_at.replace(asked_at) {
                     self.announced_until = Some(previous);
+                    self.may_hold_back = false;
                 }
                 self.owes_request = false;
                 self.link.silence_max = SILENCE_MAX;
@@ -266,7 +273,11 @@ impl Connection {
 
     /// Receives one message. It returns a response, and notes any other message in `self`. This is cancel safe.
     pub(super) async fn receive(&mut self) -> Result<Option<(Response, Option<Addendum>)>, Ended> {
-        let (message, addendum) = receive(&mut self.link).await?;
+        let (message, addendum, server_state) = receive(&mut self.link).await?;
+        if let Some(state) = server_state {
+            self.is_server_complete = state.is_complete;
+        }
+
         match message {
             FromHub::Response(response) => return Ok(Some((response, addendum))),
             FromHub::Denied { .. } => return Err(unexpected()),
@@ -281,6 +292,7 @@ impl Connection {
                 // A full announcement may have left changes out.
                 if changed.len() >= knob!("leaf_batch", BATCH_MAX) {
                     self.asked_at = None;
+                    self.may_hold_back = true;
                 }
                 self.changed.extend(changed);
                 self.owes_request = true;
@@ -295,9 +307,9 @@ impl Connection {
 }
 
 /// Receives one message, and returns a denial as an error. This is cancel safe.
-async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> {
-    match decode_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
-        (FromHub::Denied { problem, cluster, signs_out }, addendum) => {
+async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>, Option<ServerState>), Ended> {
+    match decode_twice_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
+        (FromHub::Denied { problem, cluster, signs_out }, addendum, _) => {
             let is_token_lost = matches!(addendum, Some(Addendum::TokenLost));
             let is_push_lost = matches!(addendum, Some(Addendum::PushLost));
             Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost, is_push_lost })

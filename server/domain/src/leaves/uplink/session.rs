@@ -9,6 +9,7 @@
 //! | compare | finds all other differences, by comparing sums over *buckets*, which are ranges of name hashes |
 //! | [`Backlog`] | pulls and pushes one batch of documents |
 //! | [`Checkpoint`] | finds a moment whose writes both sides have exchanged |
+//! | [`Lag`] | tells the engine whether the leaf keeps up with a complete server |
 //! | ping | tests the link, and lets the hub announce more: it announces only once after each request |
 //!
 //! The leaf is *in doubt* from a sign that the cluster was restored from a backup until its next complete sync. A *run*
@@ -33,6 +34,7 @@ use super::checkpoint::Checkpoint;
 use super::connection::{Connection, Ended, unexpected};
 use super::creations;
 use super::documents::Backlog;
+use super::lag::Lag;
 use super::mirror::Mirror;
 use super::reason::Reason;
 use super::resend::Resend;
@@ -87,6 +89,9 @@ pub(super) struct UplinkSession<'a> {
     resend: Resend,
     backlog: Backlog<'a>,
     checkpoint: Checkpoint,
+    lag: Lag,
+    /// Until when the engine takes the leaf for complete.
+    complete_until: Option<Instant>,
     edits: broadcast::Receiver<Summary>,
     /// Local updates to check for unsent changes. `None` checks all documents.
     edited: Option<Vec<DocumentId>>,
@@ -116,6 +121,8 @@ impl<'a> UplinkSession<'a> {
             resend: Resend::default(),
             backlog: Backlog::new(store, node, selection.clone()),
             checkpoint: Checkpoint::default(),
+            lag: Lag::default(),
+            complete_until: None,
             selection,
             has_compared: false,
             edits: store.handle().subscribe(),
@@ -203,6 +210,10 @@ impl<'a> UplinkSession<'a> {
             self.edited = None;
         }
 
+        if self.connection.must_compare || !self.connection.changed.is_empty() {
+            self.lag.handle_announcement(Instant::now());
+            self.publish_lag().await?;
+        }
         self.queue_changed().await?;
         if let Some(at) = self.connection.announced_until
             && self.knows_all_differences()
@@ -212,9 +223,10 @@ impl<'a> UplinkSession<'a> {
 
         let has_worked = self.transfer().await?;
         if let Some(at) = self.checkpoint.take_reached(&self.backlog) {
+            self.lag.handle_checkpoint(at);
             self.confirm(at).await?;
         }
-        let all_announced_at = self.ping_if_due().await?;
+        let all_announced_at = self.ping_if_due(has_worked).await?;
 
         if !has_worked {
             // List the late edits that cannot be replayed. The others need another pull of their documents.
@@ -228,12 +240,16 @@ impl<'a> UplinkSession<'a> {
             self.note_fetched().await?;
         }
 
-        let Connection { is_grant_new, changed, must_compare, .. } = &self.connection;
-        let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
+        let Connection { is_grant_new, changed, must_compare, may_hold_back, .. } = &self.connection;
+        let is_busy = has_worked || *is_grant_new || *must_compare || *may_hold_back || !changed.is_empty();
+        if !is_busy && self.backlog.retry_at.is_none() {
+            self.lag.handle_idle();
+        }
+        self.publish_lag().await?;
+
         if !is_busy && !self.has_synced {
             self.has_synced = true;
             sometimes!("leaf caught up");
-            self.store.handle().look(|engine, _| engine.note_caught_up()).await?;
         }
         if self.has_synced && self.connection.link.has_progress {
             self.connection.response_timeout = RESPONSE_TIMEOUT;
@@ -264,17 +280,32 @@ impl<'a> UplinkSession<'a> {
         Ok(has_resent || has_compared_batch || has_transferred)
     }
 
-    /// Pings if it is time, or if the hub waits for a request. Returns the time of a ping whose pong proves that all
-    /// earlier changes were announced.
-    async fn ping_if_due(&mut self) -> Result<Option<Instant>, Ended> {
+    /// Pings if it is time, or if the hub waits for a request or may have more to announce. Returns the time of a ping
+    /// whose pong proves that all earlier changes were announced.
+    async fn ping_if_due(&mut self, has_worked: bool) -> Result<Option<Instant>, Ended> {
         let now = Instant::now();
         // After an announcement, the hub holds back further ones until the next request (`owes_request`). At any other
         // time, it announces every earlier change before its pong.
         let proves_all_announced = self.ping_at <= now && !self.connection.owes_request;
-        if self.connection.owes_request || proves_all_announced {
+        let awaits_announcement = self.connection.may_hold_back && !has_worked;
+        if self.connection.owes_request || proves_all_announced || awaits_announcement {
             self.ping(&Request::Ping).await?;
         }
         Ok(proves_all_announced.then_some(now))
+    }
+
+    /// Tells the engine until when the leaf is complete. That time also passes during a transfer that takes long.
+    async fn publish_lag(&mut self) -> Result<(), Stopped> {
+        let until = self.lag.complete_until();
+        if std::mem::replace(&mut self.complete_until, until) == until {
+            return Ok(());
+        }
+
+        let note = move |engine: &mut ServerEngine, now: knot_engine::Instant| {
+            let left = until.and_then(|until| until.checked_duration_since(Instant::now()));
+            engine.note_complete_until(left.map(|left| now + left));
+        };
+        self.store.handle().look(note).await
     }
 
     /// Updates the status and the warnings at the end of a step.
@@ -504,6 +535,7 @@ impl<'a> UplinkSession<'a> {
 
     /// Sends a ping or a report, and stores the news of its pong.
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
+        let sent_at = Instant::now();
         let Response::Pong { leaves, servers } = self.connection.ping(request).await? else { return Err(unexpected()) };
         let now = self.store.clock.now();
         self.store.monitor.observed().last_contact = Some(now);
@@ -520,6 +552,7 @@ impl<'a> UplinkSession<'a> {
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
         self.leaves = leaves;
         self.ping_at = Instant::now() + interval;
+        self.lag.handle_pong(self.connection.is_server_complete, sent_at + interval);
 
         if let Some(servers) = servers {
             self.store.monitor.update(|status| status.servers.clone_from(&servers));

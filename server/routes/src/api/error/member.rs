@@ -24,7 +24,7 @@ pub enum MemberError {
     /// The number of unplaced edits, which exist only on this server.
     HasUnplaced(usize),
     NotEvicted,
-    /// A peer is supplying writes that this server lacks.
+    /// A peer is supplying writes that this server lacks, or may be about to.
     StillFetching,
     Check(CheckError),
 }
@@ -63,7 +63,7 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
         ),
         MemberError::StillFetching => parts(
             StatusCode::CONFLICT,
-            "a live peer has missing writes, which may still arrive",
+            "the missing writes may still arrive: a live peer has them, or this server has only just started",
             "retry later; if the count in `knot status` does not fall, run `knot netcheck`",
         ),
         MemberError::OnlyReplica => parts(

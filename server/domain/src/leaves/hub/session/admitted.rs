@@ -15,7 +15,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use knot_engine::documents::{CHANGE_BYTES_MAX, DocumentId};
+use knot_engine::documents::{CHANGE_BYTES_MAX, DocumentId, Scope};
 use knot_engine::knob;
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
@@ -32,7 +32,8 @@ use crate::leaves::roster::{Report, RosterEntry};
 use crate::leaves::selection::SyncSet;
 use crate::leaves::status::{Login, LoginError, Problem};
 use crate::leaves::wire::{
-    Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, PADDING, Request, Response, WINDOW_BYTES,
+    Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, PADDING, Request, Response, ServerState,
+    WINDOW_BYTES,
 };
 
 /// Leaves room for a window, one more change, and the names of the documents.
@@ -72,6 +73,8 @@ struct Conversation {
     is_report_due: bool,
     /// What follows the next response.
     addendum: Option<Addendum>,
+    /// What follows that addendum.
+    server_state: Option<ServerState>,
     /// Whether the session has ever exceeded its budget.
     is_throttled: bool,
 }
@@ -85,6 +88,7 @@ impl Conversation {
             report: Report::default(),
             is_report_due: false,
             addendum: None,
+            server_state: None,
             is_throttled: false,
         }
     }
@@ -136,7 +140,8 @@ impl HubSession<'_> {
                 }
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
                     let response = link.while_working(Box::pin(self.on_message(bytes?, &mut conversation))).await?;
-                    link.send(&(FromHub::Response(response), conversation.addendum.take())).await?;
+                    let addendum = conversation.addendum.take();
+                    link.send(&(FromHub::Response(response), addendum, conversation.server_state.take())).await?;
                     may_announce = conversation.has_reported;
                 }
                 _ = recent.changed(), if may_announce => {}
@@ -288,8 +293,12 @@ impl HubSession<'_> {
 
     /// Answers a ping or a report, and keeps the leaf's entry in the roster current.
     async fn pong(&self, conversation: &mut Conversation) -> Result<Response, Problem> {
+        let query = |engine: &ServerEngine, now| {
+            (engine.has_earlier_member(), engine.completeness(&Scope::Global, now).is_complete())
+        };
+        let (has_earlier_member, is_complete) = self.hub.store.handle().query(query).await?;
+        conversation.server_state = Some(ServerState { is_complete });
         // The leaf may write changes that keep a deadline only if no member runs a release that would misread them.
-        let has_earlier_member = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
         conversation.addendum = (self.welcome.is_some() && !has_earlier_member).then_some(Addendum::KeepsDeadlines);
 
         if conversation.has_reported {

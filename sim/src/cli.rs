@@ -106,7 +106,7 @@ impl CliError {
                 None => "`knot-sim list` shows every name; a seed is a number".to_owned(),
             }),
             Self::BadScenario { .. } => {
-                Some("`knot-sim scenario 1` prints an example; docs/reference/scenarios.md lists the keys, and docs/simulate/swarm.md those of [swarm]".to_owned())
+                Some("`knot-sim scenario 1` prints an example; docs/reference/scenarios.md lists the keys".to_owned())
             }
             Self::Write { what, .. } if what == STDOUT => None,
             Self::Write { .. } => Some("choose a writable path with --out, --page or --junit".to_owned()),

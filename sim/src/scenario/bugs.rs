@@ -23,7 +23,7 @@ impl Bugs {
     }
 }
 
-/// A planted bug outside the engine. `docs/simulate/swarm.md` names the promise that each one breaks.
+/// A planted bug outside the engine. `docs/reference/simulator-checks.md` names the promise that each one breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]

@@ -59,7 +59,7 @@ const EVER: Instant = Instant::from_micros(u64::MAX);
 /// Why a promise does not apply to a case, if there is such a reason.
 type Excuse = Option<&'static str>;
 
-/// A guarantee of the manual. `docs/simulate/swarm.md` states each one.
+/// A guarantee of the manual. `docs/reference/simulator-checks.md` states each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(into = "&str")]
 pub(crate) enum Promise {

@@ -40,8 +40,8 @@ fn a_leaf_that_can_store_nothing_ends_its_logins() {
 /// The manual's table names each promise with its bugs. The corpus has a file for each bug.
 #[test]
 fn the_checkers_find_planted_bugs() {
-    let (_, manual) =
-        include_str!("../../../docs/simulate/swarm.md").split_once("| Planted bugs |\n").expect("it has the table");
+    let page = include_str!("../../../docs/reference/simulator-checks.md");
+    let (_, manual) = page.split_once("| Planted bugs |\n").expect("it has the table");
     let rows = manual.lines().skip(1).take_while(|line| line.starts_with('|'));
     let rows: Vec<Vec<&str>> = rows.map(|row| row.split('|').map(str::trim).collect()).collect();
     assert!(rows.len() >= 24);

@@ -45,4 +45,4 @@ mod wiring;
 
 #[doc(hidden)]
 pub use self::defects::GrantDefect;
-pub use knot_spaces::{nearest, zones};
+pub use knot_records::{nearest, zones};

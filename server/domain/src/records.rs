@@ -11,8 +11,8 @@ pub(crate) mod fields;
 pub(crate) mod follower;
 pub(crate) mod store;
 
-pub(crate) use knot_spaces::records::{difference, is_deleted};
-pub use knot_spaces::records::{patch, read};
+pub(crate) use knot_records::records::{difference, is_deleted};
+pub use knot_records::records::{patch, read};
 
 /// The declaration of a kind of replicated record.
 // Defined in a higher layer, because a declaration names permissions and the directory.

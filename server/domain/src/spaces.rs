@@ -30,6 +30,8 @@ pub mod web_ports;
 
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use knot_records::audience::Audience;
 pub use knot_spaces::auto_stop::StopCause;
 pub use knot_spaces::containers::{Containers, Doing, Hosting};
 pub use knot_spaces::index::{Facts, Known, SERVERS, SPACE_STUBS, Stub};
@@ -39,7 +41,7 @@ pub use knot_spaces::record::{NAME_BYTES_MAX, SPACE_STATES, SPACES, Shown};
 pub use knot_spaces::server_variables::{ServerVariables, base_image_registry, wildcard_domain};
 pub use knot_spaces::{agent, placement, record, runtime, spec};
 #[doc(hidden)]
-pub use knot_spaces::{choices::Audience, nomad, time_zone};
+pub use knot_spaces::{nomad, time_zone};
 
 pub use self::condition::{AutoStop, Condition, OpenPort};
 pub use self::host::{Sockets, Source};

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use knot_records::audience::Audience;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -17,43 +18,10 @@ pub const POSTPONEMENT_MS_MAX: i64 = 24 * 3_600_000;
 /// How many web ports an owner can open beside those of the template.
 pub const OWN_PORTS_MAX: usize = 16;
 
-/// Who may open a web port. Each includes the ones before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Audience {
-    /// The users who may enter the space.
-    #[default]
-    Private,
-    /// The users with whom the space is shared.
-    Shared,
-    /// All users who may use spaces.
-    Users,
-    /// No login is needed.
-    Public,
-}
-
-impl Audience {
-    pub const ALL: [Self; 4] = [Self::Private, Self::Shared, Self::Users, Self::Public];
-
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Private => "private",
-            Self::Shared => "shared",
-            Self::Users => "users",
-            Self::Public => "public",
-        }
-    }
-
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|audience| audience.name() == name)
-    }
-
-    /// The merge patch that stores this choice.
-    #[must_use]
-    pub fn patch(self, record: &SpaceRecord, port: u16) -> Value {
-        json!({"web_ports": {port.to_string(): format!("{} {}", self.name(), record.user_id)}})
-    }
+/// The merge patch that stores who may open a web port.
+#[must_use]
+pub fn audience_patch(audience: Audience, record: &SpaceRecord, port: u16) -> Value {
+    json!({"web_ports": {port.to_string(): format!("{} {}", audience.name(), record.user_id)}})
 }
 
 /// A web port that the owner has opened, and that the template does not name. It is always private.

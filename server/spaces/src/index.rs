@@ -7,20 +7,20 @@
 
 use std::collections::BTreeMap;
 
+use knot_records::audience::Audience;
+pub use knot_records::collections::SERVERS;
+use knot_records::records;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::agent::Reports;
-use super::choices::{Audience, Choices, OwnPort, Postponement};
+use super::choices::{Choices, OwnPort, Postponement};
 use super::notes::{Failure, Notes};
 use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord, Wanted};
-use crate::records;
 use crate::templates::{Platform, Rules, TEMPLATES, Template};
 
 /// [`Stub`]s by space id.
 pub const SPACE_STUBS: &str = "knot.space-stubs";
-/// [`Facts`] by server id.
-pub const SERVERS: &str = "knot.servers";
 /// The field of a record in [`SERVERS`] by which other servers recognize that server's admin token.
 #[doc(hidden)]
 pub const ADMIN_TOKEN_DIGEST: &str = "admin_token_digest";

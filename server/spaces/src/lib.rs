@@ -24,17 +24,17 @@ pub mod choices;
 pub mod containers;
 pub mod index;
 pub mod inside;
-pub mod nearest;
 #[doc(hidden)]
 pub mod nomad;
 pub mod notes;
 pub mod placement;
 pub mod record;
-pub mod records;
 pub mod runtime;
 pub mod server_variables;
 pub mod spec;
 pub mod templates;
 #[doc(hidden)]
 pub mod time_zone;
-pub mod zones;
+
+// Released paths. Code in this crate imports them from `knot_records`.
+pub use knot_records::{nearest, records, zones};

@@ -4,13 +4,13 @@
 //! Earlier releases ignore them, and leave them unchanged when they rewrite the report. Each note therefore names the
 //! start or the container that it describes. Times are Unix milliseconds.
 
+use knot_records::records;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::agent;
 use crate::auto_stop::StopCause;
 use crate::record::Report;
-use crate::records;
 
 /// The number of lines that a [`Failure`] keeps.
 pub const LINES_MAX: usize = 20;

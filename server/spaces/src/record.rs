@@ -7,15 +7,14 @@
 use std::collections::BTreeMap;
 
 use knot_engine::documents::Scope;
+pub use knot_records::collections::SPACES;
+use knot_records::nearest::nearest;
+use knot_records::records;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::nearest::nearest;
-use crate::records;
 use crate::templates::{Complaint, Template, VALUE_BYTES_MAX};
 
-/// Records by space id.
-pub const SPACES: &str = "knot.spaces";
 /// Reports by `{space}.{server}`.
 pub const SPACE_STATES: &str = "knot.space-states";
 

@@ -20,6 +20,8 @@ mod volume_names;
 mod volumes;
 mod warnings;
 
+pub use knot_records::collections::{TEMPLATE_VARIABLES, TEMPLATES};
+
 pub use self::check::{check, check_variable};
 pub(crate) use self::definition::{NOMAD, Rules};
 pub use self::file::{FileFormat, Mistake, TemplateFile, to_toml, to_yaml};
@@ -29,7 +31,7 @@ pub use self::ports::PortRule;
 pub(crate) use self::ports::{PORTS_MAX, port_rules, range_text};
 pub use self::record::{
     Complaint, CustomField, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Port,
-    ScheduleDay, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, effective,
+    ScheduleDay, Template, TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, effective,
 };
 pub(crate) use self::secrets::HIDDEN;
 pub use self::values::{Bind, Device, PortMapping, Protocol};

@@ -2,11 +2,11 @@
 
 use knot_engine::archive::ArchiveEntry;
 use knot_engine::documents::Scope;
+use knot_records::collections::SERVERS;
 
 use crate::accounts::ELAPSED;
 use crate::coordinator::TASKS;
 use crate::leaves::LEAVES;
-use crate::spaces::SERVERS;
 
 /// These describe the old cluster's servers, task runs and connections. With the old record of its last backup, for
 /// example, a new cluster would skip its first one. Evictions are kept, since the new cluster may use the old key.

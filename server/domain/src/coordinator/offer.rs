@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use knot_engine::membership::{Record, Status};
 use knot_node::handle::{ServerEngine, Stopped};
-use knot_spaces::index::SERVERS;
+use knot_records::collections::SERVERS;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::AccountError;

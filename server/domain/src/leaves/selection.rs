@@ -2,11 +2,11 @@
 
 use knot_engine::Wall;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
+use knot_records::collections::{TEMPLATE_VARIABLES, TEMPLATES};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::quota::matches_collection;
 use crate::accounts::{Access, Coverage, GROUPS, OWN_COLLECTIONS, ROLES, USERS};
-use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 /// The zone of every leaf.
 pub const ZONE: &str = "leaf";

@@ -3,7 +3,8 @@
 //! A *resident* space has its record only in its zone. Other zones see its *stub*, a global record with the owner and
 //! the zone.
 
-use knot_spaces::choices::{Audience, OwnPort};
+use knot_records::audience::Audience;
+use knot_spaces::choices::OwnPort;
 use knot_spaces::index::Stub;
 use knot_spaces::record::SpaceRecord;
 

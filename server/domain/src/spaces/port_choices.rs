@@ -4,7 +4,8 @@
 //! opening it needs the right to forward that port. That matters with `network: host`, where the container's loopback
 //! address is the server's: only the author of a template can show such a port to others.
 
-use knot_spaces::choices::{Audience, OWN_PORTS_MAX, OwnPort};
+use knot_records::audience::Audience;
+use knot_spaces::choices::{OWN_PORTS_MAX, OwnPort, audience_patch};
 use knot_spaces::inside::SshLogin;
 use knot_spaces::record::SpaceRecord;
 use serde_json::Value;
@@ -51,7 +52,7 @@ impl PortChoice {
             return Err(Refusal::invalid("audience", "the owner is blocked, or lacks Share Spaces"));
         }
         let details = format!("set web port {port} of the space {} to {}", record.name, audience.name());
-        Ok((audience.patch(record, port), details))
+        Ok((audience_patch(audience, record, port), details))
     }
 
     fn check_own_port(self, directory: &Directory, record: &SpaceRecord, ports: &[WebPort]) -> Result<(), Refusal> {

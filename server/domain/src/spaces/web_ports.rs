@@ -25,7 +25,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use hyper::Uri;
-use knot_spaces::choices::Audience;
+use knot_records::audience::Audience;
 use knot_spaces::record::SpaceRecord;
 
 use super::SpacesParts;

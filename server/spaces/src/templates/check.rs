@@ -6,6 +6,7 @@
 //! A `Definition` is a `Template` with the newer keys for which that released type has no field, such as
 //! `idle_timeout`.
 
+use knot_records::zones::{self, ZonesError};
 use serde_json::Value;
 
 use super::definition::{Definition, NOMAD, Rules};
@@ -15,7 +16,6 @@ use super::schema::Reader;
 use super::tree::{self, Diagnostic};
 use super::variables::{Known, is_word};
 use super::{job, job_file};
-use crate::zones::{self, ZonesError};
 
 /// Returns all errors that do not depend on a space. `variables` lists the defined template variables; `None` accepts
 /// any.
@@ -55,12 +55,7 @@ fn check_zones(zones: &[String]) -> Vec<Complaint> {
 }
 
 fn zone_complaint(error: &ZonesError) -> Complaint {
-    let field = match error {
-        ZonesError::NoZone { at, .. } | ZonesError::Both { at, .. } | ZonesError::Unknown { at, .. } => {
-            format!("zones[{at}]")
-        }
-        ZonesError::TooMany(_) => "zones".to_owned(),
-    };
+    let field = error.index().map_or_else(|| "zones".to_owned(), |at| format!("zones[{at}]"));
 
     // Only the text of `TooMany` has no hint.
     let text = error.to_string();

@@ -6,11 +6,11 @@
 
 use std::ops::Deref;
 
+use knot_records::records;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::record::Template;
-use crate::records;
 
 /// The fields that turn terminals, SSH and commands on or off.
 pub const SWITCHES: [&str; 3] = ["with_terminal", "with_ssh", "with_run_command"];

@@ -6,6 +6,9 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use knot_records::nearest::nearest;
+use knot_records::records;
+use knot_records::zones::ZONES_MAX;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 use serde_json::{Value, json};
@@ -20,9 +23,6 @@ use super::schema::{Key, Kind, Reader, any};
 use super::tree::{self, Diagnostic, Node};
 use super::warnings::omitted_switches;
 use crate::auto_stop::minute_of_day;
-use crate::nearest::nearest;
-use crate::records;
-use crate::zones::ZONES_MAX;
 
 /// The schema, in export order.
 pub(super) const KEYS: [Key; 29] = [

@@ -4,16 +4,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use knot_records::{records, zones};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::tree;
-use crate::{records, zones};
-
-/// The collection of [`Template`]s, by id.
-pub const TEMPLATES: &str = "knot.templates";
-/// The collection of [`TemplateVariable`]s, by id. The document API never serves it.
-pub const TEMPLATE_VARIABLES: &str = "knot.template-variables";
 
 /// The size limit of the names of templates, variables, custom fields and ports.
 pub const NAME_BYTES_MAX: usize = 64;

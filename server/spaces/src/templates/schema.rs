@@ -5,11 +5,11 @@
 
 use std::ops::Range;
 
+use knot_records::nearest::nearest;
 use serde_json::Map;
 
 use super::tree::{Diagnostic, Name, Node, Value};
 use super::{lookalike, variables};
-use crate::nearest::nearest;
 
 /// Checks a text. Errors have the form `message: hint`.
 pub(crate) type Rule = fn(&str) -> Result<(), String>;

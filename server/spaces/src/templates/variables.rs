@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use knot_records::nearest::nearest;
+
 use super::tree::Diagnostic;
 use super::user_values::{Placed, Position, Rejection, is_chosen_by_user};
-use crate::nearest::nearest;
 
 const OPEN: &str = "${{";
 const CLOSE: &str = "}}";

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditError, EditRequest, ReadError};
 use knot_node::handle::Submission;
-use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
+use knot_records::collections::{TEMPLATE_VARIABLES, TEMPLATES};
 use serde_json::{Value, json};
 
 use crate::accounts::caller::Caller;

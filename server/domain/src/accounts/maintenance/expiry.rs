@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Edit, Scope};
 use knot_engine::{EditError, Precondition, ReadError, Retention, Summary};
-use knot_spaces::index::SERVERS;
+use knot_records::collections::SERVERS;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -8,9 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use knot_spaces::choices::Audience;
-use knot_spaces::record::SPACES;
-use knot_spaces::templates::TEMPLATES;
+use knot_records::audience::Audience;
+use knot_records::collections::{SPACES, TEMPLATES};
 use serde_json::{Value, json};
 
 use super::decisions::Decision;

@@ -13,6 +13,7 @@ use knot_engine::knob;
 use knot_engine::{Summary, Wall};
 use knot_node::handle::{Handle, Stopped};
 use knot_node::ordered;
+use knot_records::collections::{TEMPLATE_VARIABLES, TEMPLATES};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -22,7 +23,6 @@ use crate::leaves::catalog::{Catalog, CatalogEntry};
 use crate::leaves::selection::SyncSet;
 use crate::leaves::wire::{BATCH_MAX, FromHub};
 use crate::records::store::RecordStore;
-use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 const PAGE: usize = 512;
 const RECENT_MAX: usize = 16_384;

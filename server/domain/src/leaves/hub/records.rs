@@ -186,7 +186,7 @@ fn encode(directory: &Directory, template: Template) -> EncodedTemplate {
 /// A template's record, which also has the fields of its rules.
 fn template_record(template: &Template, rules: &Rules) -> Arc<Record> {
     let mut document = json!(template);
-    if let Some(Value::Object(fields)) = knot_spaces::records::patch(&json!({}), rules) {
+    if let Some(Value::Object(fields)) = crate::records::patch(&json!({}), rules) {
         for (name, value) in fields {
             document[name] = value;
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use knot_api::build;
 use knot_api::inside::{Open, Reason, SpaceAccess};
-use knot_spaces::choices::Audience;
+use knot_records::audience::Audience;
 use knot_spaces::record::SpaceRecord;
 use knot_spaces::templates::definition::Rules;
 use serde::{Deserialize, Serialize};

@@ -63,6 +63,17 @@ pub enum ZonesError {
     },
 }
 
+impl ZonesError {
+    /// The index of the entry at fault. `None` if the error concerns the whole list.
+    #[must_use]
+    pub fn index(&self) -> Option<usize> {
+        match self {
+            Self::NoZone { at, .. } | Self::Both { at, .. } | Self::Unknown { at, .. } => Some(*at),
+            Self::TooMany(_) => None,
+        }
+    }
+}
+
 /// Finds malformed and contradictory entries. It does not check that the zones exist; see [`misspelt`].
 #[must_use]
 pub fn check(zones: &[String]) -> Vec<ZonesError> {

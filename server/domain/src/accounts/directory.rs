@@ -4,12 +4,24 @@
 //! A record *claims* a name. Its *effective name* is that name, with a suffix if an earlier claim holds it; see
 //! [`Names`].
 //!
-//! This file has the lookups. `updates` applies changed records, and `checks` decides whether a caller may make a
-//! change.
+//! The [`Directory`] consists of several indexes, each of which owns the state of one kind of record. They share one
+//! lock, so a reader never sees a user of one moment with the roles or shares of another.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `users`, `sign_ons`, `roles`, `tokens`, `shares` | the indexes, which do not know each other |
+//! | `updates` | passes each changed record to its index |
+//! | this file, `sharing` | the lookups, which combine the indexes |
+//! | `checks` | decides whether a caller may make a change |
 
 mod checks;
+mod roles;
+mod shares;
+mod sharing;
 mod sign_ons;
+mod tokens;
 mod updates;
+mod users;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,15 +30,18 @@ use knot_spaces::index::Known;
 use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
+use self::roles::{GroupIndex, RoleIndex};
+use self::shares::ShareIndex;
 use self::sign_ons::SignOns;
+use self::tokens::TokenIndex;
+use self::users::UserIndex;
 use super::access::Access;
 use super::caller::{Caller, Who};
 use super::coverage::Coverage;
 use super::grant::{Grant, Grants};
-use super::names::{Names, fallback_name};
+use super::names::Names;
 use super::permission::Permissions;
 use super::role::{ADMINISTRATOR, Group, Role};
-use super::share::ShareIndex;
 use super::token::{Token, TokenScope};
 use super::user::{MEMBERSHIPS_MAX, User};
 use crate::unicode::folded;
@@ -41,32 +56,16 @@ pub const ROLES_MAX: usize = 10_000;
 /// servers can each accept records that clash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
-    users: BTreeMap<String, User>,
-    /// The time of each deletion, by user id. The records of deleted users are never purged.
-    deleted_users: BTreeMap<String, i64>,
+    users: UserIndex,
     sign_ons: SignOns,
-    /// By user id, the ids of the decisions that have ended all of the user's sessions. No set is empty.
-    logouts: BTreeMap<String, BTreeSet<String>>,
-    usernames: Names,
-    emails: Names,
-    roles: BTreeMap<String, Role>,
-    role_names: Names,
-    /// By role id. No set is empty.
-    role_grants: BTreeMap<String, Grants>,
-    groups: BTreeMap<String, Group>,
-    group_names: Names,
-    /// The ids of deleted roles and groups, which users keep.
-    deleted_memberships: BTreeSet<String>,
+    roles: RoleIndex,
+    groups: GroupIndex,
+    tokens: TokenIndex,
     shares: ShareIndex,
     /// Each template with the time of its name claim, by id.
     templates: BTreeMap<String, (Template, i64)>,
     template_names: Names,
     variables: BTreeMap<String, TemplateVariable>,
-    tokens: BTreeMap<String, Token>,
-    /// Unrevoked token ids by user.
-    tokens_of: BTreeMap<String, BTreeSet<String>>,
-    /// By token id, for the unrevoked tokens that grants restrict.
-    token_grants: BTreeMap<String, Grants>,
     spaces: Known,
     /// The records of the kinds that are indexed by key, by collection.
     documents: BTreeMap<&'static str, BTreeMap<String, Value>>,
@@ -97,7 +96,7 @@ impl Directory {
 
     /// Whether a user exists or has been deleted.
     pub(super) fn has_had_users(&self) -> bool {
-        !self.users.is_empty() || !self.deleted_users.is_empty()
+        !self.users.is_empty() || !self.users.deletions().is_empty()
     }
 
     /// Identifies the current period without users, by the deletions that led to it. `None` while a user exists.
@@ -107,7 +106,7 @@ impl Directory {
         }
 
         let mut hasher = blake3::Hasher::new();
-        for (id, deleted_at) in &self.deleted_users {
+        for (id, deleted_at) in self.users.deletions() {
             hasher.update(id.as_bytes()).update(&[0]).update(&deleted_at.to_be_bytes());
         }
         Some(SetupEpoch(*hasher.finalize().as_bytes()))
@@ -136,7 +135,7 @@ impl Directory {
 
     /// All users in the order of their ids, including inactive ones.
     pub fn users(&self) -> impl ExactSizeIterator<Item = &User> {
-        self.users.values()
+        self.users.iter()
     }
 
     /// Finds a user by id, whether active or not. For a name, use [`Directory::find_user`].
@@ -149,12 +148,12 @@ impl Directory {
     #[doc(hidden)]
     #[must_use]
     pub fn is_user_deleted(&self, id: &str) -> bool {
-        self.deleted_users.contains_key(id)
+        self.users.deletions().contains_key(id)
     }
 
     /// All roles. The administrator role comes first.
     pub fn roles(&self) -> impl Iterator<Item = Cow<'_, Role>> {
-        std::iter::once(Cow::Owned(Role::administrator())).chain(self.roles.values().map(Cow::Borrowed))
+        std::iter::once(Cow::Owned(Role::administrator())).chain(self.roles.iter().map(Cow::Borrowed))
     }
 
     /// Finds a role by id, including the built-in administrator role.
@@ -169,7 +168,7 @@ impl Directory {
 
     /// All groups in the order of their ids.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Group> {
-        self.groups.values()
+        self.groups.iter()
     }
 
     /// Finds a group by id. A user's record can still name a group that has been deleted.
@@ -198,7 +197,7 @@ impl Directory {
     /// The effective name, which has a suffix if the template lost a name conflict.
     #[must_use]
     pub fn template_name<'a>(&self, template: &'a Template) -> Cow<'a, str> {
-        effective_name(&self.template_names, &template.name, &template.id)
+        self.template_names.effective(&template.name, &template.id)
     }
 
     /// The variables of all zones, with their values, including protected ones.
@@ -214,7 +213,7 @@ impl Directory {
 
     /// The unrevoked tokens of the user with this id. They may have expired.
     pub fn tokens_of(&self, user: &str) -> impl Iterator<Item = &Token> {
-        self.tokens_of.get(user).into_iter().flatten().filter_map(|id| self.tokens.get(id))
+        self.tokens.of_user(user)
     }
 
     /// Finds an unrevoked token by the digest of its secret.
@@ -225,44 +224,31 @@ impl Directory {
 
     /// The unrevoked tokens of all users.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = &Token> {
-        self.tokens.values()
+        self.tokens.iter()
     }
 
     /// The effective name, which has a suffix if the user lost a name conflict.
     #[must_use]
     pub fn username<'a>(&self, user: &'a User) -> Cow<'a, str> {
-        effective_name(&self.usernames, &user.username, &user.id)
+        self.users.effective_name(user)
     }
 
     /// The effective name, which has a suffix if the role lost a name conflict.
     #[must_use]
     pub fn role_name<'a>(&self, role: &'a Role) -> Cow<'a, str> {
-        if role.id == ADMINISTRATOR {
-            (&role.name).into()
-        } else {
-            effective_name(&self.role_names, &role.name, &role.id)
-        }
+        if role.id == ADMINISTRATOR { (&role.name).into() } else { self.roles.names().effective(&role.name, &role.id) }
     }
 
     /// The effective name, which has a suffix if the group lost a name conflict.
     #[must_use]
     pub fn group_name<'a>(&self, group: &'a Group) -> Cow<'a, str> {
-        effective_name(&self.group_names, &group.name, &group.id)
+        self.groups.names().effective(&group.name, &group.id)
     }
 
     /// Finds a user by e-mail address or effective name.
     #[must_use]
     pub fn find_user(&self, login: &str) -> Option<&User> {
-        let holder = self.emails.holder(login).or_else(|| self.usernames.holder(login));
-        if let Some(id) = holder {
-            return self.users.get(id);
-        }
-
-        // The loser of a name conflict is called `{name}~{id prefix}`.
-        let (name, id_prefix) = login.trim().rsplit_once('~')?;
-        let mut named =
-            self.usernames.losers().filter(|id| id.starts_with(id_prefix)).filter_map(|id| self.users.get(id));
-        named.find(|user| folded(&user.username) == folded(name))
+        self.users.find(login)
     }
 
     /// Finds a role by id or name.
@@ -319,12 +305,12 @@ impl Directory {
 
     /// The ids of the decisions that a session of the user must have seen.
     pub(super) fn logouts(&self, user: &str) -> impl Iterator<Item = &String> {
-        self.logouts.get(user).into_iter().flatten()
+        self.users.logouts(user)
     }
 
     /// The ids of the user's roles of which this server has no record.
     pub(super) fn unknown_roles(&self, user: &User) -> Vec<String> {
-        let is_unknown = |id: &&String| self.role(id).is_none() && !self.deleted_memberships.contains(*id);
+        let is_unknown = |id: &&String| self.role(id).is_none() && !self.roles.is_deleted(id);
         user.roles.iter().filter(is_unknown).cloned().collect()
     }
 
@@ -338,7 +324,7 @@ impl Directory {
     }
 
     pub(super) fn users_who_need_factor(&self) -> BTreeSet<String> {
-        if !self.roles.values().any(Role::requires_second_factor) {
+        if !self.roles.iter().any(Role::requires_second_factor) {
             return BTreeSet::new();
         }
         self.users().filter(|user| self.needs_factor(user)).map(|user| user.id.clone()).collect()
@@ -346,7 +332,7 @@ impl Directory {
 
     /// Users that lost a name conflict.
     pub fn misnamed(&self) -> impl Iterator<Item = &User> {
-        self.usernames.losers().filter_map(|id| self.users.get(id))
+        self.users.misnamed()
     }
 
     /// What the user's roles grant, even if the user is inactive.
@@ -384,13 +370,13 @@ impl Directory {
     #[must_use]
     pub fn role_grants(&self, id: &str) -> &Grants {
         static NONE: Grants = Grants::new();
-        self.role_grants.get(id).unwrap_or(&NONE)
+        self.roles.grants(id).unwrap_or(&NONE)
     }
 
     /// The grants of the token with this id, or `None` if no grants restrict it. An empty set allows no document.
     #[must_use]
     pub fn token_grants(&self, id: &str) -> Option<&Grants> {
-        self.token_grants.get(id)
+        self.tokens.grants(id)
     }
 
     /// The grants of all of the user's roles, even if the user is inactive. Two roles can repeat a grant.
@@ -412,17 +398,13 @@ impl Directory {
     /// Drops the ids of deleted roles and groups from a set that would otherwise exceed its limit.
     pub(super) fn prune_memberships(&self, ids: &mut BTreeSet<String>) {
         if ids.len() > MEMBERSHIPS_MAX {
-            ids.retain(|id| !self.deleted_memberships.contains(id));
+            ids.retain(|id| !self.roles.is_deleted(id) && !self.groups.is_deleted(id));
         }
     }
 
     fn active_user(&self, caller: &Caller) -> Option<&User> {
         self.acting_user(caller.user()?)
     }
-}
-
-fn effective_name<'a>(names: &Names, name: &'a str, id: &str) -> Cow<'a, str> {
-    if names.holder(name) == Some(id) { name.into() } else { fallback_name(name, id).into() }
 }
 
 /// Adds the quotas of the groups to the user's `own`. If that is zero, the user is unlimited.

@@ -3,8 +3,10 @@
 //! Each record claims a name with a timestamp. The earliest claim wins, then the lowest id. After a conflict across a
 //! partition, the loser becomes `{name}~{id prefix}`, which cannot be claimed.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::refusal::Refusal;
 use crate::unicode::folded;
 
 const SUFFIX_DIGITS: usize = 6;
@@ -52,6 +54,19 @@ impl Names {
     /// Ids of the losing claims.
     pub fn losers(&self) -> impl Iterator<Item = &str> {
         self.claims.values().flat_map(|claims| claims.iter().skip(1).map(|claim| claim.id.as_str()))
+    }
+
+    /// What the record `id`, which claims `name`, is called: that name, with a suffix if an earlier claim holds it.
+    pub(crate) fn effective<'a>(&self, name: &'a str, id: &str) -> Cow<'a, str> {
+        if self.holder(name) == Some(id) { name.into() } else { fallback_name(name, id).into() }
+    }
+
+    /// Fails if a record other than `id` holds the name. `kind` says what the name is, such as `user name`.
+    pub(crate) fn check_available(&self, kind: &'static str, name: &str, id: &str) -> Result<(), Refusal> {
+        match self.holder(name) {
+            Some(holder) if holder != id => Err(Refusal::Taken { kind, name: name.to_owned() }),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 

@@ -14,7 +14,6 @@ use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
 use crate::accounts::coverage::Coverage;
 use crate::accounts::grant::Grant;
-use crate::accounts::names::Names;
 use crate::accounts::permission::{Permission, Permissions};
 use crate::accounts::quota::is_within_quota;
 use crate::accounts::refusal::Refusal;
@@ -28,12 +27,12 @@ impl Directory {
     pub fn check_new_user(&self, by: Permissions, user: &User) -> Result<(), Refusal> {
         user.check()?;
         check_username(&user.username)?;
-        if self.users.len() >= USERS_MAX {
+        if self.users.iter().len() >= USERS_MAX {
             return Err(Refusal::TooMany { kind: "users", max: USERS_MAX });
         }
 
-        check_available("user name", &self.usernames, &user.username, &user.id)?;
-        check_available("e-mail address", &self.emails, &user.email, &user.id)?;
+        self.users.names().check_available("user name", &user.username, &user.id)?;
+        self.users.emails().check_available("e-mail address", &user.email, &user.id)?;
         self.check_memberships(&user.roles, &user.groups)?;
         check_covers(by, self.permissions(user))
     }
@@ -47,10 +46,10 @@ impl Directory {
 
         if old.username != new.username {
             check_username(&new.username)?;
-            check_available("user name", &self.usernames, &new.username, &new.id)?;
+            self.users.names().check_available("user name", &new.username, &new.id)?;
         }
         if folded(&old.email) != folded(&new.email) {
-            check_available("e-mail address", &self.emails, &new.email, &new.id)?;
+            self.users.emails().check_available("e-mail address", &new.email, &new.id)?;
         }
 
         // Only the added roles and groups must exist, because users keep the ids of deleted ones.
@@ -86,14 +85,14 @@ impl Directory {
         if role.id == ADMINISTRATOR {
             return Err(Refusal::BuiltIn);
         }
-        if old.is_none() && self.roles.len() >= ROLES_MAX {
+        if old.is_none() && self.roles.iter().len() >= ROLES_MAX {
             return Err(Refusal::TooMany { kind: "roles", max: ROLES_MAX });
         }
 
         if folded(&role.name) == folded(&Role::administrator().name) {
             return Err(Refusal::Taken { kind: "role name", name: role.name.clone() });
         }
-        check_available("role name", &self.role_names, &role.name, &role.id)?;
+        self.roles.names().check_available("role name", &role.name, &role.id)?;
 
         // Removing a permission also requires holding it.
         let old_permissions = old.map(|old| old.allows()).unwrap_or_default();
@@ -108,15 +107,15 @@ impl Directory {
     /// Checks that the name is valid and free, and that a new group stays within [`ROLES_MAX`].
     pub fn check_group(&self, group: &Group) -> Result<(), Refusal> {
         check_name(&group.name)?;
-        if !self.groups.contains_key(&group.id) && self.groups.len() >= ROLES_MAX {
+        if self.group(&group.id).is_none() && self.groups.iter().len() >= ROLES_MAX {
             return Err(Refusal::TooMany { kind: "groups", max: ROLES_MAX });
         }
-        check_available("group name", &self.group_names, &group.name, &group.id)
+        self.groups.names().check_available("group name", &group.name, &group.id)
     }
 
     /// Fails if another template holds this name.
     pub fn check_template_name(&self, template: &Template) -> Result<(), Refusal> {
-        check_available("template name", &self.template_names, &template.name, &template.id)
+        self.template_names.check_available("template name", &template.name, &template.id)
     }
 
     /// Fails unless the roles and groups of a new user exist, and `by` holds all that they give.
@@ -176,14 +175,14 @@ impl Directory {
         if roles.iter().any(|id| self.role(id).is_none()) {
             return Err(Refusal::Unknown("role"));
         }
-        if groups.iter().any(|id| !self.groups.contains_key(id)) {
+        if groups.iter().any(|id| self.group(id).is_none()) {
             return Err(Refusal::Unknown("group"));
         }
         Ok(())
     }
 
     fn has_other_administrator(&self, id: &str) -> bool {
-        self.users.values().any(|user| user.id != id && is_administrator(user))
+        self.users().any(|user| user.id != id && is_administrator(user))
     }
 }
 
@@ -195,14 +194,6 @@ fn is_administrator(user: &User) -> bool {
 /// changed, so none count unless the change adds one.
 fn counted_memberships(old: &BTreeSet<String>, new: &BTreeSet<String>) -> BTreeSet<String> {
     if new.is_subset(old) { BTreeSet::new() } else { new.clone() }
-}
-
-/// Fails if a record other than `id` holds the name.
-fn check_available(kind: &'static str, names: &Names, name: &str, id: &str) -> Result<(), Refusal> {
-    match names.holder(name) {
-        Some(holder) if holder != id => Err(Refusal::Taken { kind, name: name.to_owned() }),
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// Fails with the permissions in `wanted` that `by` lacks.

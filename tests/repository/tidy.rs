@@ -255,13 +255,14 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
 
 #[test]
 fn the_layers_of_the_domain_import_in_one_direction() {
-    const LAYERS: [&str; 6] = [
+    const LAYERS: [&str; 7] = [
         "defects durations excerpt marks unicode",
         "clock records audit elapsed",
         "accounts",
         "collections documents",
-        "templates coordinator spaces leaves backup certificates",
-        "registry service wiring fixture lib",
+        "coordinator leaves backup certificates",
+        "templates spaces",
+        "registry service wiring compat fixture lib",
     ];
     const REEXPORTED: [(&str, &str); 6] = [
         ("records::kind", "accounts"),
@@ -272,6 +273,31 @@ fn the_layers_of_the_domain_import_in_one_direction() {
         ("leaves::attach", "wiring"),
     ];
     check_import_order("server/domain/src", "crate::", &LAYERS, &REEXPORTED);
+}
+
+/// The order of the layers keeps the store from the modules `templates` and `spaces`. This keeps it from their crate.
+#[test]
+fn the_store_does_not_use_the_crate_of_the_spaces() {
+    /// The modules above the store.
+    const ABOVE: [&str; 6] = ["templates", "spaces", "registry", "service", "wiring", "compat"];
+    /// Released variants of `Refusal` contain these two types.
+    const ALLOWED: [(&str, &str); 2] = [
+        ("accounts/refusal.rs", "use knot_spaces::placement::Unplaceable;"),
+        ("accounts/refusal.rs", "use knot_spaces::templates::Complaint;"),
+    ];
+
+    check(|source, complaints| {
+        let Ok(inside) = source.path.strip_prefix("server/domain/src") else { return };
+        if ABOVE.iter().any(|module| inside.with_extension("").starts_with(module)) {
+            return;
+        }
+        for (number, line) in source.code() {
+            let is_allowed = ALLOWED.iter().any(|(file, import)| inside == Path::new(file) && line == *import);
+            if line.contains("knot_spaces") && !is_allowed {
+                complaints.push(format!("{number}: the store may not use knot_spaces"));
+            }
+        }
+    });
 }
 
 #[test]

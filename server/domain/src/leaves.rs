@@ -19,7 +19,7 @@ pub mod wire;
 
 pub use self::dial::dial;
 pub use self::hub::Hub;
-pub(crate) use self::hub::HubParts;
+pub(crate) use self::hub::{FeatureRecords, HubParts, record};
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
 pub use self::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};

@@ -1,6 +1,6 @@
-//! Accounts, templates, spaces and zones: typed records on top of replicated documents.
+//! Accounts, documents, leaves, templates and spaces: typed records on top of replicated documents.
 //!
-//! A *record* is a document in a system collection, such as a user, a token or a space. The crate has five layers,
+//! A *record* is a document in a system collection, such as a user, a token or a space. The crate has six layers,
 //! listed here from the lowest. A module imports only lower modules, and `tests/repository/tidy.rs` has their exact
 //! order.
 //!
@@ -9,8 +9,20 @@
 //! | records | `clock`, `records`, `audit`, `elapsed` | stores and follows records of any kind; it knows no users |
 //! | accounts | `accounts` | callers, rights, and the `Directory`, which is the in-memory index of records |
 //! | documents | `collections`, `documents` | the documents of applications |
-//! | features | `templates`, `coordinator`, `spaces`, `leaves`, `backup`, `certificates` | each declares its records |
-//! | assembly | `registry`, `service`, `wiring` | lists all kinds, and builds the parts |
+//! | operation | `coordinator`, `leaves`, `backup`, `certificates` | shared tasks, and copies of the store |
+//! | spaces | `templates`, `spaces` | development containers, and the templates that describe them |
+//! | assembly | `registry`, `service`, `wiring`, `compat` | lists all kinds, builds the parts, and keeps released names |
+//!
+//! The first four layers are the store, and you can read them without the spaces. They know only the names of the
+//! spaces' collections, their permissions and their quotas. Where the spaces take part in a lower layer's work, that
+//! layer defines a type for it, and the assembly passes it in:
+//!
+//! | Type | What the spaces provide |
+//! |---|---|
+//! | `Kind` | their system collections |
+//! | `FeatureIndex` | the indexes of templates and of spaces, which the `Directory` carries |
+//! | `FeatureRecords` | the templates and variables that a leaf may hold |
+//! | `StarterRecord` | the example template of a new installation |
 //!
 //! Some released paths re-export a name of a higher layer, such as `accounts::Accounts` and `records::kind`. Code in
 //! this crate imports such a name from the module that defines it. One call does go upwards: the released
@@ -24,6 +36,7 @@ pub mod backup;
 pub mod certificates;
 mod clock;
 pub mod collections;
+mod compat;
 pub mod coordinator;
 mod defects;
 pub mod documents;

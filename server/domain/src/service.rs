@@ -76,6 +76,7 @@ use crate::leaves::roster::synced_collections;
 use crate::records::store::RecordStore;
 use crate::registry;
 use crate::templates::library::Library;
+use crate::templates::starter::EXAMPLE_TEMPLATE;
 
 /// The public operations on this server's records. Each method passes its call to the part that does the work.
 #[derive(Debug)]
@@ -207,7 +208,7 @@ impl Accounts {
     /// is an administrator. Off by default.
     #[must_use]
     pub fn adding_starter_records(self, adds: bool) -> Self {
-        self.users.set_adds_starter_records(adds);
+        self.users.set_starter_records(adds.then_some(EXAMPLE_TEMPLATE));
         self
     }
 

@@ -7,15 +7,17 @@
 //! [`knot_spaces`] holds the records, the decisions and the runtime. [`Spaces`] checks permissions, writes the records
 //! and runs the reconciliation loop.
 //!
-//! The operations stay in this crate, because released types such as `Refusal` and `Directory` contain the types of
-//! templates, and `Spaces` is built from `Accounts`.
+//! The operations stay in this crate, because the released type `Refusal` contains the errors of templates and of
+//! placement, and `Spaces` is built from `Accounts`.
 
 mod access;
 mod admin_tokens;
 mod condition;
 mod host;
+mod index;
 pub mod inside;
 pub(crate) mod kinds;
+mod leaf_report;
 mod limits;
 mod local;
 mod operations;
@@ -45,6 +47,8 @@ pub use knot_spaces::{nomad, time_zone};
 
 pub use self::condition::{AutoStop, Condition, OpenPort};
 pub use self::host::{Sockets, Source};
+pub use self::index::space_index;
+pub(crate) use self::leaf_report::report_spaces;
 pub use self::limits::SPACES_MAX;
 pub use self::operations::{NewSpace, SpaceChange, Start};
 #[doc(hidden)]

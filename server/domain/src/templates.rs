@@ -3,9 +3,13 @@
 //!
 //! [`knot_spaces::templates`] defines the language and its checks. This module reads files and stores templates.
 
+mod access;
 mod file;
+mod index;
 pub(crate) mod kinds;
+pub(crate) mod leaf_records;
 pub(crate) mod library;
+pub(crate) mod starter;
 
 pub use knot_spaces::templates::{
     Bind, Complaint, CustomField, DESCRIPTION_BYTES_MAX, Device, Facts, JOB_BYTES_MAX, Known, LIST_MAX, NAME_BYTES_MAX,
@@ -15,8 +19,10 @@ pub use knot_spaces::templates::{
 #[doc(hidden)]
 pub use knot_spaces::templates::{FileFormat, definition};
 
+pub use self::access::{may_see, may_use};
 #[doc(hidden)]
 pub use self::file::read_definition;
 pub use self::file::{FILE_BYTES_MAX, FileError, read_file};
+pub use self::index::{TemplateIndex, template_index};
 #[doc(hidden)]
 pub use self::library::Library;

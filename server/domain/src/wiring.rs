@@ -14,7 +14,8 @@ use crate::certificates::SharedCertificate;
 use crate::coordinator::{Task, schedule};
 use crate::leaves::{Dial, Hub, HubParts, Origin, Report, Uplink, local};
 use crate::service::Accounts;
-use crate::spaces::{Spaces, SpacesParts};
+use crate::spaces::{Spaces, SpacesParts, report_spaces};
+use crate::templates::leaf_records::LeafTemplates;
 
 impl Spaces {
     /// `url` is this server's API. Spawn [`Spaces::host`] to run containers.
@@ -45,6 +46,7 @@ impl Hub {
             tokens: accounts.tokens().clone(),
             leaf_tokens: accounts.leaf_tokens().clone(),
             writer: accounts.documents().clone(),
+            feature_records: Box::new(LeafTemplates::default()),
         };
         Self::from_parts(parts, allows_leaves)
     }
@@ -86,7 +88,12 @@ pub fn attach(
     spaces: Arc<Spaces>,
     offline_login: Duration,
 ) -> BoxedFuture<'static, ()> {
-    local::connect(uplink, accounts.handle().clone(), accounts.leaf_logins().clone(), spaces, offline_login)
+    let handle = accounts.handle().clone();
+    let logins = accounts.leaf_logins().clone();
+    local::connect(&uplink, &logins, offline_login);
+    Box::pin(async move {
+        tokio::join!(local::follow_password(&uplink, &logins), report_spaces(&uplink, &handle, &spaces));
+    })
 }
 
 /// Offers `tasks` and returns the future that runs them. Call it before the server publishes its facts.

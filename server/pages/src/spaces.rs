@@ -19,7 +19,7 @@ use axum::response::Response;
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::spaces::web_ports::WebPort;
 use knot_domain::spaces::{Audience, Away, Place, View};
-use knot_domain::templates::{CustomField, Template as SpaceTemplate};
+use knot_domain::templates::{CustomField, Template as SpaceTemplate, template_index};
 use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
@@ -96,7 +96,7 @@ impl SpaceRow {
 
         let since = view.silent_since().or(view.started_at()).map(|at| Moment::new(at, now));
         let may_enter = view.may_change;
-        let has_terminal = !api.accounts.directory().spaces().rules(&view.record.template_id).without_terminal;
+        let has_terminal = !template_index(&api.accounts.directory()).rules(&view.record.template_id).without_terminal;
         let is_mine = by.user() == Some(&view.record.user_id);
         let web_ports = api.spaces.web_ports().of(&view.record);
         Self { state, colour, is_mine, may_enter, has_terminal, web_ports, since, view }

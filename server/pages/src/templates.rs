@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use knot_domain::accounts::{Caller, Directory, Permission, Refusal};
 use knot_domain::templates::definition::Definition;
-use knot_domain::templates::{Complaint, Template};
+use knot_domain::templates::{Complaint, Template, may_see, template_index};
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
 
@@ -59,7 +59,7 @@ impl TemplateRow {
     fn new(directory: &Directory, template: &Template) -> Self {
         let groups: Vec<String> = template.groups.iter().map(|group| group_name(directory, group)).collect();
         Self {
-            template: directory.named_template(template),
+            template: template_index(directory).named(template),
             zones: template.zones.join(", "),
             groups: groups.join(", "),
         }
@@ -86,9 +86,9 @@ async fn list(
     let mut list = Listing::new("/templates", &uri, COLUMNS);
     let rows = {
         let directory = api.accounts.directory();
-        let found = directory
+        let found = template_index(&directory)
             .templates()
-            .filter(|template| directory.may_see(&by, template, &api.zone))
+            .filter(|template| may_see(&directory, &by, template, &api.zone))
             .filter(|template| list.matches(&[&template.name, &template.description]))
             .map(|template| TemplateRow::new(&directory, template))
             .collect();
@@ -149,10 +149,10 @@ async fn show_one(
 
     // A template that the caller may not see gets the same error as one that does not exist.
     let directory = api.accounts.directory();
-    if !directory.may_see(&by, &template, &api.zone) {
+    if !may_see(&directory, &by, &template, &api.zone) {
         return Err(Refusal::Unknown(Definition::KIND).into());
     }
-    let template = directory.definition(directory.template_for(&by, &template));
+    let template = template_index(&directory).definition(template_index(&directory).copy_for(&by, &template));
     Ok(show(&ReadOnlyPage { shell: shell.watching(&[("watch", "templates")]), template }))
 }
 
@@ -216,7 +216,7 @@ async fn act(
 /// Validates a template without saving it.
 fn validate(api: &Shared, template: &Definition) -> Vec<Complaint> {
     let mut complaints = api.accounts.library().complaints(template);
-    if api.accounts.directory().check_template_name(template).is_err() {
+    if template_index(&api.accounts.directory()).check_name(template).is_err() {
         complaints.push(Complaint::of("name", "is already in use", "choose another name"));
     }
     complaints

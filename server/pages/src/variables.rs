@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Permission, Refusal};
-use knot_domain::templates::{NAME_BYTES_MAX, TemplateVariable};
+use knot_domain::templates::{NAME_BYTES_MAX, TemplateVariable, template_index};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::operation::Needs;
 use knot_routes::api::state::Shared;
@@ -80,7 +80,11 @@ async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri
             is_protected: variable.protected,
         };
 
-        let found = directory.variables().filter(|variable| list.matches(&[&variable.name])).map(row).collect();
+        let found = template_index(&directory)
+            .variables()
+            .filter(|variable| list.matches(&[&variable.name]))
+            .map(row)
+            .collect();
         list.arrange(found, |row, column| match column {
             "zones" => SortKey::text(&row.zones),
             "protected" => row.is_protected.into(),
@@ -109,7 +113,7 @@ impl Record for TemplateVariable {
     const KIND: &'static str = "variable";
 
     fn find(directory: &Directory, id: &str) -> Option<Self> {
-        directory.variable(id).cloned()
+        template_index(directory).variable(id).cloned()
     }
 
     fn submitted(fields: &Fields) -> Values {
@@ -133,7 +137,7 @@ impl Record for TemplateVariable {
 
     async fn page(api: &Shared, shell: Shell, draft: Draft<Self>) -> Result<impl Template + Send, ApiError> {
         let zone_preview = ZonePreview::new(api, &draft.record.zones).await?;
-        let stored = draft.id.as_ref().and_then(|id| api.accounts.directory().variable(id).cloned());
+        let stored = draft.id.as_ref().and_then(|id| template_index(&api.accounts.directory()).variable(id).cloned());
         let keeps_value = stored.is_some_and(|stored| stored.protected);
         Ok(VariableForm {
             shell,

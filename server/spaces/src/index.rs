@@ -17,7 +17,7 @@ use super::agent::Reports;
 use super::choices::{Choices, OwnPort, Postponement};
 use super::notes::{Failure, Notes};
 use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord, Wanted};
-use crate::templates::{Platform, Rules, TEMPLATES, Template};
+use crate::templates::{Platform, TEMPLATES, Template};
 
 /// [`Stub`]s by space id.
 pub const SPACE_STUBS: &str = "knot.space-stubs";
@@ -81,8 +81,6 @@ pub struct Known {
     /// The notes beside each report, by space id and then by server id.
     notes: BTreeMap<String, BTreeMap<String, Notes>>,
     deleted_templates: BTreeMap<String, Template>,
-    /// The rules by template id, also of deleted templates. Defaults are omitted.
-    rules: BTreeMap<String, Rules>,
     /// The choices by space id. Defaults are omitted.
     choices: BTreeMap<String, Choices>,
     stubs: BTreeMap<String, Stub>,
@@ -119,9 +117,6 @@ impl Known {
     }
 
     fn set_template(&mut self, key: &str, value: Option<&Value>) {
-        let rules = value.map(records::read::<Rules>);
-        set(&mut self.rules, key, rules.filter(|rules| *rules != Rules::default()));
-
         let deleted = value.filter(|value| records::is_deleted(value)).map(Template::read);
         set(&mut self.deleted_templates, key, deleted.map(|template| Template { id: key.to_owned(), ..template }));
     }
@@ -149,12 +144,6 @@ impl Known {
     #[must_use]
     pub fn deleted_template(&self, id: &str) -> Option<&Template> {
         self.deleted_templates.get(id)
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn rules(&self, template_id: &str) -> Rules {
-        self.rules.get(template_id).cloned().unwrap_or_default()
     }
 
     #[doc(hidden)]

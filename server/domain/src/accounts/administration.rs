@@ -2,7 +2,7 @@
 //! writes, then audits.
 //!
 //! [`users`], [`roles`] and [`restore`] do not use each other. [`setup`] creates the first administrator through
-//! [`users`], and owns the code of the setup link. [`starter`] has the role and the template of a new installation.
+//! [`users`], and owns the code of the setup link. [`starter`] writes the first records of a new installation.
 //!
 //! [`signup`] creates the accounts of visitors through [`users`], and redeems [`invitations`]. [`users`] calls [`shares`]
 //! only to revoke those of a deleted user.
@@ -18,5 +18,5 @@ pub(crate) mod setup;
 pub(crate) mod shares;
 pub(crate) mod sign_on;
 pub(crate) mod signup;
-mod starter;
+pub(crate) mod starter;
 pub(crate) mod users;

@@ -2,7 +2,7 @@
 //! decisions.
 //!
 //! A record *claims* a name. Its *effective name* is that name, with a suffix if an earlier claim holds it; see
-//! [`Names`].
+//! [`Names`](super::Names).
 //!
 //! The [`Directory`] consists of several indexes, each of which owns the state of one kind of record. They share one
 //! lock, so a reader never sees a user of one moment with the roles or shares of another.
@@ -10,11 +10,13 @@
 //! | Module | Job |
 //! |---|---|
 //! | `users`, `sign_ons`, `roles`, `tokens`, `shares` | the indexes, which do not know each other |
+//! | `features` | holds the indexes that higher layers define, such as that of the templates |
 //! | `updates` | passes each changed record to its index |
 //! | this file, `sharing` | the lookups, which combine the indexes |
 //! | `checks` | decides whether a caller may make a change |
 
 mod checks;
+mod features;
 mod roles;
 mod shares;
 mod sharing;
@@ -26,10 +28,10 @@ mod users;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use knot_spaces::index::Known;
-use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
+pub(crate) use self::features::FeatureIndex;
+use self::features::FeatureIndexes;
 use self::roles::{GroupIndex, RoleIndex};
 use self::shares::ShareIndex;
 use self::sign_ons::SignOns;
@@ -39,7 +41,6 @@ use super::access::Access;
 use super::caller::{Caller, Who};
 use super::coverage::Coverage;
 use super::grant::{Grant, Grants};
-use super::names::Names;
 use super::permission::Permissions;
 use super::role::{ADMINISTRATOR, Group, Role};
 use super::token::{Token, TokenScope};
@@ -51,9 +52,11 @@ pub const USERS_MAX: usize = 1_000_000;
 /// The number of roles at which a server creates no more. The same limit applies to groups.
 pub const ROLES_MAX: usize = 10_000;
 
-/// The current users, roles, groups, tokens, templates, variables and spaces of this server. Lookups take ids, and omit
-/// deleted records unless they say otherwise. The `check_*` methods see only what this server holds, so partitioned
-/// servers can each accept records that clash.
+/// The current users, roles, groups, tokens and shares of this server. It also carries the indexes of higher layers,
+/// which those layers read.
+///
+/// Lookups take ids, and omit deleted records unless they say otherwise. The `check_*` methods see only what this server
+/// holds, so partitioned servers can each accept records that clash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     users: UserIndex,
@@ -62,11 +65,7 @@ pub struct Directory {
     groups: GroupIndex,
     tokens: TokenIndex,
     shares: ShareIndex,
-    /// Each template with the time of its name claim, by id.
-    templates: BTreeMap<String, (Template, i64)>,
-    template_names: Names,
-    variables: BTreeMap<String, TemplateVariable>,
-    spaces: Known,
+    features: FeatureIndexes,
     /// The records of the kinds that are indexed by key, by collection.
     documents: BTreeMap<&'static str, BTreeMap<String, Value>>,
 }
@@ -116,10 +115,9 @@ impl Directory {
         &self.shares
     }
 
-    /// The index of spaces, their reports and their servers.
-    #[must_use]
-    pub fn spaces(&self) -> &Known {
-        &self.spaces
+    /// The index that a higher layer keeps here.
+    pub(crate) fn feature<T: FeatureIndex>(&self) -> &T {
+        self.features.get()
     }
 
     /// The user's quotas plus group allowances.
@@ -177,38 +175,12 @@ impl Directory {
         self.groups.get(id)
     }
 
-    /// All templates in the order of their ids, with the names that they claim.
-    pub fn templates(&self) -> impl ExactSizeIterator<Item = &Template> {
-        self.templates.values().map(|(template, _)| template)
-    }
-
-    /// Finds a template by id, whether active or not.
+    /// Whether the user is in one of `groups`, which holds names or ids. An empty list matches every user.
     #[must_use]
-    pub fn template(&self, id: &str) -> Option<&Template> {
-        self.templates.get(id).map(|(template, _)| template)
-    }
-
-    /// Returns a copy of the template that has its effective name.
-    #[must_use]
-    pub fn named_template(&self, template: &Template) -> Template {
-        Template { name: self.template_name(template).into_owned(), ..template.clone() }
-    }
-
-    /// The effective name, which has a suffix if the template lost a name conflict.
-    #[must_use]
-    pub fn template_name<'a>(&self, template: &'a Template) -> Cow<'a, str> {
-        self.template_names.effective(&template.name, &template.id)
-    }
-
-    /// The variables of all zones, with their values, including protected ones.
-    pub fn variables(&self) -> impl ExactSizeIterator<Item = &TemplateVariable> {
-        self.variables.values()
-    }
-
-    /// Finds a variable by id. Its value is present even if it is protected.
-    #[must_use]
-    pub fn variable(&self, id: &str) -> Option<&TemplateVariable> {
-        self.variables.get(id)
+    pub fn is_in_groups(&self, user: &User, groups: &[String]) -> bool {
+        let mut theirs = user.groups.iter().filter_map(|id| self.group(id));
+        groups.is_empty()
+            || theirs.any(|group| groups.iter().any(|named| *named == group.id || *named == self.group_name(group)))
     }
 
     /// The unrevoked tokens of the user with this id. They may have expired.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use knot_node::net::BoxedStream;
 
+pub(crate) use self::records::{FeatureRecords, record};
 use self::session::Services;
 use super::link::Link;
 use super::roster::{Leaf, Roster};
@@ -48,6 +49,7 @@ pub(crate) struct HubParts {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) leaf_tokens: Arc<LeafTokens>,
     pub(crate) writer: DocumentWriter,
+    pub(crate) feature_records: Box<dyn FeatureRecords>,
 }
 
 impl Hub {

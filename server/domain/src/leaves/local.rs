@@ -1,4 +1,4 @@
-//! Connects a leaf's logins and spaces to its uplink.
+//! Connects a leaf's logins to its uplink.
 //!
 //! The *uplink* is the leaf's connection to its cluster. A *verifier* is a password hash that the leaf keeps for
 //! offline logins. The *password mark* changes with the user's password in the cluster. A leaf is *signed out* once it
@@ -7,30 +7,18 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use knot_node::handle::Handle;
 use knot_node::net::BoxedFuture;
-use tokio::sync::broadcast::error::RecvError;
 
-use super::{LeafSpace, Login, LoginError, Uplink};
+use super::{Login, LoginError, Uplink};
 use crate::accounts::authentication::leaf_logins::{ClusterLogin, LeafLogins, LeafOwner, OnLeaf};
-use crate::accounts::{Caller, Refusal, Secret};
-use crate::spaces::{SPACE_STATES, SPACES, Spaces, View};
+use crate::accounts::{Refusal, Secret};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Switches `logins` to leaf mode before it returns. Spawn the returned task.
-pub(crate) fn connect(
-    uplink: Arc<Uplink>,
-    handle: Handle,
-    logins: Arc<LeafLogins>,
-    spaces: Arc<Spaces>,
-    offline_login: Duration,
-) -> BoxedFuture<'static, ()> {
-    logins.attach(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
-    uplink.attach(&logins);
-    Box::pin(async move {
-        tokio::join!(follow_password(&uplink, &logins), report_spaces(&uplink, &handle, &spaces));
-    })
+/// Switches `logins` to leaf mode. Run [`follow_password`] next.
+pub(crate) fn connect(uplink: &Arc<Uplink>, logins: &Arc<LeafLogins>, offline_login: Duration) {
+    logins.attach(OnLeaf { cluster: Box::new(Arc::downgrade(uplink)), offline_login });
+    uplink.attach(logins);
 }
 
 /// The reference is weak, so that the accounts do not keep a stopped uplink alive.
@@ -78,7 +66,7 @@ impl ClusterLogin for Weak<Uplink> {
 ///
 /// The uplink also erases it before it signs in again. That would leave the hash on the disk for too long: the uplink
 /// first removes all documents, and after a failure it retries only with its backoff.
-async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
+pub(crate) async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     uplink.ready().await;
     let mut statuses = uplink.watch();
     loop {
@@ -96,25 +84,6 @@ async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
             statuses.wait_for(|new| new.password_mark != status.password_mark || new.signed_out != status.signed_out);
         if changed.await.is_err() {
             return;
-        }
-    }
-}
-
-/// Keeps the spaces in the leaf's report current.
-async fn report_spaces(uplink: &Uplink, handle: &Handle, spaces: &Spaces) {
-    let mut changes = handle.subscribe();
-    while let Ok(views) = spaces.list(&Caller::machine()).await {
-        let describe =
-            |view: View| LeafSpace { state: view.state().to_owned(), name: view.record.name, template: view.template };
-        uplink.set_spaces(views.here.into_iter().map(describe).collect());
-
-        // Wait until a space may have changed.
-        loop {
-            match changes.recv().await {
-                Ok(summary) if ![SPACES, SPACE_STATES].contains(&summary.id.collection()) => {}
-                Ok(_) | Err(RecvError::Lagged(_)) => break,
-                Err(RecvError::Closed) => return,
-            }
         }
     }
 }

@@ -8,9 +8,10 @@ use knot_spaces::choices::OwnPort;
 use knot_spaces::index::Stub;
 use knot_spaces::record::SpaceRecord;
 
+use super::index::{space_index, template_of};
 use super::web_ports::WebPort;
-use crate::accounts::{Caller, Directory, Permission, Refusal};
-use crate::templates::Port;
+use crate::accounts::{Caller, Directory, Permission, Refusal, User};
+use crate::templates::{Port, Template, template_index};
 
 /// Why a caller may see a space. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +63,7 @@ pub(super) enum Found {
 
 /// Looks a space up. One that the caller may not see is reported as unknown, which hides that it exists.
 pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found, Refusal> {
-    let known = directory.spaces();
+    let known = space_index(directory);
     if let Some(record) = known.records().get(id) {
         let access = Access::for_caller(by, directory, record).ok_or(Refusal::Unknown("space"))?;
         return Ok(Found::Here(Box::new(record.clone()), access));
@@ -85,15 +86,25 @@ pub(super) fn may_owner_share(directory: &Directory, record: &SpaceRecord) -> bo
     owner.is_some_and(|owner| directory.permissions(owner).has(Permission::ShareSpaces))
 }
 
+/// Fails unless a space's owner may still use its template. The owner counts and not the caller, because each start
+/// passes the template's present secrets to the owner.
+pub(super) fn check_owner(directory: &Directory, owner: &User, template: &Template) -> Result<(), Refusal> {
+    let is_manager = directory.permissions(owner).has(Permission::ManageSpaces);
+    if directory.is_in_groups(owner, &template.groups) || is_manager {
+        return Ok(());
+    }
+    Err(Refusal::OutsideTemplateGroups)
+}
+
 /// The web ports of a space without their origins: first the template's, then the owner's own.
 ///
 /// They are all private unless the owner may share them.
 pub(super) fn web_ports(directory: &Directory, record: &SpaceRecord) -> Vec<WebPort> {
-    let known = directory.spaces();
+    let known = space_index(directory);
     let may_share = may_owner_share(directory, record);
 
     let mut ports = Vec::new();
-    let named = directory.template_of(record).into_iter().flat_map(|template| &template.ports);
+    let named = template_of(directory, record).into_iter().flat_map(|template| &template.ports);
     for named in named.filter(|named| is_web_port(named)) {
         ports.push(WebPort {
             name: named.name.clone(),
@@ -104,7 +115,7 @@ pub(super) fn web_ports(directory: &Directory, record: &SpaceRecord) -> Vec<WebP
             origin: None,
         });
     }
-    if known.rules(&record.template_id).without_own_ports {
+    if template_index(directory).rules(&record.template_id).without_own_ports {
         return ports;
     }
 

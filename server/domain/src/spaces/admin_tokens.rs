@@ -19,6 +19,7 @@ use data_encoding::BASE64URL_NOPAD;
 use knot_node::handle::{Handle, Stopped};
 use knot_node::storage::{ADMIN_TOKEN_PREFIX, read_admin_token};
 
+use super::index::space_index;
 use crate::accounts::Secret;
 use crate::accounts::store::IndexedStore;
 
@@ -57,7 +58,7 @@ pub(super) async fn is_of_other_server(store: &IndexedStore, own_id: &str, token
 
     let directory = store.directory();
     Ok(members.iter().filter(|id| *id != own_id).any(|id| {
-        let digest = directory.spaces().admin_token_digest(id);
+        let digest = space_index(&directory).admin_token_digest(id);
         digest.and_then(|digest| matches_digest(digest, &hashes)).unwrap_or(has_earlier_form)
     }))
 }

@@ -11,6 +11,7 @@ use knot_spaces::notes::{Failure, PlannedStop, Published};
 use knot_spaces::record::{Report, Shown, SpaceRecord, State, Wanted};
 
 use super::access::is_web_port;
+use super::index::{space_index, template_of};
 use super::local::LocalServer;
 use super::status::{coming_stop, lost_runtime, planned_stop};
 use super::view::View;
@@ -89,20 +90,20 @@ impl Conditions {
 
     pub(super) fn auto_stop(&self, space_id: &str) -> Option<AutoStop> {
         let directory = self.store.directory();
-        self.coming_stop(&directory, directory.spaces().records().get(space_id)?)
+        self.coming_stop(&directory, space_index(&directory).records().get(space_id)?)
     }
 
     /// The report of this start of a space, if it says that a container runs.
     pub(super) fn running_report(&self, space_id: &str, generation: u64) -> Option<Report> {
         let directory = self.store.directory();
-        let report = directory.spaces().report(directory.spaces().records().get(space_id)?)?;
+        let report = space_index(&directory).report(space_index(&directory).records().get(space_id)?)?;
         (report.generation == generation && report.state == State::Running).then(|| report.clone())
     }
 
     /// Why this run of a space ends, if a user or a limit of its template has asked for that.
     pub(super) fn why_stopped(&self, space_id: &str, generation: u64) -> Option<String> {
         let directory = self.store.directory();
-        let record = directory.spaces().records().get(space_id)?;
+        let record = space_index(&directory).records().get(space_id)?;
         if record.wanted != Wanted::Running || record.generation != generation {
             return Some("the space was stopped or restarted".to_owned());
         }
@@ -113,7 +114,7 @@ impl Conditions {
 
     pub(super) fn count_assigned(&self) -> usize {
         let directory = self.store.directory();
-        let records = directory.spaces().records().values();
+        let records = space_index(&directory).records().values();
         records.filter(|record| record.node_id == self.local.node_id() && record.wanted != Wanted::Deleted).count()
     }
 
@@ -121,7 +122,7 @@ impl Conditions {
         let directory = self.store.directory();
         let lost = lost_runtime(&self.local, &directory, self.local.node_id())?;
 
-        let known = directory.spaces();
+        let known = space_index(&directory);
         let assigned = known.records().values().filter(|record| record.node_id == self.local.node_id());
         let mut reports = assigned.filter_map(|record| known.report(record));
         let has_running_spaces = reports.any(|report| matches!(report.state, State::Running | State::Stopping));
@@ -161,19 +162,19 @@ impl Conditions {
 
 /// What keeps the assigned server from starting, stopping or removing the space, if it has noted anything.
 fn obstacle(directory: &Directory, record: &SpaceRecord) -> Option<String> {
-    let notes = directory.spaces().notes(record)?;
+    let notes = space_index(directory).notes(record)?;
     if notes.obstacle.is_empty() { None } else { Some(notes.obstacle.clone()) }
 }
 
 /// Which node of a scheduler does not respond, if the space is on such a node.
 fn silent_node(directory: &Directory, record: &SpaceRecord) -> Option<String> {
-    let is_silent = directory.spaces().node_silent_since(record).is_some();
+    let is_silent = space_index(directory).node_silent_since(record).is_some();
     if is_silent { obstacle(directory, record) } else { None }
 }
 
 /// Why a scheduler has replaced the container since a user last started the space.
 fn replacement_reason(directory: &Directory, view: &View) -> Option<String> {
-    let notes = directory.spaces().notes(&view.record)?;
+    let notes = space_index(directory).notes(&view.record)?;
     if notes.replaced_in != view.report.as_ref()?.generation {
         return None;
     }
@@ -195,7 +196,7 @@ fn exit_reason(view: &View) -> Option<String> {
 
 /// The latest failure on any server.
 fn last_failure(directory: &Directory, view: &View) -> Option<Failure> {
-    let failures = directory.spaces().failures(&view.record.id).map(|(_, failure)| failure);
+    let failures = space_index(directory).failures(&view.record.id).map(|(_, failure)| failure);
     let mut failure = failures.max_by_key(|failure| failure.generation)?.clone();
 
     // The lines are from the container's log, which a share alone does not open.
@@ -207,13 +208,13 @@ fn last_failure(directory: &Directory, view: &View) -> Option<Failure> {
 
 /// The published ports of a running space.
 fn open_ports(directory: &Directory, view: &View) -> Vec<OpenPort> {
-    let Some(notes) = directory.spaces().notes(&view.record) else { return Vec::new() };
+    let Some(notes) = space_index(directory).notes(&view.record) else { return Vec::new() };
     let describes_container = view.report.as_ref().is_some_and(|report| report.container_id == notes.ports_of);
     if view.shown != Shown::Running || !describes_container {
         return Vec::new();
     }
 
-    let template = directory.template_of(&view.record);
+    let template = template_of(directory, &view.record);
     let host = if notes.host.is_empty() { &view.server } else { &notes.host };
     notes.ports.iter().map(|port| open_port(port, host, template)).collect()
 }

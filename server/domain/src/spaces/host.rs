@@ -37,6 +37,7 @@ use self::countdowns::Countdowns;
 use self::facts::FactsPublisher;
 use self::worker::{Outcome, Task, Workers};
 use super::SpacesParts;
+use super::index::space_index;
 use super::local::LocalServer;
 use super::servers::is_runtime_absent;
 use super::status::planned_stop;
@@ -218,7 +219,7 @@ impl Host {
     /// The latest start of each space that is assigned to this server.
     fn assigned_starts(&self) -> BTreeSet<(String, u64)> {
         let directory = self.store.directory();
-        let assigned = directory.spaces().records().values().filter(|record| self.is_assigned(record));
+        let assigned = space_index(&directory).records().values().filter(|record| self.is_assigned(record));
         assigned.map(|record| (record.id.clone(), record.generation)).collect()
     }
 
@@ -241,7 +242,7 @@ impl Host {
 
     fn concerns_this_server(&self, space_id: &str) -> bool {
         let directory = self.store.directory();
-        let record = directory.spaces().records().get(space_id);
+        let record = space_index(&directory).records().get(space_id);
         self.local_spaces.contains(space_id) || record.is_some_and(|record| self.is_assigned(record))
     }
 
@@ -261,8 +262,8 @@ impl Host {
 
         let store = self.store.clone();
         let directory = store.directory();
-        let records = directory.spaces().records();
-        let reports = directory.spaces().reports();
+        let records = space_index(&directory).records();
+        let reports = space_index(&directory).reports();
         planted!(self.defects, StartIsRepeated, let reports = &bugs::forget(reports, &inventory));
         self.act(&directory, records, reports, inventory, &hosting);
         Ok(())
@@ -315,7 +316,7 @@ impl Host {
             Err(missing) => {
                 // A space on a silent node has been started already, so its start cannot fail.
                 let mut records = records.clone();
-                records.retain(|_, record| directory.spaces().node_silent_since(record).is_none());
+                records.retain(|_, record| space_index(directory).node_silent_since(record).is_none());
                 without_runtime(Knowledge { records: &records, ..known }, missing)
             }
         };
@@ -359,7 +360,7 @@ impl Host {
 
     /// Repeats the report of a running container if an earlier release wrote it, which noted no ports.
     fn missing_notes(&self, directory: &Directory, seen: &Seen) -> Option<Step> {
-        let known = directory.spaces();
+        let known = space_index(directory);
         let record = known.records().get(&seen.space_id).filter(|record| self.is_assigned(record))?;
         let report = known.report(record).filter(|report| report.container_id == seen.container_id)?;
         if report.state != State::Running || known.notes(record)?.ports_of == report.container_id {

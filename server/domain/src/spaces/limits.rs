@@ -6,6 +6,7 @@
 
 use knot_spaces::record::{SpaceRecord, State, Wanted};
 
+use super::index::{space_index, template_of};
 use crate::accounts::{Directory, Refusal, User};
 use crate::templates::Template;
 
@@ -14,7 +15,7 @@ pub const SPACES_MAX: usize = 100_000;
 
 /// Checks per-owner name uniqueness and [`SPACES_MAX`] against local state.
 pub(super) fn check_name_and_total(record: &SpaceRecord, directory: &Directory) -> Result<(), Refusal> {
-    let records = directory.spaces().records();
+    let records = space_index(directory).records();
     let mut others = records.values().filter(|other| other.id != record.id && other.user_id == record.user_id);
     let is_taken =
         |other: &SpaceRecord| other.wanted != Wanted::Deleted && other.name.eq_ignore_ascii_case(&record.name);
@@ -38,10 +39,10 @@ pub(super) fn check_space_quotas(
 ) -> Result<(), Refusal> {
     let limits = directory.limits(owner);
     // A space of another zone counts as a space, but its stub does not tell its storage.
-    let stubs = directory.spaces().stubs().filter(|stub| stub.user_id == owner.id).count();
+    let stubs = space_index(directory).stubs().filter(|stub| stub.user_id == owner.id).count();
     let others: Vec<&SpaceRecord> = others_of(directory, owner, record).collect();
     let units =
-        |record: &&SpaceRecord| directory.template_of(record).map_or(0, |template| template.storage_units.into());
+        |record: &&SpaceRecord| template_of(directory, record).map_or(0, |template| template.storage_units.into());
     let storage: u64 = others.iter().map(units).sum();
 
     check_limit("spaces", limits.max_spaces, others.len() as u64 + stubs as u64 + 1)?;
@@ -55,7 +56,7 @@ pub(super) fn check_compute_quota(
     record: &SpaceRecord,
     template: &Template,
 ) -> Result<(), Refusal> {
-    let known = directory.spaces();
+    let known = space_index(directory);
     let has_ended = |record: &SpaceRecord| {
         let report = known.report(record).filter(|report| report.is_of(record));
         report.is_some_and(|report| matches!(report.state, State::Stopped | State::Failed | State::Removed))
@@ -63,7 +64,7 @@ pub(super) fn check_compute_quota(
 
     let running = others_of(directory, owner, record)
         .filter(|other| other.wanted == Wanted::Running && !has_ended(other))
-        .filter_map(|other| directory.template_of(other));
+        .filter_map(|other| template_of(directory, other));
     let compute: u64 = running.map(|template| u64::from(template.compute_units)).sum();
     check_limit("compute units", directory.limits(owner).compute_units, compute + u64::from(template.compute_units))
 }
@@ -74,8 +75,7 @@ fn others_of<'a>(
     owner: &'a User,
     record: &'a SpaceRecord,
 ) -> impl Iterator<Item = &'a SpaceRecord> {
-    directory
-        .spaces()
+    space_index(directory)
         .records()
         .values()
         .filter(move |other| other.id != record.id && other.user_id == owner.id && other.wanted != Wanted::Deleted)

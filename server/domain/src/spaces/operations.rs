@@ -17,7 +17,8 @@ use knot_spaces::placement::{Occupancy, Unplaceable, place_among};
 use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 use serde_json::json;
 
-use super::access::Access;
+use super::access::{Access, check_owner};
+use super::index::{space_index, template_of};
 use super::limits::{check_compute_quota, check_name_and_total, check_space_quotas};
 use super::local::LocalServer;
 use super::port_choices::{PortChoice, plan_closing};
@@ -27,7 +28,7 @@ use super::store::SpaceStore;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
 use crate::clock::{Clock, millis};
-use crate::templates::Template;
+use crate::templates::{Template, may_use, template_index};
 
 /// The input of [`Spaces::create`](super::Spaces::create).
 #[derive(Clone, Debug, Default)]
@@ -117,7 +118,7 @@ impl Operations {
     fn plan_creation(&self, by: &Caller, new: NewSpace, servers: &Servers) -> Result<SpaceRecord, Refusal> {
         let directory = self.store.directory();
         let owner = owner(by, &directory, new.user_id.as_deref())?;
-        let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
+        let template = template_index(&directory).get(&new.template_id).ok_or(Refusal::Unknown("template"))?;
         let zone = match new.zone {
             Some(zone) => zone,
             None if !owner.zone.is_empty() && !self.store.is_leaf() => owner.zone.clone(),
@@ -125,7 +126,7 @@ impl Operations {
         };
 
         check_zone(template, &zone, servers)?;
-        if !by.may(Permission::ManageSpaces) && !directory.may_use(by, template, &zone) {
+        if !by.may(Permission::ManageSpaces) && !may_use(&directory, by, template, &zone) {
             return Err(Refusal::Unknown("template"));
         }
         if !template.active {
@@ -162,7 +163,7 @@ impl Operations {
         {
             let directory = self.store.directory();
             let blank = Template::default();
-            let template = directory.template_of(&record).unwrap_or(&blank);
+            let template = template_of(&directory, &record).unwrap_or(&blank);
             let changed = SpaceRecord { custom_fields: custom_fields.clone(), ..record.clone() };
             check_record(&changed, template, &directory)?;
         }
@@ -197,7 +198,7 @@ impl Operations {
     }
 
     fn is_in_local_zone(&self, id: &str) -> bool {
-        self.store.directory().spaces().records().get(id).is_some_and(|record| record.zone == self.local.zone())
+        space_index(&self.store.directory()).records().get(id).is_some_and(|record| record.zone == self.local.zone())
     }
 
     /// Chooses a server and checks the start. Returns the record with a new generation, or `None` if none is needed.
@@ -210,7 +211,7 @@ impl Operations {
     ) -> Result<Option<SpaceRecord>, Refusal> {
         let directory = self.store.directory();
         let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
-        let template = directory.template_of(&record).ok_or(missing)?;
+        let template = template_of(&directory, &record).ok_or(missing)?;
 
         let shown = status(&self.local, &directory, servers, &record);
         let requested = match target_server(&directory, &record, &shown, template, start, servers)? {
@@ -219,7 +220,7 @@ impl Operations {
             Target::Server(server) => Some(server),
         };
         let candidates = servers.candidates(&self.local, &directory, &record.id);
-        let occupancy = Occupancy::new(&record, directory.spaces().records().values());
+        let occupancy = Occupancy::new(&record, space_index(&directory).records().values());
         let chosen = place_among(template, &record.zone, &candidates, requested.as_deref(), &occupancy)
             .map_err(|error| Refusal::Unplaceable(servers.explained(error, &self.local, &directory)))?;
 
@@ -230,10 +231,10 @@ impl Operations {
         }
 
         let owner = directory.user(&record.user_id).ok_or(Refusal::Unknown("user"))?;
-        directory.check_owner(owner, template)?;
+        check_owner(&directory, owner, template)?;
         check_compute_quota(&directory, owner, &record, template)?;
 
-        let last_generation = directory.spaces().last_generation(&record.id);
+        let last_generation = space_index(&directory).last_generation(&record.id);
         record.start(&chosen.node_id, last_generation);
         Ok(Some(record))
     }
@@ -303,7 +304,7 @@ impl Operations {
         record.shares.remove(&user.id);
 
         let blank = Template::default();
-        let template = directory.template_of(record).unwrap_or(&blank);
+        let template = template_of(&directory, record).unwrap_or(&blank);
         if !directory.is_in_groups(user, &template.groups) && !by.may(Permission::ManageSpaces) {
             return Err(Refusal::invalid("user_id", "the user is in none of the template's groups"));
         }
@@ -403,7 +404,7 @@ impl Operations {
         let stop = coming_stop(&directory, record).filter(|stop| !stop.is_due);
         let stop = stop.ok_or(Refusal::NotPostponable("none is planned"))?;
         // The space's server may not have announced the effect of the last request yet.
-        let earlier = directory.spaces().postponement(record).filter(|earlier| earlier.until > now);
+        let earlier = space_index(&directory).postponement(record).filter(|earlier| earlier.until > now);
 
         let is_manager = access == Access::Manager;
         let overrides_schedule =
@@ -425,7 +426,8 @@ impl Operations {
     async fn erase_last_lines(&self, record: &SpaceRecord) -> Result<(), AccountError> {
         let keys: Vec<String> = {
             let directory = self.store.directory();
-            let with_lines = directory.spaces().failures(&record.id).filter(|(_, failure)| !failure.lines.is_empty());
+            let with_lines =
+                space_index(&directory).failures(&record.id).filter(|(_, failure)| !failure.lines.is_empty());
             with_lines.map(|(node_id, _)| format!("{}.{node_id}", record.id)).collect()
         };
         for key in keys {
@@ -475,14 +477,14 @@ fn target_server(
     let is_server_alive = servers.state(&record.node_id) == Server::Alive;
 
     // The server waits for a silent node of Nomad. No other server could do better, and a new start would end the work.
-    let is_node_silent = is_server_alive && directory.spaces().node_silent_since(record).is_some();
+    let is_node_silent = is_server_alive && space_index(directory).node_silent_since(record).is_some();
     let shown = if is_node_silent && matches!(shown, Shown::Unreachable { .. }) { &Shown::Starting } else { shown };
 
     let is_unreachable = matches!(shown, Shown::Unreachable { .. });
     let has_ended = matches!(shown, Shown::Stopped | Shown::Failed { .. } | Shown::Removed);
     // Concurrent starts can merge into a record that no server acts on.
     let is_under_way = is_assigned
-        && !directory.spaces().is_overtaken(record)
+        && !space_index(directory).is_overtaken(record)
         && matches!(shown, Shown::Pending | Shown::Starting | Shown::Running);
 
     if let Start::On(requested) = start {

@@ -11,8 +11,10 @@ use knot_spaces::record::SpaceRecord;
 use serde_json::Value;
 
 use super::access::{may_owner_share, web_ports};
+use super::index::space_index;
 use super::web_ports::WebPort;
 use crate::accounts::{Directory, Permission, Refusal};
+use crate::templates::template_index;
 
 /// The input of [`Spaces::choose_port`](super::Spaces::choose_port).
 #[doc(hidden)]
@@ -56,7 +58,7 @@ impl PortChoice {
     }
 
     fn check_own_port(self, directory: &Directory, record: &SpaceRecord, ports: &[WebPort]) -> Result<(), Refusal> {
-        if directory.spaces().rules(&record.template_id).without_own_ports {
+        if template_index(directory).rules(&record.template_id).without_own_ports {
             return Err(Refusal::invalid("port", "the template does not name it, and has `with_own_ports: false`"));
         }
         if self.port == 0 {
@@ -83,6 +85,6 @@ pub(super) fn plan_closing(directory: &Directory, record: &SpaceRecord, port: u1
         return Err(Refusal::invalid("port", "the template names it, so you can only make it private"));
     }
 
-    let own = directory.spaces().own_ports(record).into_iter().find(|own| own.port == port);
+    let own = space_index(directory).own_ports(record).into_iter().find(|own| own.port == port);
     own.map(OwnPort::removal).ok_or(Refusal::Unknown("web port"))
 }

@@ -13,6 +13,7 @@ use knot_spaces::index::Facts;
 use knot_spaces::placement::{Candidate, Unplaceable, loads};
 use knot_spaces::record::Server;
 
+use super::index::{space_index, template_even_if_deleted};
 use super::local::LocalServer;
 use crate::accounts::Directory;
 use crate::templates::Platform;
@@ -101,8 +102,8 @@ impl Servers {
 
     /// All members as candidates for a space. Their loads exclude that space itself.
     pub(super) fn candidates(&self, local: &LocalServer, directory: &Directory, space_id: &str) -> Vec<Candidate> {
-        let units = |id: &str| directory.template_even_if_deleted(id).map_or(0, |template| template.compute_units);
-        let others = directory.spaces().records().values().filter(|record| record.id != space_id);
+        let units = |id: &str| template_even_if_deleted(directory, id).map_or(0, |template| template.compute_units);
+        let others = space_index(directory).records().values().filter(|record| record.id != space_id);
         let mut loads = loads(others, units);
 
         let candidate = |(node_id, member): (&String, &Member)| Candidate {
@@ -167,7 +168,7 @@ fn why_runtime_is_silent(local: &LocalServer, directory: &Directory, node_id: &s
 fn search_error(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<String> {
     if node_id != local.node_id() {
         // Facts without a time of measurement do not count as published.
-        let published = directory.spaces().server(node_id).filter(|facts| facts.at > 0)?;
+        let published = space_index(directory).server(node_id).filter(|facts| facts.at > 0)?;
         return Some(published.missing.clone());
     }
 
@@ -182,7 +183,7 @@ fn runtime_of(local: &LocalServer, directory: &Directory, node_id: &str) -> Opti
     if node_id == local.node_id() {
         return local.hosting().platform();
     }
-    directory.spaces().server(node_id).and_then(Facts::platform)
+    space_index(directory).server(node_id).and_then(Facts::platform)
 }
 
 fn time_before(now: i64, elapsed: std::time::Duration) -> i64 {

@@ -8,6 +8,7 @@ use knot_spaces::index::Facts;
 use knot_spaces::notes::PlannedStop;
 use knot_spaces::record::{Server, Shown, SpaceRecord, shown};
 
+use super::index::space_index;
 use super::local::LocalServer;
 use super::servers::Servers;
 use crate::accounts::Directory;
@@ -21,7 +22,7 @@ pub(super) struct LostRuntime {
 
 /// As [`shown`], but a server without its runtime cannot tell whether a container runs.
 pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> Shown {
-    let known = directory.spaces();
+    let known = space_index(directory);
     let report = known.report(record);
     match shown(record, report, servers.state(&record.node_id)) {
         Shown::Running | Shown::Stopping if let Some(lost) = lost_runtime(local, directory, &record.node_id) => {
@@ -52,7 +53,7 @@ pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Serve
 /// What a server last published about its missing runtime. `None` if it has one, or has published nothing.
 pub(super) fn lost_runtime(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<LostRuntime> {
     let own = if node_id == local.node_id() { local.facts() } else { None };
-    let Facts { platform, missing, at, .. } = own.as_ref().or_else(|| directory.spaces().server(node_id))?;
+    let Facts { platform, missing, at, .. } = own.as_ref().or_else(|| space_index(directory).server(node_id))?;
     if !platform.is_empty() {
         return None;
     }
@@ -63,13 +64,13 @@ pub(super) fn lost_runtime(local: &LocalServer, directory: &Directory, node_id: 
 
 /// The stop that the assigned server has planned for the record's start.
 pub(super) fn planned_stop(directory: &Directory, record: &SpaceRecord) -> Option<PlannedStop> {
-    let known = directory.spaces();
+    let known = space_index(directory);
     let report = known.report(record).filter(|report| report.is_of(record))?;
     known.notes(record)?.auto_stop.filter(|stop| stop.generation == report.generation)
 }
 
 /// As [`planned_stop`], while the space runs.
 pub(super) fn coming_stop(directory: &Directory, record: &SpaceRecord) -> Option<PlannedStop> {
-    let runs = shown(record, directory.spaces().report(record), Server::Alive) == Shown::Running;
+    let runs = shown(record, space_index(directory).report(record), Server::Alive) == Shown::Running;
     if runs { planned_stop(directory, record) } else { None }
 }

@@ -12,6 +12,7 @@ use knot_spaces::record::{SPACES, SpaceRecord, Wanted};
 use serde_json::{Value, json};
 
 use super::access::{Access, Found, find};
+use super::index::space_index;
 use super::local::LocalServer;
 use super::servers::Servers;
 use crate::accounts::rights::{self, GUESTS_ADMITTED_BY};
@@ -91,7 +92,7 @@ impl SpaceStore {
 
     /// Rewrites outdated stubs. A record and its stub are two writes, so a crash or a merge can separate them.
     pub(super) async fn repair_stubs(&self) -> Result<(), AccountError> {
-        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.store.directory().spaces()).cloned().collect();
+        let outdated: Vec<SpaceRecord> = with_outdated_stubs(space_index(&self.store.directory())).cloned().collect();
         for record in outdated {
             self.write_stub(&record).await?;
         }

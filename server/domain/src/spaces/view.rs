@@ -11,12 +11,14 @@ use knot_spaces::index::Stub;
 use knot_spaces::record::{Report, Server, Shown, SpaceRecord, Wanted};
 
 use super::access::{Found, find, may_change, may_see, may_see_stub};
+use super::index::space_index;
 use super::local::LocalServer;
 use super::servers::{Place, Servers};
 use super::status::status;
 use super::store::SpaceStore;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
+use crate::templates::template_index;
 
 /// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]
@@ -118,12 +120,12 @@ impl Viewer {
         let servers = self.records.servers().await?;
         let directory = self.store.directory();
 
-        let records = directory.spaces().records().values().filter(|record| may_see(by, &directory, record));
+        let records = space_index(&directory).records().values().filter(|record| may_see(by, &directory, record));
         let mut here: Vec<View> = records.map(|record| self.view(by, &directory, &servers, record)).collect();
         here.retain(|view| view.shown != Shown::Removed);
         here.sort_by_cached_key(|view| (view.record.name.to_lowercase(), view.owner.clone(), view.record.id.clone()));
 
-        let stubs = directory.spaces().stubs().filter(|stub| may_see_stub(by, stub));
+        let stubs = space_index(&directory).stubs().filter(|stub| may_see_stub(by, stub));
         let away = stubs.map(|stub| away(&directory, &servers, stub)).collect();
         Ok(Views { here, away })
     }
@@ -147,7 +149,7 @@ impl Viewer {
     pub(super) async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
         let servers = self.records.servers().await?;
         let directory = self.store.directory();
-        let known = directory.spaces();
+        let known = space_index(&directory);
 
         let mut places: BTreeMap<String, Place> = BTreeMap::new();
         for (node_id, member) in servers.iter() {
@@ -172,15 +174,17 @@ impl Viewer {
     }
 
     fn view(&self, by: &Caller, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> View {
-        let report = directory.spaces().report(record);
-        let template = directory.template(&record.template_id);
+        let report = space_index(directory).report(record);
+        let template = template_index(directory).get(&record.template_id);
         let guests = record.shares.iter().filter(|(_, is_shared)| **is_shared).map(|(id, _)| id);
 
         View {
             shown: status(&self.local, directory, servers, record),
             report: report.filter(|report| report.is_of(record)).cloned(),
             owner: name_of(directory, &record.user_id),
-            template: template.map(|template| directory.template_name(template).into_owned()).unwrap_or_default(),
+            template: template
+                .map(|template| template_index(directory).name(template).into_owned())
+                .unwrap_or_default(),
             server: servers.name(&record.node_id).to_owned(),
             shares: guests.map(|id| (id.clone(), name_of(directory, id))).collect(),
             may_change: may_change(by, record),

@@ -1,25 +1,22 @@
-//! Access rules and operations for templates and template variables.
+//! Saves and deletes templates and variables.
 //!
 //! A [`Definition`] is a whole template as users see it. It consists of the released type [`Template`] and of
-//! [`Rules`], which has the remaining keys. A *complaint* is a validation error. A template's *effective* name has a
-//! suffix if a partitioned server gave the same name to another template first.
+//! [`Rules`], which has the remaining keys. A *complaint* is a validation error.
 
 use std::sync::Arc;
 
 use knot_engine::documents::Scope;
-use knot_spaces::record::SpaceRecord;
 use knot_spaces::templates::definition::{Definition, Rules};
 use knot_spaces::templates::{Complaint, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, check_variable};
 use serde_json::{Value, json};
 
+use super::index::template_index;
 use crate::accounts::caller::Caller;
-use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::rights;
 use crate::accounts::store::IndexedStore;
-use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records;
@@ -27,71 +24,6 @@ use crate::records::fields::deletion;
 
 /// A server creates no template while it has this many. The same limit applies to variables.
 pub const TEMPLATES_MAX: usize = 100_000;
-
-impl Directory {
-    /// Whether the template is active, allowed in `zone` and open to the caller's groups. It checks no permission.
-    #[must_use]
-    pub fn may_use(&self, by: &Caller, template: &Template, zone: &str) -> bool {
-        if !template.active || !template.is_allowed_in(zone) {
-            return false;
-        }
-        match by.user().and_then(|id| self.user(id)) {
-            Some(user) => self.is_in_groups(user, &template.groups),
-            None => template.groups.is_empty(),
-        }
-    }
-
-    /// Whether the user is in one of `groups`, which holds names or ids. An empty list matches every user.
-    #[must_use]
-    pub fn is_in_groups(&self, user: &User, groups: &[String]) -> bool {
-        let mut theirs = user.groups.iter().filter_map(|id| self.group(id));
-        groups.is_empty()
-            || theirs.any(|group| groups.iter().any(|named| *named == group.id || *named == self.group_name(group)))
-    }
-
-    /// Whether the caller manages templates, or may create a space from this one in `zone`.
-    #[must_use]
-    pub fn may_see(&self, by: &Caller, template: &Template, zone: &str) -> bool {
-        by.may(Permission::ManageTemplates) || (by.may(Permission::UseSpaces) && self.may_use(by, template, zone))
-    }
-
-    /// A copy to give to the caller: with its effective name, and without secrets unless the caller manages templates.
-    #[must_use]
-    pub fn template_for(&self, by: &Caller, template: &Template) -> Template {
-        let named = self.named_template(template);
-        if by.may(Permission::ManageTemplates) { named } else { named.without_secrets() }
-    }
-
-    /// Adds the keys that [`Template`] has no field for.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn definition(&self, template: Template) -> Definition {
-        let rules = self.spaces().rules(&template.id);
-        Definition::new(template, rules)
-    }
-
-    /// Fails unless a space's owner may still use its template. The owner counts and not the caller, because each start
-    /// passes the template's present secrets to the owner.
-    pub(crate) fn check_owner(&self, owner: &User, template: &Template) -> Result<(), Refusal> {
-        let may = self.is_in_groups(owner, &template.groups) || self.permissions(owner).has(Permission::ManageSpaces);
-        if may { Ok(()) } else { Err(Refusal::OutsideTemplateGroups) }
-    }
-
-    /// The template from which a space starts.
-    pub(crate) fn template_of(&self, record: &SpaceRecord) -> Option<&Template> {
-        self.template_even_if_deleted(&record.template_id)
-    }
-
-    /// Spaces keep using a deleted template. No server could refuse the deletion instead, because it does not know the
-    /// spaces that are resident in other zones or that were created behind a partition.
-    pub(crate) fn template_even_if_deleted(&self, id: &str) -> Option<&Template> {
-        self.template(id).or_else(|| self.spaces().deleted_template(id))
-    }
-
-    fn variable_names(&self) -> Vec<String> {
-        self.variables().map(|variable| variable.name.clone()).collect()
-    }
-}
 
 /// Saves and deletes templates and variables.
 #[derive(Debug)]
@@ -109,7 +41,8 @@ impl Library {
     /// Validates a template against the variables that exist.
     #[must_use]
     pub fn complaints(&self, definition: &Definition) -> Vec<Complaint> {
-        let names = self.store.directory().variable_names();
+        let names: Vec<String> =
+            template_index(&self.store.directory()).variables().map(|variable| variable.name.clone()).collect();
         definition.check(Some(&names))
     }
 
@@ -183,19 +116,19 @@ impl Library {
         change: impl FnOnce(Template, Rules) -> Result<(Template, Rules), Refusal>,
     ) -> Result<(Template, Option<Value>), AccountError> {
         let is_new = id.is_none();
-        let old = self.store.find(id, "template", |directory, id| directory.template(id).cloned())?;
+        let old = self.store.find(id, "template", |directory, id| template_index(directory).get(id).cloned())?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
-        let old_rules = self.store.directory().spaces().rules(&id);
+        let old_rules = template_index(&self.store.directory()).rules(&id);
 
         let (template, rules) = change(old.unwrap_or_default(), old_rules.clone())?;
         let template = Template { id, ..template };
         refuse_if_any(self.complaints(&Definition::new(template.clone(), rules.clone())))?;
         {
             let directory = self.store.directory();
-            if is_new && directory.templates().len() >= TEMPLATES_MAX {
+            if is_new && template_index(&directory).templates().len() >= TEMPLATES_MAX {
                 return Err(Refusal::TooMany { kind: "templates", max: TEMPLATES_MAX }.into());
             }
-            directory.check_template_name(&template)?;
+            template_index(&directory).check_name(&template)?;
         }
 
         // The template and its rules share one document.
@@ -214,7 +147,7 @@ impl Library {
     pub(crate) async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageTemplates).await?;
-        let template = self.store.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
+        let template = template_index(&self.store.directory()).get(id).cloned().ok_or(Refusal::Unknown("template"))?;
 
         self.store.merge(TEMPLATES, id, deletion(self.clock.now())).await?;
         let details = format!("deleted the template {}", template.name);
@@ -232,7 +165,10 @@ impl Library {
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageVariables).await?;
 
         let is_new = id.is_none();
-        let old = self.store.find(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
+        let old = self
+            .store
+            .find(id, "variable", |directory, id| template_index(directory).variable(id).cloned())?
+            .unwrap_or_default();
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let mut variable = TemplateVariable { id, ..change(old.clone())? };
 
@@ -249,7 +185,7 @@ impl Library {
             return Err(Refusal::invalid("restricted", why).into());
         }
         refuse_if_any(check_variable(&variable))?;
-        if is_new && self.store.directory().variables().len() >= TEMPLATES_MAX {
+        if is_new && template_index(&self.store.directory()).variables().len() >= TEMPLATES_MAX {
             return Err(Refusal::TooMany { kind: "variables", max: TEMPLATES_MAX }.into());
         }
 
@@ -264,7 +200,8 @@ impl Library {
     pub(crate) async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_rechecking(by, Permission::ManageVariables).await?;
-        let variable = self.store.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
+        let variable =
+            template_index(&self.store.directory()).variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
 
         self.store.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.clock.now(), "value": null})).await?;
         let details = format!("deleted the template variable {}", variable.name);

@@ -15,6 +15,7 @@ use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::spaces::record::CustomValue;
 use knot_domain::spaces::{NAME_BYTES_MAX, NewSpace, Start};
 use knot_domain::templates::Template as SpaceTemplate;
+use knot_domain::templates::{may_use, template_index};
 use knot_routes::api::state::Shared;
 
 use super::{CustomInput, FIELD, custom_inputs, details};
@@ -102,12 +103,15 @@ async fn usable_templates(api: &Shared, by: &Caller) -> Result<Vec<SpaceTemplate
     let zones: BTreeSet<String> = api.spaces.servers().await?.zones();
 
     let directory = api.accounts.directory();
-    let may_use = |template: &&SpaceTemplate| {
+    let is_offered = |template: &&SpaceTemplate| {
         template.active
-            && (by.may(Permission::ManageSpaces) || zones.iter().any(|zone| directory.may_use(by, template, zone)))
+            && (by.may(Permission::ManageSpaces) || zones.iter().any(|zone| may_use(&directory, by, template, zone)))
     };
-    let mut templates: Vec<_> =
-        directory.templates().filter(may_use).map(|template| directory.named_template(template)).collect();
+    let mut templates: Vec<_> = template_index(&directory)
+        .templates()
+        .filter(is_offered)
+        .map(|template| template_index(&directory).named(template))
+        .collect();
     templates.sort_by_cached_key(|template| template.name.to_lowercase());
     Ok(templates)
 }

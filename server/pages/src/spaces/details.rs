@@ -17,6 +17,7 @@ use knot_domain::accounts::{AccountError, Caller, Permission};
 use knot_domain::spaces::record::{CustomValue, DESCRIPTION_BYTES_MAX, SpaceRecord};
 use knot_domain::spaces::{Audience, NAME_BYTES_MAX, PortChoice, SpaceChange, Start, View};
 use knot_domain::templates::Template as SpaceTemplate;
+use knot_domain::templates::template_index;
 use knot_routes::api::state::Shared;
 use serde_json::Value;
 
@@ -83,12 +84,13 @@ impl SpacePage {
             places.values().filter(|place| place.zone == view.record.zone && place.is_alive && has_runtime(place));
         let nodes = candidates.map(|place| place.name.clone()).collect();
 
-        let template = api.accounts.directory().template(&view.record.template_id).cloned().unwrap_or_default();
+        let template =
+            template_index(&api.accounts.directory()).get(&view.record.template_id).cloned().unwrap_or_default();
         let fields = custom_inputs(&template, |name| custom_value(&view.record, name));
         let now = api.accounts.now();
         let draft = shown(&view.record, &template);
 
-        let rules = api.accounts.directory().spaces().rules(&view.record.template_id);
+        let rules = template_index(&api.accounts.directory()).rules(&view.record.template_id);
         let user = by.user().and_then(|id| api.accounts.directory().user(id).cloned());
 
         let may = |permission| view.may_change && (by.may(permission) || by.may(Permission::ManageSpaces));
@@ -282,7 +284,8 @@ pub(super) async fn change(
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
     let record = api.spaces.read(&by, &id).await?.record;
-    let template: SpaceTemplate = api.accounts.directory().template(&record.template_id).cloned().unwrap_or_default();
+    let template: SpaceTemplate =
+        template_index(&api.accounts.directory()).get(&record.template_id).cloned().unwrap_or_default();
 
     let stored = shown(&record, &template);
     let merged = read_submission(&fields, &stored).merge(&stored, &stored);

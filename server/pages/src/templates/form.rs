@@ -2,7 +2,7 @@
 
 use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Refusal};
 use knot_domain::templates::definition::{Definition, OWN_PORTS_SWITCH, SWITCHES};
-use knot_domain::templates::{CustomField, Port, ScheduleDay};
+use knot_domain::templates::{CustomField, Port, ScheduleDay, template_index};
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
 use serde_json::json;
@@ -32,7 +32,7 @@ impl Record for Definition {
     const KIND: &'static str = "template";
 
     fn find(directory: &Directory, id: &str) -> Option<Self> {
-        directory.template(id).map(|template| directory.definition(template.clone()))
+        template_index(directory).get(id).map(|template| template_index(directory).definition(template.clone()))
     }
 
     fn submitted(fields: &Fields) -> Values {

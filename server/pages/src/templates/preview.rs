@@ -8,6 +8,7 @@ use knot_domain::accounts::{Caller, Directory, Permission};
 use knot_domain::spaces::spec::{ContainerSpec, Options, container_with_options};
 use knot_domain::templates::{
     Bind, Complaint, Facts, Platform, PortMapping, Protocol, Template, TemplateVariable, effective, names_in,
+    template_index,
 };
 use knot_routes::api::error::ApiError;
 use knot_routes::api::state::Shared;
@@ -87,7 +88,7 @@ fn or_example(text: &str) -> String {
 fn used_variables(directory: &Directory, by: &Caller, template: &Template, zone: &str) -> BTreeMap<String, String> {
     let may_see = by.may(Permission::ManageVariables);
     let used: BTreeSet<&str> = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text)).collect();
-    let variables: Vec<TemplateVariable> = directory
+    let variables: Vec<TemplateVariable> = template_index(directory)
         .variables()
         .filter(|variable| used.contains(format!("var.{}", variable.name).as_str()))
         .map(|variable| shown(variable, may_see))

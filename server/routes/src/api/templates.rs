@@ -15,7 +15,9 @@ use knot_api::templates::{
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::templates::definition::Definition;
-use knot_domain::templates::{Complaint, FileFormat, TEMPLATE_VARIABLES, TEMPLATES, TemplateVariable};
+use knot_domain::templates::{
+    Complaint, FileFormat, TEMPLATE_VARIABLES, TEMPLATES, TemplateVariable, may_see, template_index,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -139,7 +141,8 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
     api.accounts.ready().await?;
     let mut visible: Vec<(String, String)> = {
         let directory = api.accounts.directory();
-        let visible = directory.templates().filter(|template| directory.may_see(&by, template, &api.zone));
+        let visible =
+            template_index(&directory).templates().filter(|template| may_see(&directory, &by, template, &api.zone));
         visible.map(|template| (template.name.to_lowercase(), template.id.clone())).collect()
     };
     visible.sort_unstable();
@@ -148,7 +151,9 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
     // Skip templates deleted while streaming.
     let rows = visible.into_iter().filter_map(move |(_, id)| {
         let directory = api.accounts.directory();
-        directory.template(&id).map(|template| to_object(&directory.definition(directory.template_for(&by, template))))
+        template_index(&directory).get(&id).map(|template| {
+            to_object(&template_index(&directory).definition(template_index(&directory).copy_for(&by, template)))
+        })
     });
     Ok(list::rows(before, rows, "]}".to_owned()))
 }
@@ -157,8 +162,9 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
 async fn find_visible(api: &Api, by: &Caller, id: &str) -> Result<Definition, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let template = directory.template(id).filter(|template| directory.may_see(by, template, &api.zone));
-    Ok(directory.definition(directory.template_for(by, template.ok_or(Refusal::Unknown("template"))?)))
+    let template = template_index(&directory).get(id).filter(|template| may_see(&directory, by, template, &api.zone));
+    Ok(template_index(&directory)
+        .definition(template_index(&directory).copy_for(by, template.ok_or(Refusal::Unknown("template"))?)))
 }
 
 async fn read(
@@ -259,7 +265,7 @@ fn redacted(variable: &TemplateVariable) -> Map<String, Value> {
 async fn list_variables(State(api): State<Shared>) -> Result<axum::Json<VariableList>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let mut variables: Vec<&TemplateVariable> = directory.variables().collect();
+    let mut variables: Vec<&TemplateVariable> = template_index(&directory).variables().collect();
     variables.sort_by_cached_key(|variable| (variable.name.to_lowercase(), variable.id.clone()));
     let without_value = |variable: &TemplateVariable| {
         let mut redacted = to_object(variable);
@@ -276,7 +282,7 @@ async fn read_variable(
 ) -> Result<axum::Json<Map<String, Value>>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    Ok(axum::Json(redacted(directory.variable(&id).ok_or(Refusal::Unknown("variable"))?)))
+    Ok(axum::Json(redacted(template_index(&directory).variable(&id).ok_or(Refusal::Unknown("variable"))?)))
 }
 
 async fn create_variable(

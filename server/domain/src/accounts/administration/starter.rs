@@ -1,4 +1,5 @@
-//! The *starter records* of a new installation: the role Developer and an example template.
+//! The *starter records* of a new installation: the role Developer, and one record of a higher layer, which is the
+//! example template.
 //!
 //! The server writes them together with the first account, if that is an administrator. It cannot write them at its
 //! start, because a new server adopts its cluster's identity, and takes a restore, only while it is empty.
@@ -11,7 +12,6 @@
 //! | another record claims the same name | the starter records have no claim time, so the other keeps the name |
 //! | an administrator edits or deletes them | they are ordinary records, and are never written again |
 
-use knot_spaces::templates::{TEMPLATES, Template};
 use serde_json::{Value, json};
 
 use crate::accounts::collections::ROLES;
@@ -25,20 +25,17 @@ use crate::accounts::user::User;
 use crate::unicode::folded;
 
 const ROLE_ID: &str = "00000000000000000000000000000001";
-const TEMPLATE_ID: &str = "00000000000000000000000000000002";
 
-const JOB: &str = "\
-image: ${{ .server.base_image_registry }}/library/alpine:3
-command: [sleep, infinity]
-hostname: ${{ .space.name }}
-working_dir: /root
-volumes:
-  - ${{ .space.id }}-home:/root
-";
-const VOLUMES: &str = "\
-volumes:
-  ${{ .space.id }}-home: {}
-";
+/// A starter record that a higher layer adds to the role.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StarterRecord {
+    pub(crate) collection: &'static str,
+    pub(crate) key: &'static str,
+    /// Returns the merge patch that creates the record.
+    pub(crate) patch: fn() -> Option<Value>,
+    /// Whether the operator has created records of this kind already.
+    pub(crate) has_others: fn(&Directory) -> bool,
+}
 
 /// Whether `user`, which is not stored yet, is the administrator with which the installation begins.
 pub(super) async fn are_due(store: &IndexedStore, user: &User) -> Result<bool, AccountError> {
@@ -52,10 +49,10 @@ pub(super) async fn are_due(store: &IndexedStore, user: &User) -> Result<bool, A
 
 /// Writes the starter records, except of a kind of which the operator has created records already. The caller holds the
 /// write lock.
-pub(super) async fn write(store: &IndexedStore) -> Result<(), AccountError> {
-    let (has_roles, has_templates) = {
+pub(super) async fn write(store: &IndexedStore, example: StarterRecord) -> Result<(), AccountError> {
+    let (has_roles, has_others) = {
         let directory = store.directory();
-        (directory.roles().any(|role| role.id != ADMINISTRATOR), directory.templates().next().is_some())
+        (directory.roles().any(|role| role.id != ADMINISTRATOR), (example.has_others)(&directory))
     };
 
     if !has_roles {
@@ -65,8 +62,8 @@ pub(super) async fn write(store: &IndexedStore) -> Result<(), AccountError> {
         }
         write_once(store, ROLES, ROLE_ID, Some(document)).await?;
     }
-    if !has_templates {
-        write_once(store, TEMPLATES, TEMPLATE_ID, template().patch(&json!({}))).await?;
+    if !has_others {
+        write_once(store, example.collection, example.key, (example.patch)()).await?;
     }
     Ok(())
 }
@@ -99,27 +96,4 @@ async fn write_once(
 fn role() -> Role {
     let permissions = [UseSpaces, ShareSpaces, TransferSpaces, UseTokens].map(|permission| permission.id().to_string());
     Role { id: ROLE_ID.to_owned(), name: "Developer".to_owned(), name_at: i64::MAX, permissions: permissions.into() }
-}
-
-fn template() -> Template {
-    Template {
-        id: TEMPLATE_ID.to_owned(),
-        name: "alpine-example".to_owned(),
-        description: "A shell in Alpine Linux. Files in /root outlive a restart.".to_owned(),
-        job: JOB.to_owned(),
-        volumes: VOLUMES.to_owned(),
-        compute_units: 1,
-        storage_units: 1,
-        ..Template::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_example_template_is_valid() {
-        assert_eq!(knot_spaces::templates::check(&template(), Some(&[])), []);
-    }
 }

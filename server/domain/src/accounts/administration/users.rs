@@ -7,8 +7,7 @@
 //! A record only *claims* its name and address: if partitioned servers give one to two users, the earlier claim wins.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use knot_engine::Precondition;
 use knot_engine::documents::Edit;
@@ -16,7 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::shares::Shares;
-use super::starter;
+use super::starter::{self, StarterRecord};
 use crate::accounts::authentication::credentials::Credentials;
 use crate::accounts::authentication::sessions::Sessions;
 use crate::accounts::caller::Caller;
@@ -199,7 +198,8 @@ pub(crate) struct Users {
     sessions: Arc<Sessions>,
     shares: Arc<Shares>,
     defects: Defects,
-    adds_starter_records: AtomicBool,
+    /// `None` if a new installation gets no starter records.
+    starter_example: Mutex<Option<StarterRecord>>,
 }
 
 impl Users {
@@ -220,12 +220,13 @@ impl Users {
             sessions: sessions.clone(),
             shares: shares.clone(),
             defects: defects.clone(),
-            adds_starter_records: AtomicBool::new(false),
+            starter_example: Mutex::default(),
         }
     }
 
-    pub(crate) fn set_adds_starter_records(&self, adds: bool) {
-        self.adds_starter_records.store(adds, Ordering::Release);
+    /// Lets a new installation begin with the starter role and `example`, or with neither.
+    pub(crate) fn set_starter_records(&self, example: Option<StarterRecord>) {
+        *self.starter_example.lock().unwrap_or_else(PoisonError::into_inner) = example;
     }
 
     pub(crate) async fn create(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
@@ -260,9 +261,12 @@ impl Users {
     /// Writes the [`starter`] records if `user` is the first administrator. Call it before `user` is stored, so that
     /// the next attempt completes the records after a crash. Returns whether they were due.
     pub(super) async fn add_starter_records(&self, user: &User) -> Result<bool, AccountError> {
-        let are_due = self.adds_starter_records.load(Ordering::Acquire) && starter::are_due(&self.store, user).await?;
+        let example = *self.starter_example.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(example) = example else { return Ok(false) };
+
+        let are_due = starter::are_due(&self.store, user).await?;
         if are_due {
-            starter::write(&self.store).await?;
+            starter::write(&self.store, example).await?;
         }
         Ok(are_due)
     }

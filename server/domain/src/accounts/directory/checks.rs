@@ -7,8 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use knot_spaces::templates::Template;
-
 use super::{Directory, ROLES_MAX, USERS_MAX};
 use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
@@ -111,11 +109,6 @@ impl Directory {
             return Err(Refusal::TooMany { kind: "groups", max: ROLES_MAX });
         }
         self.groups.names().check_available("group name", &group.name, &group.id)
-    }
-
-    /// Fails if another template holds this name.
-    pub fn check_template_name(&self, template: &Template) -> Result<(), Refusal> {
-        self.template_names.check_available("template name", &template.name, &template.id)
     }
 
     /// Fails unless the roles and groups of a new user exist, and `by` holds all that they give.

@@ -3,12 +3,9 @@
 //! Each `set_*` method takes a document's current value, or `None` if the document is gone. It replaces all that the
 //! earlier value had contributed, so the result does not depend on the order in which changes arrive.
 
-use knot_spaces::index::Known;
-use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
-use super::Directory;
-use crate::records::fields::time;
+use super::{Directory, FeatureIndex};
 use crate::records::is_deleted;
 
 impl Directory {
@@ -23,29 +20,9 @@ impl Directory {
         }
     }
 
-    pub(crate) fn set_variable(&mut self, id: &str, value: Option<&Value>) {
-        match value.filter(|value| !is_deleted(value)).map(TemplateVariable::read) {
-            Some(variable) => self.variables.insert(id.to_owned(), TemplateVariable { id: id.to_owned(), ..variable }),
-            None => self.variables.remove(id),
-        };
-    }
-
-    pub(crate) fn set_template(&mut self, id: &str, value: Option<&Value>) {
-        if let Some((old, since)) = self.templates.remove(id) {
-            self.template_names.remove(&old.name, since, id);
-        }
-
-        if let Some(value) = value.filter(|value| !is_deleted(value)) {
-            let template = Template { id: id.to_owned(), ..Template::read(value) };
-            // A name without a time loses every conflict.
-            let since = time(value, "name_at").unwrap_or(i64::MAX);
-            self.template_names.insert(&template.name, since, id);
-            self.templates.insert(id.to_owned(), (template, since));
-        }
-    }
-
-    pub(crate) fn spaces_mut(&mut self) -> &mut Known {
-        &mut self.spaces
+    /// The index that a higher layer keeps here. That layer's kinds update it.
+    pub(crate) fn feature_mut<T: FeatureIndex>(&mut self) -> &mut T {
+        self.features.get_mut()
     }
 
     pub(in crate::accounts) fn set_user(&mut self, id: &str, value: Option<&Value>) {

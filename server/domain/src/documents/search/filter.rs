@@ -4,11 +4,11 @@
 use std::cmp::Ordering;
 use std::mem;
 
+use knot_records::nearest::nearest;
 use serde_json::Value;
 
 use super::scalar::Scalar;
 use super::syntax::{FieldPath, Role, Scanner, SyntaxError};
-use crate::nearest::nearest;
 
 /// These bound the work for one document. A test is a condition that is no group.
 const CONDITIONS_MAX: usize = 16;

@@ -1,50 +1,44 @@
 //! The system records that a user's leaf may hold. They travel as values: a history may contain former secrets.
 //!
-//! They are the user with roles and groups, the templates and variables that the user may see, and the schemas of
-//! writable collections. Each has a *digest*, a hash of its name and value. The server tells the leaf their sum. If
-//! that differs from its own, the leaf sends its digests, and gets the difference.
+//! They are the user with roles and groups, the schemas of writable collections, and the [`FeatureRecords`] that the
+//! user may see. Each has a *digest*, a hash of its name and value. The server tells the leaf their sum. If that differs
+//! from its own, the leaf sends its digests, and gets the difference.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
 
+use knot_engine::knob;
 use serde_json::{Value, json};
 
 use crate::accounts::grant::with_grants;
-use crate::accounts::{
-    ADMINISTRATOR, Caller, Directory, GROUPS, Grant, Grants, Group, Permission, ROLES, Role, USERS, User,
-};
+use crate::accounts::{ADMINISTRATOR, Caller, Directory, GROUPS, Grant, Grants, Group, ROLES, Role, USERS, User};
 use crate::collections::COLLECTION_SETTINGS;
 use crate::collections::schemas::SCHEMA;
-use crate::leaves::selection::ZONE;
 use crate::leaves::wire::{Record, Response, WANTS_SCHEMAS, WINDOW_BYTES};
-use crate::templates::definition::Rules;
-use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, names_in};
-use crate::zones;
-use knot_engine::knob;
 
 /// A leaf gets its user's shares as the grants of a role with this id, because it has no records of their givers to
 /// check them against.
 const SHARES_ROLE: &str = "ffffffffffffffffffffffffffffffff";
 
-/// Encodes each template once for all sessions.
-#[derive(Debug, Default)]
-pub(super) struct Records(Mutex<BTreeMap<String, EncodedTemplate>>);
-
-/// The records of a template, and the `template`, `rules` and `name` from which they were encoded.
+/// Selects the records for the leaves of each user.
 #[derive(Debug)]
-struct EncodedTemplate {
-    template: Template,
-    rules: Rules,
-    name: String,
-    record: Arc<Record>,
-    /// The record for users who do not manage templates. They can read whatever their leaf stores.
-    without_secrets: Arc<Record>,
-    /// The names of the variables that the template uses.
-    variables: Vec<String>,
+pub(super) struct Records {
+    feature: Box<dyn FeatureRecords>,
+}
+
+/// The records that a higher layer copies to leaves, such as templates.
+pub(crate) trait FeatureRecords: Debug + Send + Sync {
+    /// Adds the records that a leaf of this caller may hold.
+    fn add_visible(&self, directory: &Directory, caller: &Caller, records: &mut Vec<Arc<Record>>);
 }
 
 impl Records {
+    pub(super) fn new(feature: Box<dyn FeatureRecords>) -> Self {
+        Self { feature }
+    }
+
     /// All records that a leaf of this user may hold.
     pub(super) fn visible_to(&self, directory: &Directory, user: &str) -> Vec<Arc<Record>> {
         let Some(user) = directory.user(user).filter(|user| user.active) else { return Vec::new() };
@@ -53,31 +47,8 @@ impl Records {
         let mut records = schemas(directory, &caller);
         let schemas_digest = records.iter().map(|record| record.digest).reduce(u64::wrapping_add);
         add_account(directory, user, schemas_digest, &mut records);
-
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.retain(|id, encoded| encoded.is_current(directory, id));
-        let mut used_variables = BTreeSet::new();
-        for template in directory.templates() {
-            if template.is_allowed_in(ZONE) && directory.may_see(&caller, template, ZONE) {
-                let encoded = cache.entry(template.id.clone()).or_insert_with(|| encode(directory, template.clone()));
-                records.push(encoded.record_for(&caller));
-                used_variables.extend(encoded.variables.iter().cloned());
-            }
-        }
-
-        add_variables(directory, &caller, &used_variables, &mut records);
+        self.feature.add_visible(directory, &caller, &mut records);
         records
-    }
-}
-
-impl EncodedTemplate {
-    fn is_current(&self, directory: &Directory, id: &str) -> bool {
-        let Some(now) = directory.template(id) else { return false };
-        *now == self.template && directory.template_name(now) == self.name && directory.spaces().rules(id) == self.rules
-    }
-
-    fn record_for(&self, caller: &Caller) -> Arc<Record> {
-        if caller.may(Permission::ManageTemplates) { self.record.clone() } else { self.without_secrets.clone() }
     }
 }
 
@@ -143,22 +114,6 @@ fn add_account(directory: &Directory, user: &User, schemas_digest: Option<u64>, 
     records.push(record(USERS, &user.id, &document));
 }
 
-/// Adds the variables that may leave the cluster, if the caller manages variables or the caller's templates use them.
-fn add_variables(directory: &Directory, caller: &Caller, used: &BTreeSet<String>, records: &mut Vec<Arc<Record>>) {
-    let applying = || directory.variables().filter(|variable| zones::allows(&variable.zones, ZONE));
-    // A space must not fall back to the global value that a protected zone variable overrides.
-    let overriding = applying().filter(|variable| variable.protected && !variable.zones.is_empty());
-    let overridden: BTreeSet<&str> = overriding.map(|variable| variable.name.as_str()).collect();
-
-    for variable in applying().filter(|variable| !overridden.contains(variable.name.as_str())) {
-        let may_leave_cluster = !(variable.protected || variable.restricted || variable.local);
-        let is_visible = caller.may(Permission::ManageVariables) || used.contains(&variable.name);
-        if may_leave_cluster && is_visible {
-            records.push(record(TEMPLATE_VARIABLES, &variable.id, &json!(variable)));
-        }
-    }
-}
-
 /// The schemas of the collections in which the user may write, without their other settings.
 fn schemas(directory: &Directory, caller: &Caller) -> Vec<Arc<Record>> {
     let access = LazyCell::new(|| directory.access(caller.clone()));
@@ -171,30 +126,8 @@ fn is_schema(record: &Record) -> bool {
     record.collection == COLLECTION_SETTINGS
 }
 
-fn encode(directory: &Directory, template: Template) -> EncodedTemplate {
-    let named = directory.named_template(&template);
-    let rules = directory.spaces().rules(&template.id);
-    let names = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text));
-    let variables = names.filter_map(|name| name.strip_prefix("var.")).map(str::to_owned).collect();
-
-    let record = template_record(&named, &rules);
-    let public = named.clone().without_secrets();
-    let without_secrets = if public == named { record.clone() } else { template_record(&public, &rules) };
-    EncodedTemplate { record, without_secrets, name: named.name, variables, template, rules }
-}
-
-/// A template's record, which also has the fields of its rules.
-fn template_record(template: &Template, rules: &Rules) -> Arc<Record> {
-    let mut document = json!(template);
-    if let Some(Value::Object(fields)) = crate::records::patch(&json!({}), rules) {
-        for (name, value) in fields {
-            document[name] = value;
-        }
-    }
-    record(TEMPLATES, &template.id, &document)
-}
-
-fn record(collection: &str, key: &str, value: &Value) -> Arc<Record> {
+/// Encodes a record with its digest.
+pub(crate) fn record(collection: &str, key: &str, value: &Value) -> Arc<Record> {
     let json = value.to_string();
     let hash = blake3::hash(format!("{collection}/{key}/{json}").as_bytes());
     let digest = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes);

@@ -112,7 +112,7 @@ impl Denial {
 
 impl Services {
     pub(super) fn new(parts: HubParts, allows_leaves: bool) -> Self {
-        let HubParts { store, clock, audit, logins, leaf_tokens, writer, .. } = parts;
+        let HubParts { store, clock, audit, logins, leaf_tokens, writer, feature_records, .. } = parts;
         Self {
             documents: Documents::new(store.handle().clone(), writer),
             store,
@@ -122,7 +122,7 @@ impl Services {
             leaf_tokens,
             feed: Feed::default(),
             budgets: Budgets::new(),
-            records: Records::default(),
+            records: Records::new(feature_records),
             connections: watch::Sender::default(),
             allows_leaves,
         }

@@ -6,13 +6,14 @@ use knot_spaces::containers::Hosting;
 use knot_spaces::record::Server;
 
 use super::{Host, Inventory};
+use crate::spaces::index::space_index;
 
 /// Acts as if the spaces of unreachable servers were placed on this one.
 pub(super) async fn take_over(host: &mut Host, inventory: Inventory, hosting: &Hosting) -> Result<(), Stopped> {
     let servers = host.records.servers().await?;
     let store = host.store.clone();
     let directory = store.directory();
-    let known = directory.spaces();
+    let known = space_index(&directory);
 
     let mut records = known.records().clone();
     for record in records.values_mut().filter(|record| matches!(servers.state(&record.node_id), Server::Silent(_))) {

@@ -19,9 +19,10 @@ use tokio::time::Instant;
 
 use crate::accounts::Directory;
 use crate::clock::{Clock, millis};
+use crate::spaces::index::{space_index, template_of};
 use crate::spaces::local::LocalServer;
 use crate::spaces::status::planned_stop;
-use crate::templates::Template;
+use crate::templates::{Template, template_index};
 
 /// A restarted server first compares clocks with its peers, and fetches changes of templates.
 const RESUME_DELAY: Duration = Duration::from_secs(30);
@@ -91,7 +92,7 @@ impl Countdowns {
                 None => self.resume(seen, announced, now),
             };
 
-            let planned = match directory.template_of(record) {
+            let planned = match template_of(directory, record) {
                 Some(template) => {
                     countdown.advance(&self.limits(directory, record, template), now.steady_ms, now.wall_ms)
                 }
@@ -122,16 +123,16 @@ impl Countdowns {
     }
 
     fn limits(&self, directory: &Directory, record: &SpaceRecord, template: &Template) -> RunLimits {
-        let known = directory.spaces();
+        let rules = template_index(directory).rules(&template.id);
         let idle = self.local.last_traffic(&record.id).unwrap_or(self.started).elapsed();
         let limits = RunLimits::of(template, &self.timezone);
-        limits.for_run(&known.rules(&template.id), millis(idle), known.postponement(record))
+        limits.for_run(&rules, millis(idle), space_index(directory).postponement(record))
     }
 }
 
 /// The record, if it asks for this container to run here.
 fn current_record<'a>(node_id: &str, directory: &'a Directory, seen: &Seen) -> Option<&'a SpaceRecord> {
-    let known = directory.spaces();
+    let known = space_index(directory);
     let record = known.records().get(&seen.space_id)?;
     let report = known.report(record).filter(|report| report.is_of(record))?;
     let is_current =

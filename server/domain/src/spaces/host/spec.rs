@@ -14,8 +14,10 @@ use tokio::time::Instant;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{Directory, User};
 use crate::clock::Clock;
+use crate::spaces::access::check_owner;
+use crate::spaces::index::template_of;
 use crate::spaces::local::LocalServer;
-use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
+use crate::templates::{self, Complaint, Template, TemplateVariable, effective, template_index};
 
 /// How long a start waits for its template and owner to replicate.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,9 +71,9 @@ impl Specs {
         is_first_boot: bool,
         waited: Duration,
     ) -> Option<Result<(ContainerSpec, Options), String>> {
-        let template = directory.template_of(record)?;
+        let template = template_of(directory, record)?;
         let user = directory.user(&record.user_id)?;
-        if let Err(refusal) = directory.check_owner(user, template) {
+        if let Err(refusal) = check_owner(directory, user, template) {
             return if waited < MEMBERSHIP_TIMEOUT { None } else { Some(Err(refusal.to_string())) };
         }
         if let Some(refusal) = RunLimits::of(template, &self.variables.timezone).refusal(self.clock.now()) {
@@ -96,7 +98,7 @@ impl Specs {
         record: &SpaceRecord,
         is_first_boot: bool,
     ) -> templates::Facts {
-        let variables: Vec<TemplateVariable> = directory.variables().cloned().collect();
+        let variables: Vec<TemplateVariable> = template_index(directory).variables().cloned().collect();
         let server = &self.variables;
         // An empty `TZ` would mean UTC.
         let user_timezone = if user.timezone.is_empty() { &server.timezone } else { &user.timezone };

@@ -25,6 +25,7 @@ use crate::accounts::AccountError;
 use crate::accounts::store::IndexedStore;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
+use crate::spaces::index::space_index;
 use crate::spaces::local::LocalServer;
 use crate::spaces::store::SpaceStore;
 
@@ -129,7 +130,7 @@ impl Worker {
         planted!(self.shared.defects, SilentIsTakenOver, return true);
         let directory = self.shared.store.directory();
         let planned = &self.record;
-        let Some(now) = directory.spaces().records().get(&planned.id) else { return false };
+        let Some(now) = space_index(&directory).records().get(&planned.id) else { return false };
         now.node_id == planned.node_id && now.generation == planned.generation && now.wanted == planned.wanted
     }
 
@@ -268,8 +269,8 @@ impl Worker {
     /// reported.
     fn is_first_boot(&self) -> bool {
         let directory = self.shared.store.directory();
-        let failure = directory.spaces().notes(&self.record).and_then(|notes| notes.last_failure.as_ref());
-        !directory.spaces().has_run(&self.record.id) && !self.has_run_here(failure)
+        let failure = space_index(&directory).notes(&self.record).and_then(|notes| notes.last_failure.as_ref());
+        !space_index(&directory).has_run(&self.record.id) && !self.has_run_here(failure)
     }
 
     /// Reports a failed start. It first stops the container of an earlier start, because "failed" means that nothing

@@ -27,6 +27,7 @@ use super::terminals::{Joined, Terminal, Terminals};
 use super::visitors::{Visitor, Visitors};
 use crate::accounts::store::IndexedStore;
 use crate::spaces::condition::Conditions;
+use crate::spaces::index::space_index;
 use crate::spaces::local::LocalServer;
 
 /// The entry server writes its audit entry before it sends the request.
@@ -96,7 +97,7 @@ impl HostingServer {
     /// Counts a stream from another server. That one has counted the relay, if there is one.
     fn take_slot(&self, request: &Request) -> Result<Slot, StreamError> {
         let directory = self.store.directory();
-        let record = directory.spaces().records().get(&request.space_id);
+        let record = space_index(&directory).records().get(&request.space_id);
         self.slots.take(request, record.map_or("", |record| &record.user_id), Hop::Direct)
     }
 

@@ -29,6 +29,7 @@ use crate::records::fields::time;
 use crate::spaces::access::{may_change, may_see, web_ports};
 use crate::spaces::local::LocalServer;
 use crate::spaces::store::SpaceStore;
+use crate::templates::template_index;
 
 /// How often both servers check the right to an open stream.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -140,7 +141,7 @@ impl EntryRights {
         }
 
         let record = self.enterable(by, id).await?;
-        let rules = self.store.directory().spaces().rules(&record.template_id);
+        let rules = template_index(&self.store.directory()).rules(&record.template_id);
         match forbidding_switch(&rules, open) {
             Some(key) => Err(StreamError::new(Reason::Denied, format!("the space's template has `{key}: false`"))),
             None => Ok(record),

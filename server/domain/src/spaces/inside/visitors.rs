@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::link::Request;
 use super::rights::{EntryRights, Identity};
 use crate::accounts::store::IndexedStore;
+use crate::spaces::index::space_index;
 use crate::spaces::local::LocalServer;
 
 const PREFIX: &str = "visitor/";
@@ -145,8 +146,8 @@ impl Visitors {
     /// Whether the space is assigned to this server, and is not known to have ended.
     fn may_run(&self, space_id: &str) -> bool {
         let directory = self.store.directory();
-        let Some(record) = directory.spaces().records().get(space_id) else { return false };
-        let report = directory.spaces().report(record).filter(|report| report.is_of(record));
+        let Some(record) = space_index(&directory).records().get(space_id) else { return false };
+        let report = space_index(&directory).report(record).filter(|report| report.is_of(record));
         let has_ended = report.is_some_and(|report| matches!(report.state, State::Stopped | State::Failed));
         record.node_id == self.local.node_id() && record.wanted != Wanted::Deleted && !has_ended
     }

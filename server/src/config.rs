@@ -9,7 +9,6 @@ mod cors;
 mod error;
 mod keys;
 pub(crate) mod log;
-pub(crate) mod nomad;
 mod oidc;
 mod origin;
 mod raw;
@@ -17,6 +16,7 @@ mod reach;
 mod retention;
 mod settings;
 mod source;
+pub(crate) mod spaces;
 mod unknown_keys;
 
 use std::net::IpAddr;
@@ -24,10 +24,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use knot_domain::accounts::{PasswordCost, time_zones};
+use knot_domain::accounts::PasswordCost;
 use knot_domain::leaves;
-use knot_domain::nearest::nearest;
-use knot_domain::spaces::{self, ServerVariables, Sockets};
+use knot_domain::spaces::{ServerVariables, Sockets};
 use knot_engine::Retention;
 use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
 pub use knot_engine::seal::{ClusterKey, KeyRing};
@@ -224,13 +223,10 @@ fn build(
             Some(raw) => raw.check_each(network)?,
             None => Vec::new(),
         },
-        spaces: match settings.get("server.spaces.runtime") {
-            Some(raw) => raw.check(sockets)?,
-            None => Sockets::Usual,
-        },
+        spaces: spaces::read_sockets(settings)?,
         backup: backup::read(settings, home)?,
         coordinator: settings.flag("server.coordinator")?.unwrap_or(true),
-        server_variables: server_variables(settings)?,
+        server_variables: spaces::read_server_variables(settings)?,
         retention: retention::read(settings)?,
         login_history: settings.duration("server.accounts.login_history", retention::parse)?,
         listen,
@@ -247,44 +243,12 @@ fn password_cost(settings: &RawSettings<'_>) -> Result<PasswordCost, ConfigError
     })
 }
 
-fn server_variables(settings: &RawSettings<'_>) -> Result<ServerVariables, ConfigError> {
-    let mut variables = ServerVariables::default();
-    if let Some(raw) = settings.get("server.timezone") {
-        variables.timezone = raw.check(time_zone)?;
-    }
-    if let Some(raw) = settings.get("server.wildcard_domain") {
-        variables.wildcard_domain = raw.check(spaces::wildcard_domain)?;
-    }
-    if let Some(raw) = settings.get("server.base_image.registry_url") {
-        variables.base_image_registry = raw.check(spaces::base_image_registry)?;
-    }
-    Ok(variables)
-}
-
 fn shutdown_delay(text: &str) -> Result<Duration, String> {
     let delay = parse_duration(text)?;
     if delay > SHUTDOWN_DELAY_MAX {
         return Err(format!("`{text}` is out of range: write \"0s\" to \"{}s\"", SHUTDOWN_DELAY_MAX.as_secs()));
     }
     Ok(delay)
-}
-
-fn time_zone(text: &str) -> Result<String, String> {
-    let name = text.replace(' ', "_");
-    let found = time_zones().find(|zone| zone.eq_ignore_ascii_case(&name));
-    found.map(str::to_owned).ok_or_else(|| {
-        let near = nearest(&name, time_zones()).unwrap_or("Europe/Berlin");
-        format!("there is no time zone `{text}`: write a name of the IANA database, such as {near}")
-    })
-}
-
-fn sockets(text: &str) -> Result<Sockets, String> {
-    match text.strip_prefix("unix://").unwrap_or(text) {
-        "auto" => Ok(Sockets::Usual),
-        "none" => Ok(Sockets::None),
-        path if path.starts_with('/') => Ok(Sockets::At(PathBuf::from(path))),
-        _ => Err(format!("`{text}` is not \"auto\", \"none\" or the path of a socket such as /run/podman/podman.sock")),
-    }
 }
 
 fn network(text: &str) -> Result<IpNet, String> {

@@ -4,10 +4,10 @@
 //! HTTP. The caller supplies the *platform*: the network, store, clock and secrets. The *wiring* holds the remaining
 //! choices in which a simulated server differs from a real one.
 
-pub(crate) mod nomad;
 pub(crate) mod ports;
 pub(crate) mod services;
 pub(crate) mod shutdown;
+pub(crate) mod spaces;
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use knot_domain::accounts::Accounts;
 use knot_domain::coordinator::coordinate;
-use knot_domain::spaces::{Source, Spaces};
+use knot_domain::spaces::Spaces;
 use knot_engine::{Address, Corrupt, NodeKey, Seed};
 use knot_http::api::Indexes;
 pub use knot_http::api::{Reload, Reloaded};
@@ -34,8 +34,7 @@ use tokio::task::JoinSet;
 
 use self::ports::{ClusterPorts, bind_http, bind_metrics, url};
 use self::services::{
-    accounts, api_state, cluster_name, coordinated, engine_config, serving, shared_certificate, split_off_metrics,
-    start_leaf_role,
+    accounts, api_state, coordinated, engine_config, serving, shared_certificate, split_off_metrics, start_leaf_role,
 };
 use self::shutdown::{drain, first_panic, stop_in_order};
 #[expect(deprecated, reason = "keeps a released name at its path")]
@@ -229,25 +228,21 @@ async fn assemble_and_run(
         handle.netcheck().set_origin(check);
     }
     spawn_background_tasks(&settings, &platform, &handle, &accounts, &mut tasks);
-    let spaces = start_spaces(&settings, &platform, &accounts, &url, wiring.containers, &mut tasks)?;
+    let spaces = spaces::start(&settings, &platform, &accounts, &url, wiring.containers, &mut tasks)?;
     let leaf_role = start_leaf_role(&settings, &platform, &spaces, &accounts, &mut tasks);
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
     tasks.spawn(indexing.boxed());
 
     let state = api_state(&settings, &platform, &spaces, &accounts, http_stopping.clone());
     let mut serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
+    let port_limits = settings.spaces.stream_limits.into();
     if let Some(listener) = metrics_port {
         let feeds_max = 0;
         let metrics = split_off_metrics(&mut serving);
-        tasks.spawn(serve::serve_boxed(listener, metrics, feeds_max, settings.stream_limits, http_stopping.clone()));
+        tasks.spawn(serve::serve_boxed(listener, metrics, feeds_max, port_limits, http_stopping.clone()));
     }
-    let http_task = tokio::spawn(serve::serve_boxed(
-        http,
-        serving,
-        settings.max_feeds as usize,
-        settings.stream_limits,
-        http_stopping,
-    ));
+    let http_task =
+        tokio::spawn(serve::serve_boxed(http, serving, settings.max_feeds as usize, port_limits, http_stopping));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
 
@@ -292,28 +287,4 @@ fn spawn_background_tasks(
 
     tasks.spawn(knot_http::web::follow_conflicts(handle.clone()).boxed());
     tasks.spawn(handle.clone().backfill_values().boxed());
-}
-
-/// Starts the service for spaces. Without `containers`, this server hosts none itself.
-fn start_spaces(
-    settings: &Settings,
-    platform: &Platform<BoxedNetwork>,
-    accounts: &Arc<Accounts>,
-    url: &str,
-    containers: Option<Source>,
-    tasks: &mut JoinSet<()>,
-) -> Result<Arc<Spaces>, RunError> {
-    let config = &settings.config;
-    let node_id = platform.node_key.node_id().to_string();
-    let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, url, platform.wall.clone());
-    let spaces = spaces.with_stream_limits(settings.stream_limits);
-    let agent = settings.nomad.as_ref().map(|given| nomad::agent(given, platform.network.clone())).transpose()?;
-    let spaces = spaces.with_addressing(settings.addressing());
-    let spaces = Arc::new(spaces.with_nomad(agent).with_server_variables(config.server_variables.clone()));
-
-    if let Some(source) = containers {
-        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()).boxed());
-    }
-    tasks.spawn(spaces.clone().serve_streams().boxed());
-    Ok(spaces)
 }

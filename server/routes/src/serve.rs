@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use knot_domain::spaces::inside::StreamLimits;
 use knot_node::net::{BoxedFuture, BoxedListener, BoxedStream, Listener};
 use knot_node::websocket::Arrival;
 use rustix::io::Errno;
@@ -33,6 +32,8 @@ use self::connection::{refuse, serve_connection};
 use self::pool::{Full, Pool, Room};
 pub(crate) use self::ports::ClientConnection;
 use self::ports::PortClients;
+#[doc(hidden)]
+pub use self::ports::PortLimits;
 use self::streams::Streams;
 pub(crate) use self::takeover::Takeover;
 use crate::api;
@@ -128,10 +129,10 @@ struct ConnectionContext {
 /// It admits three event streams for every four [other connections](Limits::connections_max).
 pub async fn serve<L: Listener>(listener: L, serving: Serving, shutdown: watch::Receiver<bool>) {
     let feeds_max = three_quarters(serving.limits.connections_max);
-    serve_boxed(BoxedListener::new(listener), serving, feeds_max, StreamLimits::default(), shutdown).await;
+    serve_boxed(BoxedListener::new(listener), serving, feeds_max, PortLimits::default(), shutdown).await;
 }
 
-/// Like [`serve`], for up to `feeds_max` event streams, and for the clients of ports that `spaces` allows. Boxing
+/// Like [`serve`], for up to `feeds_max` event streams, and for the clients that `ports` allows. Boxing
 /// compiles the future in this crate instead of in each caller.
 #[doc(hidden)]
 #[inline(never)]
@@ -139,20 +140,20 @@ pub fn serve_boxed(
     listener: BoxedListener,
     serving: Serving,
     feeds_max: usize,
-    spaces: StreamLimits,
+    ports: PortLimits,
     shutdown: watch::Receiver<bool>,
 ) -> BoxedFuture<'static, ()> {
-    Box::pin(accept(listener, serving, feeds_max, spaces, shutdown))
+    Box::pin(accept(listener, serving, feeds_max, ports, shutdown))
 }
 
 async fn accept(
     mut listener: BoxedListener,
     serving: Serving,
     feeds_max: usize,
-    spaces: StreamLimits,
+    ports: PortLimits,
     mut shutdown: watch::Receiver<bool>,
 ) {
-    let mut acceptor = Acceptor::new(serving, feeds_max, spaces, shutdown.clone());
+    let mut acceptor = Acceptor::new(serving, feeds_max, ports, shutdown.clone());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -190,9 +191,9 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    fn new(serving: Serving, feeds_max: usize, spaces: StreamLimits, shutdown: watch::Receiver<bool>) -> Self {
+    fn new(serving: Serving, feeds_max: usize, ports: PortLimits, shutdown: watch::Receiver<bool>) -> Self {
         let files_max = files_max();
-        let capacity = Capacity::new(&serving.limits, feeds_max, spaces, files_max);
+        let capacity = Capacity::new(&serving.limits, feeds_max, ports, files_max);
         let streams = Streams::new(capacity.streams);
         let port_clients = PortClients::new(capacity.ports);
         let pool = Pool::new(capacity, streams.clone(), port_clients.clone());

@@ -1,12 +1,12 @@
 //! `knot server --check` runs the checks of a start. It writes nothing, so it can run beside the server.
 
+mod nomad;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use knot_domain::accounts::{SignOn, SignOnSettings};
-use knot_domain::spaces::nomad::Nomad;
-use knot_domain::spaces::runtime::Owner;
 use knot_engine::Address;
 use knot_node::net::{BoxedNetwork, OsNetwork, resolve};
 use knot_node::netcheck::address_mismatch;
@@ -21,7 +21,6 @@ use super::error::CliError;
 use super::output::{print, print_table, printable, table};
 use super::server::ServerArgs;
 use crate::backups::{check_command, check_writable, read_passphrase};
-use crate::config::nomad::NomadSettings;
 use crate::config::{BackupConfig, Config, HostDefaults, Settings};
 use crate::logging;
 use crate::run::RunError;
@@ -47,7 +46,7 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
         warnings,
         host_defaults,
         sign_on,
-        nomad,
+        spaces,
         log_limits,
         certificate_names,
         metrics_listen,
@@ -87,8 +86,8 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     if let Some(settings) = &sign_on {
         checks.push(("sign-on", check_sign_on(settings).await));
     }
-    if let Some(settings) = &nomad {
-        checks.push(("nomad", check_nomad(settings).await));
+    if let Some(settings) = &spaces.nomad {
+        checks.push(("nomad", nomad::check(settings).await));
     }
     report(&checks, args.json)
 }
@@ -133,17 +132,6 @@ fn judge_bind_error(error: RunError) -> Outcome {
         ));
     }
     Outcome::Failed(StartError::from(error).to_string())
-}
-
-/// A server starts while Nomad is down, so that is only a warning.
-async fn check_nomad(settings: &NomadSettings) -> Outcome {
-    match crate::run::nomad::agent(settings, BoxedNetwork::new(OsNetwork)) {
-        Err(error) => Outcome::Failed(error.to_string()),
-        Ok(agent) => match Nomad::find(agent.into(), Owner { cluster: String::new(), node_id: String::new() }).await {
-            Ok(_) => Outcome::Passed(format!("namespace {} at {}", settings.namespace, settings.url)),
-            Err(error) => Outcome::Warning(printable(&error.to_string())),
-        },
-    }
 }
 
 /// A server starts while its provider is down, so that is only a warning.

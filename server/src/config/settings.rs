@@ -5,14 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use knot_domain::accounts::{SignOnSettings, UserLimits};
-use knot_domain::spaces::inside::StreamLimits;
-use knot_domain::spaces::runtime::subnets::{Addressing, NetworkRange};
-use knot_domain::spaces::time_zone;
 use knot_engine::Limits;
 
 use super::log::{self, LogLimits};
-use super::nomad::{self, NomadSettings};
 use super::raw::RawSettings;
+use super::spaces::{self, SpaceSettings};
 use super::{
     Config, ConfigError, HostDefaults, HostPort, build, candidates, cors, host_name, oidc, parse_duration, source,
     zone_name,
@@ -27,10 +24,8 @@ const DOCUMENT_CACHE_SIZES_MIB: std::ops::RangeInclusive<u32> = 3..=65_536;
 const SLOW_REQUEST: Duration = Duration::from_secs(1);
 const METRICS_PORT: u16 = 9_300;
 const SIGNUPS_PER_HOUR: u32 = 100;
-/// The valid values of the limits in `[server.accounts]`.
-const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
-/// Each stream is one of the API's 1,024 connections, of which one address gets 768.
-const STREAM_COUNTS: std::ops::RangeInclusive<u32> = 1..=512;
+/// The valid values of the limits in `[server.accounts]`, and of those on connections to spaces.
+pub(super) const COUNTS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
 const CATCH_UP_KBPS: std::ops::RangeInclusive<u32> = 64..=100_000_000;
 
 /// A server's validated configuration, with what was learned while loading it.
@@ -83,10 +78,8 @@ pub struct Settings {
     pub abandoned_zones: Vec<String>,
     /// Further host names and addresses for a certificate that knot creates.
     pub certificate_names: Vec<String>,
-    pub(crate) network_range: NetworkRange,
-    pub(crate) stream_limits: StreamLimits,
     pub(crate) log_limits: LogLimits,
-    pub(crate) nomad: Option<NomadSettings>,
+    pub(crate) spaces: SpaceSettings,
     /// The file that was read, if any.
     pub source: Option<PathBuf>,
     /// Messages for the operator that do not prevent a start.
@@ -122,29 +115,18 @@ impl Settings {
             return Err(given.refuse(PASSWORDS, "needs [server.oidc], or no user could log in"));
         }
 
-        if given.get("server.timezone").is_none()
-            && let Err(why) = time_zone::of_machine()
-        {
-            warnings.push(format!(
-                "cannot tell the time zone ({why}), so schedules run in UTC: set `timezone` in [server]"
-            ));
-        }
+        warnings.extend(spaces::time_zone_warning(&given));
 
         let metrics_listen = given.get("server.metrics_listen");
         let metrics_listen = metrics_listen.map(|raw| raw.check(|text| HostPort::parse_local(text, METRICS_PORT)));
         Ok(Self {
-            nomad: nomad::read(&given, &config, home.as_deref())?,
+            spaces: SpaceSettings::read(&given, &config, home.as_deref())?,
             sign_on,
             passwords,
             metrics_listen: metrics_listen.transpose()?,
             slow_request: given.duration("server.slow_request", parse_duration)?.unwrap_or(SLOW_REQUEST),
             abandoned_zones: given.texts("server.abandoned_zones", zone_name)?.unwrap_or_default(),
             certificate_names: given.texts("server.tls.names", certificate_name)?.unwrap_or_default(),
-            network_range: match given.get("server.spaces.network_range") {
-                Some(raw) => raw.check(NetworkRange::parse)?,
-                None => NetworkRange::default(),
-            },
-            stream_limits: read_stream_limits(&given)?,
             log_limits: log::read(&given)?,
             signup_role: given
                 .text("server.accounts.signup_role", |name| Ok(name.trim().to_owned()))?
@@ -180,17 +162,6 @@ impl Settings {
         Limits { document_cache_bytes, log_cache_bytes, ..defaults }
     }
 
-    /// The range for the networks of spaces, and the configured peers that those must avoid.
-    pub(crate) fn addressing(&self) -> Addressing {
-        let seeds = self.config.cluster.iter().flat_map(|cluster| &cluster.peers).map(|peer| peer.host());
-        let origins = self.config.origin.iter().map(|origin| &origin.server.at.host);
-
-        let mut addressing = Addressing::default();
-        addressing.range = self.network_range;
-        addressing.peers = seeds.chain(origins).map(|peer| peer.host().to_owned()).collect();
-        addressing
-    }
-
     /// The keys that are set, and that [`Settings::config`] alone does not hold.
     pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
         // Without `..`, a new field fails to compile until it is listed here.
@@ -205,12 +176,10 @@ impl Settings {
             user_limits,
             sign_on,
             passwords,
-            nomad,
+            spaces,
             metrics_listen,
             slow_request,
             abandoned_zones,
-            network_range,
-            stream_limits,
             // A program that keeps only the configuration sets up its own log.
             certificate_names: _,
             log_limits: _,
@@ -221,7 +190,6 @@ impl Settings {
         } = self;
 
         let defaults = UserLimits::default();
-        let default_streams = StreamLimits::default();
         let keys = [
             ("cors_origins", !cors_origins.is_empty()),
             ("max_feeds", *max_feeds != FEEDS),
@@ -233,19 +201,13 @@ impl Settings {
             ("user_requests", user_limits.requests_per_second != defaults.requests_per_second),
             ("user_queries", user_limits.queries != defaults.queries),
             ("user_feeds", user_limits.feeds != defaults.feeds),
-            ("max_streams", stream_limits.streams != default_streams.streams),
-            ("user_streams", stream_limits.user_streams != default_streams.user_streams),
-            ("max_connections", stream_limits.connections != default_streams.connections),
-            ("space_connections", stream_limits.space_connections != default_streams.space_connections),
             ("oidc", sign_on.is_some()),
             ("passwords", !passwords),
-            ("nomad", nomad.is_some()),
             ("metrics_listen", metrics_listen.is_some()),
             ("slow_request", *slow_request != SLOW_REQUEST),
             ("abandoned_zones", !abandoned_zones.is_empty()),
-            ("network_range", *network_range != NetworkRange::default()),
         ];
-        keys.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+        keys.into_iter().chain(spaces.keys()).filter_map(|(key, is_set)| is_set.then_some(key))
     }
 
     /// Compares the values of all keys, and ignores where they came from.
@@ -289,21 +251,6 @@ fn read_user_limits(given: &RawSettings<'_>) -> Result<UserLimits, ConfigError> 
     Ok(limits)
 }
 
-fn read_stream_limits(given: &RawSettings<'_>) -> Result<StreamLimits, ConfigError> {
-    let mut limits = StreamLimits::default();
-    for (limit, key, range) in [
-        (&mut limits.streams, "server.spaces.max_streams", STREAM_COUNTS),
-        (&mut limits.user_streams, "server.spaces.user_streams", STREAM_COUNTS),
-        (&mut limits.connections, "server.spaces.max_connections", COUNTS),
-        (&mut limits.space_connections, "server.spaces.space_connections", COUNTS),
-    ] {
-        if let Some(number) = given.number(key, range)? {
-            *limit = number as usize;
-        }
-    }
-    Ok(limits)
-}
-
 /// All other keys get their defaults. The zone and the name count as configured.
 impl From<Config> for Settings {
     fn from(config: Config) -> Self {
@@ -323,10 +270,8 @@ impl From<Config> for Settings {
             slow_request: SLOW_REQUEST,
             abandoned_zones: Vec::new(),
             certificate_names: Vec::new(),
-            network_range: NetworkRange::default(),
-            stream_limits: StreamLimits::default(),
             log_limits: LogLimits::default(),
-            nomad: None,
+            spaces: SpaceSettings::default(),
             source: None,
             warnings: Vec::new(),
             host_defaults: HostDefaults::default(),

@@ -8,7 +8,9 @@ use std::path::Path;
 use knot_node::text;
 
 use super::settings::SETTINGS;
-use super::{ConfigError, nearest};
+use knot_domain::nearest::nearest;
+
+use super::ConfigError;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -1,8 +1,7 @@
 //! Divides the open file limit between requests, event streams, the ports of spaces and the rest of the server.
 
-use knot_domain::spaces::inside::StreamLimits;
-
 use super::Limits;
+use super::ports::PortLimits;
 
 /// Peers and storage keep half of the descriptors, and at most this many.
 const KEPT_FILES_MAX: usize = 2_048;
@@ -14,14 +13,7 @@ pub(super) struct Capacity {
     /// The limits on connections other than event streams and the clients of ports.
     pub(super) requests: Share,
     pub(super) streams: Share,
-    pub(super) ports: PortShare,
-}
-
-/// The limits on the connections of clients to the ports of spaces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PortShare {
-    pub(super) all: usize,
-    pub(super) per_space: usize,
+    pub(super) ports: PortLimits,
 }
 
 /// The limits on one kind of connection.
@@ -32,7 +24,7 @@ pub(super) struct Share {
 }
 
 impl Capacity {
-    pub(super) fn new(limits: &Limits, feeds_max: usize, spaces: StreamLimits, files_max: usize) -> Self {
+    pub(super) fn new(limits: &Limits, feeds_max: usize, ports: PortLimits, files_max: usize) -> Self {
         let kept_files = files_max.div_ceil(2).min(KEPT_FILES_MAX);
         let files = (files_max - kept_files).max(1);
         let connections = files.min(limits.connections_max.saturating_add(feeds_max));
@@ -46,12 +38,8 @@ impl Capacity {
             per_host: feeds_max.saturating_mul(requests.per_host).div_ceil(limits.connections_max.max(1)),
         };
 
-        let ports = PortShare {
-            // Each client can need a second descriptor for the space, so this leaves half of the files to the others.
-            all: spaces.connections.min(files.div_ceil(4)),
-            // As many requests may wait for a connection into the space as may have one.
-            per_space: spaces.space_connections.saturating_mul(2),
-        };
+        // Each client can need a second descriptor for the space, so this leaves half of the files to the others.
+        let ports = PortLimits { all: ports.all.min(files.div_ceil(4)), ..ports };
         Self { connections: files.min(connections.saturating_add(ports.all)), requests, streams, ports }
     }
 }
@@ -74,7 +62,7 @@ mod tests {
             (usize::MAX, [15_120, 1_024, 10_000, 4_096]),
         ] {
             let Capacity { connections, requests, streams, ports } =
-                Capacity::new(&Limits::default(), 10_000, StreamLimits::default(), files);
+                Capacity::new(&Limits::default(), 10_000, PortLimits::default(), files);
             assert_eq!(
                 ([connections, requests.all, streams.all, ports.all], streams.per_host),
                 (expected, 7_500),

@@ -7,11 +7,17 @@ use std::net::IpAddr;
 use std::sync::Weak;
 
 use knot_api::inside::{Open, Reason};
-use knot_domain::spaces::inside::{Budget, Claim, StreamError, port_holder};
+use knot_domain::spaces::inside::{Budget, Claim, StreamError, StreamLimits, port_holder};
 use knot_node::hosts::{Counted, Host, Hosts};
 
 use super::activity::Activity;
-use super::capacity::PortShare;
+
+/// The limits on the connections of clients to the ports of spaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PortLimits {
+    pub(super) all: usize,
+    pub(super) per_space: usize,
+}
 
 /// Counts the client connections that lead to ports of spaces. Clones share the counts.
 #[derive(Clone, Debug)]
@@ -36,8 +42,21 @@ pub(crate) struct ClientConnection {
     pub(super) from: IpAddr,
 }
 
+impl From<StreamLimits> for PortLimits {
+    fn from(limits: StreamLimits) -> Self {
+        // As many requests may wait for a connection into the space as may have one.
+        Self { all: limits.connections, per_space: limits.space_connections.saturating_mul(2) }
+    }
+}
+
+impl Default for PortLimits {
+    fn default() -> Self {
+        StreamLimits::default().into()
+    }
+}
+
 impl PortClients {
-    pub(super) fn new(limits: PortShare) -> Self {
+    pub(super) fn new(limits: PortLimits) -> Self {
         Self { by_space: Budget::new(limits.all, limits.per_space), by_host: Hosts::new(limits.all) }
     }
 

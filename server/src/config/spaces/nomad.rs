@@ -7,9 +7,9 @@ use knot_domain::accounts::Secret;
 use knot_domain::spaces::Sockets;
 use knot_oidc::Url;
 
-use super::error::ConfigError;
-use super::raw::RawSettings;
-use super::{Config, parse_duration};
+use crate::config::error::ConfigError;
+use crate::config::raw::RawSettings;
+use crate::config::{Config, parse_duration};
 
 const ADDRESS: &str = "server.nomad.addr";
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -14,8 +14,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::RunError;
-use crate::config::nomad::NomadSettings;
+use crate::config::spaces::nomad::NomadSettings;
+use crate::run::RunError;
 
 /// Loads the certificates for the agent, and describes how to connect to it. This opens no connection.
 pub(crate) fn agent(settings: &NomadSettings, network: BoxedNetwork) -> Result<Agent, RunError> {

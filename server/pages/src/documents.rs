@@ -8,6 +8,7 @@
 mod collection;
 mod document;
 mod invalid;
+mod overview;
 mod save;
 mod settings;
 mod versions;
@@ -33,6 +34,7 @@ use knot_routes::api::operation::Needs;
 use knot_routes::api::path::encode;
 use knot_routes::api::state::Shared;
 
+pub(crate) use self::overview::Overview;
 use super::conflicts;
 use super::form::Fields;
 use super::page::{PageError, Problem, Shell, show, show_as};
@@ -66,6 +68,12 @@ fn scope_of(api: &Shared, name: &str) -> Result<Scope, ApiError> {
         "zone" => Ok(Scope::Zone((&*api.zone).into())),
         _ => Err(ApiError::NoRoute),
     }
+}
+
+/// The path of a collection's page.
+fn collection_href(scope: &Scope, collection: &str) -> String {
+    let scope_name = if *scope == Scope::Global { "global" } else { "zone" };
+    format!("/documents/{scope_name}/{}", encode(collection))
 }
 
 fn ensure_readable(access: &Access, collection: &str, key: &str) -> Result<(), ApiError> {
@@ -154,9 +162,8 @@ impl CollectionRowBuilder<'_> {
     }
 
     fn row(&self, scope: &Scope, collection: &VisibleCollection) -> CollectionRow {
-        let scope_name = if *scope == Scope::Global { "global" } else { "zone" };
         CollectionRow {
-            href: format!("/documents/{scope_name}/{}", encode(&collection.name)),
+            href: collection_href(scope, &collection.name),
             name: collection.name.clone(),
             count: collection.documents,
             size: self.size(scope, collection),

@@ -1,4 +1,4 @@
-//! The dashboard.
+//! The dashboard. It leads with the caller's spaces if the cluster has any spaces, and otherwise with the documents.
 
 use askama::Template;
 use axum::Extension;
@@ -6,14 +6,16 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use knot_api::status::Finding;
-use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
+use knot_domain::accounts::{Access, AuditFilter, Caller, Grants, OWN_COLLECTIONS, Permission, Permissions};
 use knot_domain::documents::rules::QuotaUse;
+use knot_node::handle::ServerEngine;
 use knot_routes::api::error::ApiError;
 use knot_routes::api::find_problems;
 use knot_routes::api::guard::may_see_servers;
 use knot_routes::api::state::Shared;
 
 use super::audit::AuditLine;
+use super::documents::Overview;
 use super::form::Fields;
 use super::health::{self, MemberCounts};
 use super::moment::format_duration;
@@ -40,13 +42,15 @@ pub(crate) struct PermissionGroup {
 struct Home {
     shell: Shell,
     findings: Vec<Finding>,
+    /// `None` if the page leads with the spaces, or the caller may read no documents.
+    overview: Option<Overview>,
     spaces: Option<OwnSpaces>,
     allowed: Vec<PermissionGroup>,
     grants: Grants,
     quotas: Vec<QuotaUse>,
     may_all: bool,
     uptime: String,
-    documents: u64,
+    documents: usize,
     is_disk_full: bool,
     quarantined: u64,
     tally: Option<MemberCounts>,
@@ -86,11 +90,12 @@ async fn home(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
+    Extension(access): Extension<Access>,
 ) -> Result<Response, PageError> {
     let (documents, is_disk_full, quarantined, summaries) = api
         .handle
         .query(|engine, _| {
-            let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
+            let documents = count_documents(engine);
             (documents, engine.is_disk_full(), engine.quarantined_changes(), health::summaries(engine))
         })
         .await?;
@@ -99,6 +104,8 @@ async fn home(
 
     let audit = latest_audit_lines(&api, &by).await?;
     let spaces = OwnSpaces::new(&api, &by).await?;
+    let leads_with_spaces = spaces.is_some() && api.spaces.has_any();
+    let overview = if leads_with_spaces { None } else { Overview::new(&api, &access).await? };
     let topics = match (&spaces, &audit) {
         (Some(_), Some(_)) => "spaces,audit",
         (Some(_), None) => "spaces",
@@ -117,6 +124,7 @@ async fn home(
     Ok(show(&Home {
         shell,
         findings,
+        overview,
         spaces,
         allowed: grouped(by.permissions.iter()),
         grants,
@@ -129,6 +137,12 @@ async fn home(
         tally: (api.is_clustered && may_see_cluster).then(|| MemberCounts::new(&summaries)),
         audit,
     }))
+}
+
+/// The documents on this server, without those of system collections.
+fn count_documents(engine: &ServerEngine) -> usize {
+    let collections = engine.scopes().into_iter().flat_map(|status| engine.collections(&status.scope));
+    collections.filter(|(name, _)| !name.starts_with(OWN_COLLECTIONS)).map(|(_, documents)| documents).sum()
 }
 
 /// Returns `None` if the caller may not view the audit log.

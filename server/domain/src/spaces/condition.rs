@@ -112,6 +112,12 @@ impl Conditions {
         Some(format!("the space was stopped because of {}", stop.cause.words()))
     }
 
+    pub(super) fn has_any(&self) -> bool {
+        let directory = self.store.directory();
+        let known = space_index(&directory);
+        known.stubs().next().is_some() || known.records().values().any(|record| record.wanted != Wanted::Deleted)
+    }
+
     pub(super) fn count_assigned(&self) -> usize {
         let directory = self.store.directory();
         let records = space_index(&directory).records().values();

@@ -248,6 +248,13 @@ impl Spaces {
         self.conditions.auto_stop(space_id)
     }
 
+    /// Whether the cluster has a space in any zone, as far as this server knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_any(&self) -> bool {
+        self.conditions.has_any()
+    }
+
     /// How many spaces run on this server, or have last run here.
     #[doc(hidden)]
     #[must_use]

@@ -23,7 +23,7 @@ use self::files::{
 use self::remote::Remote;
 use super::client::ClientArgs;
 use super::error::CliError;
-use super::output::{print, printable};
+use super::output::{counted, print, printable};
 use crate::backups::{encryption, read_passphrase};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -147,8 +147,8 @@ fn describe(verb: &str, backup: &BackupReader<'_>, bytes: u64, is_encrypted: boo
     }
 
     let mut text = format!(
-        "{verb} {} documents of {} (zone {}) as of {created}: {}, {}",
-        contents.documents,
+        "{verb} {} of {} (zone {}) as of {created}: {}, {}",
+        counted(contents.documents, "document"),
         manifest.server,
         manifest.zone,
         DecimalBytes(bytes),

@@ -29,7 +29,7 @@ use self::quarantine::QuarantineCommand;
 use self::recovery::{DamagedCommand, UnplacedCommand};
 use super::client::{Ask, Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
-use super::output::{number, or_dash, print, print_table, printable, table};
+use super::output::{counted, number, or_dash, print, print_table, printable, table};
 use super::typed::{Received, get, receive, request, send};
 
 #[derive(Debug, Subcommand)]
@@ -382,13 +382,14 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
     add("members", &counts.join(", "));
 
     for scope in &status.scopes {
-        add(&scope.scope, &format!("{} documents, {} deleted, root {}", scope.documents, scope.deleted, scope.root));
+        let documents = counted(scope.documents, "document");
+        add(&scope.scope, &format!("{documents}, {} deleted, root {}", scope.deleted, scope.root));
     }
     for queue in &status.queues {
         add(&format!("queue {}", queue.name), &format!("{} of {}", queue.depth, queue.limit));
     }
     for quarantined in &status.quarantined {
-        add("quarantined", &format!("{} changes of {}", quarantined.changes, quarantined.document));
+        add("quarantined", &format!("{} of {}", counted(quarantined.changes, "change"), quarantined.document));
     }
     print_table(shown)
 }

@@ -13,7 +13,7 @@ use super::client::{Client, ClientArgs};
 use super::cluster::status_label;
 use super::error::CliError;
 use super::leaf;
-use super::output::{or_dash, print, print_table, printable, table};
+use super::output::{counted, or_dash, print, print_table, printable, table};
 use super::typed::get;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -76,8 +76,8 @@ fn print_report(status: &ServerStatus, members: &MemberList, findings: &[Finding
 fn in_one_line(status: &ServerStatus, members: &MemberList) -> String {
     let alive = members.data.iter().filter(|member| member.status == MemberStatus::Alive).count();
     let documents: u64 = status.scopes.iter().map(|scope| scope.documents).sum();
-    let servers = if alive == 1 { "1 server".to_owned() } else { format!("{alive} servers") };
-    format!("{servers} alive as seen by {}, {documents} documents", printable(&status.name))
+    let name = printable(&status.name);
+    format!("{} alive as seen by {name}, {}", counted(alive, "server"), counted(documents, "document"))
 }
 
 /// A label and its value.
@@ -98,7 +98,7 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<Row> {
     rows.extend(status.leaf.iter().flat_map(leaf::details));
 
     for scope in &status.scopes {
-        rows.push(row(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted)));
+        rows.push(row(&scope.scope, &format!("{}, {} deleted", counted(scope.documents, "document"), scope.deleted)));
     }
     for scope in &status.completeness {
         if !scope.unconfirmed.is_empty() {
@@ -156,9 +156,9 @@ fn coordinator_details(coordinator: Option<&CoordinatorStatus>) -> Vec<Row> {
 }
 
 fn history_details(history: &TrimmingStatus) -> Vec<Row> {
-    let trimmed = history.trimmed_changes;
-    let purged = history.purged_documents;
-    let mut rows = vec![row("history", &format!("{trimmed} changes trimmed, {purged} documents purged in this run"))];
+    let trimmed = counted(history.trimmed_changes, "change");
+    let purged = counted(history.purged_documents, "document");
+    let mut rows = vec![row("history", &format!("{trimmed} trimmed, {purged} purged in this run"))];
 
     if let Some(joining) = &history.joining {
         rows.push(row("trimming waits for", &format!("the cluster: {}", joining.remedy)));
@@ -196,5 +196,18 @@ mod tests {
         let status = serde_json::from_value(json!({"name": "n1", "scopes": [{"documents": 3}]})).unwrap();
         let members = serde_json::from_value(json!({"data": [{"name": "n1", "status": "alive"}]})).unwrap();
         assert_eq!(in_one_line(&status, &members), "1 server alive as seen by n1, 3 documents");
+    }
+
+    #[test]
+    fn a_single_document_is_counted_in_the_singular() {
+        let history = json!({"trimmed_changes": 0, "purged_documents": 1});
+        let status = json!({"name": "n1", "scopes": [{"scope": "global", "documents": 1}], "history": history});
+        let status = serde_json::from_value(status).unwrap();
+        let members = serde_json::from_value(json!({"data": []})).unwrap();
+        assert_eq!(in_one_line(&status, &members), "0 servers alive as seen by n1, 1 document");
+
+        let rows = details(&status, &members);
+        assert!(rows.contains(&row("global", "1 document, 0 deleted")), "{rows:?}");
+        assert!(rows.contains(&row("history", "0 changes trimmed, 1 document purged in this run")), "{rows:?}");
     }
 }

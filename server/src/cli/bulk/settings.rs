@@ -8,7 +8,7 @@ use knot_api::documents::{CollectionRequest, CollectionView, percent_encode};
 
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{print, printable};
+use crate::cli::output::{counted, print, printable};
 use crate::cli::typed::{Received, get, send};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -63,7 +63,8 @@ fn print_settings(collection: &str, view: &CollectionView) -> Result<(), CliErro
     for status in view.index_status.iter().filter(|status| status.zone.is_none() || status.documents > 0) {
         let scope = status.zone.as_deref().unwrap_or("global");
         let bytes = DecimalBytes(status.bytes as u64);
-        print(printable(&format!("  {scope}: {}, {} documents, {bytes}", status.state, status.documents)))?;
+        let documents = counted(status.documents, "document");
+        print(printable(&format!("  {scope}: {}, {documents}, {bytes}", status.state)))?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use super::{RestoreArgs, usage, warn_if_incomplete};
 use crate::cli::backup::files::{failure, warn_of_other_zones};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
-use crate::cli::output::print;
+use crate::cli::output::{counted, print};
 use crate::config::{ClusterConfig, Config, Settings};
 
 pub(super) fn fill(mut args: RestoreArgs) -> Result<(), CliError> {
@@ -54,7 +54,8 @@ pub(super) fn fill(mut args: RestoreArgs) -> Result<(), CliError> {
             "other_zones": manifest.other_zones,
         }));
     }
-    print(format_args!("restored {documents} documents to {data_dir} for cluster {id}; start the server now"))
+    let documents = counted(documents, "document");
+    print(format_args!("restored {documents} to {data_dir} for cluster {id}; start the server now"))
 }
 
 /// Converts the entries of a backup into the writes of the new store.

@@ -81,8 +81,8 @@ pub fn list(status: &ServerStatus, members: &MemberList) -> Vec<Finding> {
     if status.expiry_stopped {
         found.add(
             Kind::ExpiryStopped,
-            "nothing expires: too few of the expected servers are alive",
-            "restart the missing servers; if they are permanently lost: knot cluster force-leave --failed",
+            "nothing expires: too few of the expected servers are alive, or this server has reached none of them since its start",
+            "restart the missing servers; if they are running: knot netcheck; if they are permanently lost: knot cluster force-leave --failed",
         );
     }
     members::check_clocks(status, members, &mut found);
@@ -372,6 +372,13 @@ mod tests {
         let status = json!({"store": {"compaction_failing": true}, "dropped_indexes": ["global/orders"]});
         assert_eq!(kinds(status), ["compaction_failing", "index_dropped"]);
         assert_eq!(kinds(json!({"history": {"failed_trims": ["global/orders/7"]}})), ["trim_failing"]);
+    }
+
+    #[test]
+    fn stopped_expiry_has_a_remedy_for_servers_that_run_but_were_never_reached() {
+        let found = found(json!({"expiry_stopped": true}), json!({"data": []}));
+        assert!(found[0].message.contains("reached none of them"), "{}", found[0].message);
+        assert!(found[0].next.contains("knot netcheck"), "{}", found[0].next);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub use self::rights::{CHECK_INTERVAL, Entrant};
 pub(super) use self::slots::Slots;
 pub use self::slots::{STREAMS_A_USER_MAX, STREAMS_MAX};
 #[doc(hidden)]
-pub use self::slots::{StreamLimits, port_holder};
+pub use self::slots::{StreamLimits, names_space_limit, port_holder};
 use crate::accounts::{AccountError, Refusal};
 
 /// Why a stream could not begin, or has ended early.

@@ -25,6 +25,8 @@ const CONNECTIONS_MAX: usize = 4_096;
 const CONNECTIONS_A_SPACE_MAX: usize = 512;
 /// A third server relays 4,096 tunnels. Connections to ports leave a quarter of them to the other streams.
 const RELAYED_TUNNELS_MAX: usize = 3_072;
+/// The setting that a refusal names if a space has reached its own limit on connections.
+const SPACE_LIMIT_KEY: &str = "`space_connections`";
 
 /// The limits in `[server.spaces]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,15 @@ impl Default for StreamLimits {
             space_connections: CONNECTIONS_A_SPACE_MAX,
         }
     }
+}
+
+/// Whether a refusal says that the space has reached its own limit on connections, and not one that spaces share.
+///
+/// The refusal may come from the hosting server, which sends the same [`Reason`] for all limits, so only the
+/// message tells them apart.
+#[must_use]
+pub fn names_space_limit(message: &str) -> bool {
+    message.contains(SPACE_LIMIT_KEY)
 }
 
 /// The holder against which a connection to a port counts. `None` for any other stream.
@@ -148,7 +159,7 @@ impl Budgets {
     fn take_connection(&self, holder: &str, owner_id: &str, hop: Hop) -> Result<Slot, String> {
         let connection = self.connections.claim(holder).map_err(|exhausted| match exhausted {
             Exhausted::Holder(max) => {
-                format!("the space has reached its limit of {max} connections (`space_connections`); retry later")
+                format!("the space has reached its limit of {max} connections ({SPACE_LIMIT_KEY}); retry later")
             }
             Exhausted::Total(max) => {
                 format!("the space has its share of a server's {max} connections (`max_connections`); retry later")
@@ -183,5 +194,22 @@ mod tests {
         let of_eve = ["a", "b", "c", "d"].map(|space| fill(space, "eve"));
         assert_eq!(of_eve.each_ref().map(Vec::len), [67, 13, 0, 0]);
         assert_eq!(fill("e", "bob").len(), 14);
+    }
+
+    #[test]
+    fn a_refusal_shows_whether_the_limit_is_that_of_the_space() {
+        let first_refusal = |limits: StreamLimits| -> String {
+            let budgets = Budgets::new(limits);
+            let mut slots = Vec::new();
+            loop {
+                match budgets.take_connection("a", "eve", Hop::Direct) {
+                    Ok(slot) => slots.push(slot),
+                    Err(message) => return message,
+                }
+            }
+        };
+
+        assert!(names_space_limit(&first_refusal(StreamLimits { space_connections: 2, ..StreamLimits::default() })));
+        assert!(!names_space_limit(&first_refusal(StreamLimits { connections: 100, ..StreamLimits::default() })));
     }
 }

@@ -20,6 +20,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use knot_api::inside::Open;
 use knot_domain::accounts::Caller;
+use knot_domain::spaces::inside::names_space_limit;
 use knot_netcheck::Pipe;
 use knot_node::websocket::Switched;
 use tokio::io::{AsyncWriteExt, copy, split};
@@ -37,8 +38,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const POOL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request retries at a limit on connections. It must exceed [`IDLE_TIMEOUT`] by the time to close one.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(6);
-/// The setting that a refusal names if the space has reached its own limit.
-const SPACE_LIMIT_KEY: &str = "`space_connections`";
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The application may be closing a connection that has been idle for longer. Only a request that can be repeated takes
@@ -241,7 +240,7 @@ impl Connector<'_> {
 
             // Other spaces matter to the limits that spaces share. A space at its own limit must not empty their pools.
             let Refused(_, message) = &refusal;
-            let is_shared_limit = !message.contains(SPACE_LIMIT_KEY);
+            let is_shared_limit = !names_space_limit(message);
             // A connection takes a moment to close.
             may_wait |= self.proxy.close_idle(space_id, is_shared_limit);
             if !may_wait {

@@ -1,23 +1,22 @@
 //! The official tests of JSON Schema, which need a download.
 
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
 #[path = "../../../tests/support/skip.rs"]
 #[expect(unreachable_pub, reason = "the file belongs to another crate")]
 mod skip;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use knot_schema::{CHECKS_FORMATS, STEPS_MAX, Schema};
 use serde_json::Value;
 
-/// `.ci/run` downloads the JSON-Schema-Test-Suite, and names its folder `tests` in `KNOT_SCHEMA_SUITE`.
 #[test]
 fn the_official_suite_passes_except_for_remote_schemas() {
     // These need assertions of formats and contents, other drafts, or numbers that no document can hold.
     const UNSUPPORTED: [&str; 4] = ["format-assertion", "optional/content", "cross-draft", "bignum"];
-    let Some(suite) = std::env::var_os("KNOT_SCHEMA_SUITE").map(PathBuf::from) else {
-        return skip::skip("the JSON Schema test suite", &["schema-suite"], "KNOT_SCHEMA_SUITE is not set");
-    };
+    let Some(suite) = suite() else { return };
     let (mut failures, mut counts) = (Vec::new(), Vec::new());
     for folder in ["draft2020-12", "draft2020-12/optional", "draft7", "draft7/optional"] {
         let (mut passed, mut remote) = (0, 0);
@@ -25,7 +24,7 @@ fn the_official_suite_passes_except_for_remote_schemas() {
         for file in
             files.filter(|it| it.is_file() && !UNSUPPORTED.iter().any(|name| it.with_extension("").ends_with(name)))
         {
-            for mut group in serde_json::from_slice::<Vec<Value>>(&fs::read(&file).unwrap()).unwrap() {
+            for mut group in groups(&file) {
                 if folder.starts_with("draft7") && group["schema"].is_object() {
                     group["schema"]["$schema"] = "http://json-schema.org/draft-07/schema#".into();
                 }
@@ -49,15 +48,12 @@ fn the_official_suite_passes_except_for_remote_schemas() {
 
 #[test]
 fn the_official_cases_of_the_checked_formats_pass() {
-    let Some(suite) = std::env::var_os("KNOT_SCHEMA_SUITE").map(PathBuf::from) else {
-        return skip::skip("the JSON Schema test suite", &["schema-suite"], "KNOT_SCHEMA_SUITE is not set");
-    };
+    let Some(suite) = suite() else { return };
 
     let mut failures = Vec::new();
     let mut cases = 0;
     for format in ["date", "date-time", "duration", "email", "hostname", "ipv4", "ipv6", "time", "uri", "uuid"] {
-        let file = fs::read(suite.join(format!("draft2020-12/optional/format/{format}.json"))).unwrap();
-        for mut group in serde_json::from_slice::<Vec<Value>>(&file).unwrap() {
+        for mut group in groups(&suite.join(format!("draft2020-12/optional/format/{format}.json"))) {
             group["schema"][CHECKS_FORMATS] = true.into();
             let schema = Schema::new(&group["schema"]).unwrap();
 
@@ -71,4 +67,18 @@ fn the_official_cases_of_the_checked_formats_pass() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(cases, 293);
+}
+
+/// `.ci/run` downloads the JSON-Schema-Test-Suite, and names its folder `tests` in `KNOT_SCHEMA_SUITE`.
+fn suite() -> Option<PathBuf> {
+    let folder = std::env::var_os("KNOT_SCHEMA_SUITE").map(PathBuf::from);
+    if folder.is_none() {
+        skip::skip("the JSON Schema test suite", &["schema-suite"], "KNOT_SCHEMA_SUITE is not set");
+    }
+    folder
+}
+
+/// Reads a file of the suite. Each group has a `schema`, and its cases in `tests`.
+fn groups(file: &Path) -> Vec<Value> {
+    serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
 }

@@ -136,12 +136,18 @@ async fn until_illegal_start(swarm: Arc<Swarm>, history: Shared<History>, findin
         return std::future::pending().await;
     }
 
+    let mut starts_judged = 0;
     loop {
         tokio::time::sleep(ILLEGAL_START_POLL_INTERVAL).await;
-        history.lock().copy_findings(&findings.lock());
-        if checkers::spaces::has_illegal_start(&swarm, &history.lock()) {
+        let mut history = history.lock();
+        history.copy_findings(&findings.lock());
+
+        // Only earlier events can make a start illegal, so its verdict stands.
+        let starts = history.administration.starts.len();
+        if starts > starts_judged && checkers::spaces::has_illegal_start(&swarm, &history) {
             return;
         }
+        starts_judged = starts;
     }
 }
 

@@ -22,7 +22,7 @@ use crate::templates::template_index;
 pub struct PortChoice {
     /// The port inside the container.
     pub port: u16,
-    /// Who may open it.
+    /// The users that may open the port.
     pub audience: Audience,
     /// Whether the application at an own port speaks TLS. `None` keeps an earlier choice.
     pub has_tls: Option<bool>,

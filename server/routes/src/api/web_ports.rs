@@ -1,6 +1,6 @@
 //! Serves the web applications in spaces, each on an origin of its own.
 //!
-//! This module decides who gets in; [`knot_domain::spaces::web_ports`] describes the login. `tokens` and `headers` keep
+//! This module authorizes visitors; [`knot_domain::spaces::web_ports`] describes the login. `tokens` and `headers` keep
 //! knot's credentials from the application, and `unavailable` responds in place of an application that does not run.
 //! `proxy` passes requests on, and `pipe` is one connection into the space.
 //!

@@ -40,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SSH_PORT_FIRST: u16 = 61_000;
 const SSH_PORTS: u64 = 4_096;
 
-/// Who logs in over SSH.
+/// A user's public keys, and the account in the container that they open.
 #[derive(Clone, Debug)]
 pub struct SshLogin {
     account: String,

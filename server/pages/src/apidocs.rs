@@ -16,17 +16,40 @@ use super::route::{Page, get, page};
 
 /// The longest chain of `$ref`s that the page follows.
 const DEPTH_MAX: usize = 4;
+/// A shorter table is repeated, because it is quicker to read than a link is to follow.
+const LINKED_FIELDS_MIN: usize = 4;
 
 pub(crate) fn pages() -> Vec<Page> {
     vec![page("/api-docs", LOGIN, get(overview)), page("/api-docs/{tag}", LOGIN, get(show_tag))]
 }
 
 /// A parameter of a route, or a field of its request or response.
+#[derive(PartialEq)]
 struct ApiField {
     name: String,
     kind: String,
     is_required: bool,
     help: String,
+}
+
+/// The parameters of an operation, or the fields of its request or response.
+#[derive(Default)]
+struct FieldTable {
+    fields: Vec<ApiField>,
+    /// An earlier operation of the page that has the same table. The page then links to it, and omits the fields.
+    same_as: Option<OperationLink>,
+}
+
+impl FieldTable {
+    const fn new(fields: Vec<ApiField>) -> Self {
+        Self { fields, same_as: None }
+    }
+}
+
+struct OperationLink {
+    /// The operation's position on its page, from 1.
+    number: usize,
+    text: String,
 }
 
 /// One method of one route. `body` describes its request, and `answer` its successful response.
@@ -36,10 +59,10 @@ struct Operation {
     path: String,
     summary: String,
     help: String,
-    parameters: Vec<ApiField>,
-    body: Vec<ApiField>,
+    parameters: FieldTable,
+    body: FieldTable,
     body_kind: String,
-    answer: Vec<ApiField>,
+    answer: FieldTable,
     answer_kind: String,
 }
 
@@ -50,6 +73,13 @@ struct TagGroup {
 }
 
 impl TagGroup {
+    fn new(tag: String, mut operations: Vec<Operation>) -> Self {
+        link_repeated_tables(&mut operations, |operation| &mut operation.parameters);
+        link_repeated_tables(&mut operations, |operation| &mut operation.body);
+        link_repeated_tables(&mut operations, |operation| &mut operation.answer);
+        Self { tag, operations }
+    }
+
     fn href(&self) -> String {
         format!("/api-docs/{}", encode(&self.tag))
     }
@@ -104,7 +134,24 @@ fn groups(openapi: &Value) -> Vec<TagGroup> {
             groups.entry(tag).or_default().push(describe(openapi, path, method, operation));
         }
     }
-    groups.into_iter().map(|(tag, operations)| TagGroup { tag, operations }).collect()
+    groups.into_iter().map(|(tag, operations)| TagGroup::new(tag, operations)).collect()
+}
+
+/// Links each table of one kind to the first that equals it. The writes of a document, for example, share their long
+/// list of parameters.
+fn link_repeated_tables(operations: &mut [Operation], table_of: fn(&mut Operation) -> &mut FieldTable) {
+    for index in 0..operations.len() {
+        let (earlier, rest) = operations.split_at_mut(index);
+        let table = table_of(&mut rest[0]);
+        if table.fields.len() < LINKED_FIELDS_MIN {
+            continue;
+        }
+
+        if let Some(first) = earlier.iter_mut().position(|other| table_of(other).fields == table.fields) {
+            let Operation { method, path, .. } = &earlier[first];
+            table.same_as = Some(OperationLink { number: first + 1, text: format!("{method} {path}") });
+        }
+    }
 }
 
 fn describe(openapi: &Value, path: &str, method: &str, operation: &Value) -> Operation {
@@ -126,12 +173,13 @@ fn describe(openapi: &Value, path: &str, method: &str, operation: &Value) -> Ope
     let request = describe_body(openapi, &operation["requestBody"]);
     let success = entries(operation, "responses").find(|(status, _)| status.starts_with('2'));
     let response = success.map(|(_, response)| describe_body(openapi, response)).unwrap_or_default();
+    let parameters = elements(operation, "parameters").map(|parameter| describe_parameter(openapi, parameter));
     Operation {
         help: text(operation, "description"),
-        parameters: elements(operation, "parameters").map(|parameter| describe_parameter(openapi, parameter)).collect(),
-        body: request.fields,
+        parameters: FieldTable::new(parameters.collect()),
+        body: FieldTable::new(request.fields),
         body_kind: request.kind,
-        answer: response.fields,
+        answer: FieldTable::new(response.fields),
         answer_kind: response.kind,
         ..heading
     }
@@ -241,10 +289,31 @@ mod tests {
         let [TagGroup { tag, operations }] = &groups[..] else { panic!("one group") };
         let [created] = &operations[..] else { panic!("one operation") };
         assert_eq!((tag.as_str(), created.method.as_str(), created.path.as_str()), ("Things", "POST", "/api/things"));
-        assert_eq!(created.parameters[0].kind, "query, integer");
+        assert_eq!(created.parameters.fields[0].kind, "query, integer");
         let shown = |field: &ApiField| (field.name.clone(), field.kind.clone(), field.is_required);
-        let body: Vec<_> = created.body.iter().map(shown).collect();
+        let body: Vec<_> = created.body.fields.iter().map(shown).collect();
         assert_eq!(body[0], ("name".to_owned(), "string".to_owned(), true));
         assert_eq!(body[1], ("tags".to_owned(), "list of string".to_owned(), false));
+    }
+
+    #[test]
+    fn a_long_table_that_repeats_links_to_the_first() {
+        let with_parameters = |count: usize| {
+            let parameters: Vec<_> = (0..count).map(|number| json!({"name": number.to_string()})).collect();
+            json!({"tags": ["Things"], "parameters": parameters})
+        };
+        let openapi = json!({"paths": {
+            "/a": {"get": with_parameters(1)},
+            "/b": {"get": with_parameters(4)},
+            "/c": {"get": with_parameters(1)},
+            "/d": {"get": with_parameters(5)},
+            "/e": {"get": with_parameters(4)},
+            "/f": {"get": with_parameters(4)},
+        }});
+
+        let groups = groups(&openapi);
+        let links = groups[0].operations.iter().map(|operation| operation.parameters.same_as.as_ref());
+        let links: Vec<_> = links.map(|link| link.map(|link| (link.number, link.text.as_str()))).collect();
+        assert_eq!(links, [None, None, None, None, Some((2, "GET /b")), Some((2, "GET /b"))]);
     }
 }

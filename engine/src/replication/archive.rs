@@ -195,7 +195,7 @@ impl ArchivedDocument {
     /// The time to live that the last write has given the document. `None` unless it expires.
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.expiry()?.countdowns?.deadline()?.ttl_ms))
+        Some(Duration::from_millis(self.expiry()?.countdowns?.deadline()?.full_ms))
     }
 
     /// The document's value. `None` if the changes do not lead to the recorded heads.

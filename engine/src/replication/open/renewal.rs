@@ -44,7 +44,7 @@ impl Renewal {
         // The lifetime that repeats the present deadline, if there is one.
         let kept = live.and_then(DocumentRecord::deadline).map(|deadline| Lifetime {
             ttl_ms: deadline.left_ms(uptime_ms),
-            full_ms: deadline.ttl_ms,
+            full_ms: deadline.full_ms,
             keeps: Some(deadline.origin),
             ends: None,
         });

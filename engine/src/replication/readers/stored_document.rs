@@ -123,7 +123,7 @@ impl StoredDocument {
     /// The time to live that the last write has given the document. `None` unless it expires.
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.record.as_ref()?.deadline()?.ttl_ms))
+        Some(Duration::from_millis(self.record.as_ref()?.deadline()?.full_ms))
     }
 
     /// About `bytes_max` of the stored changes from position `first` on, and the position of the next one, if any is left.

@@ -210,7 +210,7 @@ impl LogComparison<'_> {
         }
 
         let merged = Countdowns::from_log(&log, self.record.countdowns.as_deref(), &countdowns, Some(self.uptime_ms));
-        (log, merged.and_then(|merged| merged.deadline()).map(|deadline| deadline.ttl_ms))
+        (log, merged.and_then(|merged| merged.deadline()).map(|deadline| deadline.full_ms))
     }
 
     /// The actors whose replays only the late changes or the dropped base snapshot have recorded.

@@ -505,5 +505,5 @@ impl<D: Document> Replica<D> {
 /// only the delete.
 fn only_announces_expiry(key: &DocKey, record: &DocumentRecord, next: Option<&Completion>) -> bool {
     let Some(Completion::Update { key: next_key, record: next_record, .. }) = next else { return false };
-    next_key == key && next_record.expired && record.deadline().is_some_and(|deadline| deadline.ttl_ms == 0)
+    next_key == key && next_record.expired && record.deadline().is_some_and(|deadline| deadline.full_ms == 0)
 }

@@ -65,7 +65,7 @@ impl KeptHistory {
         let collection = record.id.collection();
         let usual = Self { age: retention.of(collection), versions: retention.versions, trim_threshold: 0 };
         let Some(deadline) = record.deadline() else { return usual };
-        let ttl = Duration::from_millis(deadline.ttl_ms).max(AGE_MIN_WITH_TTL);
+        let ttl = Duration::from_millis(deadline.full_ms).max(AGE_MIN_WITH_TTL);
 
         // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
         let is_set_by_operator = usual.age == Duration::MAX || retention.collections.contains_key(collection);

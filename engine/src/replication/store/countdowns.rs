@@ -54,7 +54,7 @@ pub(crate) struct Deadline {
     /// The deadline by the members' clocks. `None` unless every countdown has such an end.
     pub(crate) ends: Option<Wall>,
     /// The longest time to live that was requested: the greatest `full_ms` of the countdowns.
-    pub(crate) ttl_ms: u64,
+    pub(crate) full_ms: u64,
     /// The origin of the countdowns. If they have several, their sum serves as the id of the combined deadline.
     pub(crate) origin: u64,
 }
@@ -77,7 +77,7 @@ impl Countdown {
         Deadline {
             due_ms: self.started_ms.saturating_add(self.ttl_ms),
             ends: self.ends_ms.map(Wall),
-            ttl_ms: self.full_ms,
+            full_ms: self.full_ms,
             origin: self.origin,
         }
     }
@@ -135,7 +135,7 @@ impl Deadline {
         Self {
             due_ms: self.due_ms.max(other.due_ms),
             ends: self.ends.zip(other.ends).map(|(one, two)| one.max(two)),
-            ttl_ms: self.ttl_ms.max(other.ttl_ms),
+            full_ms: self.full_ms.max(other.full_ms),
             origin: if self.origin == other.origin { self.origin } else { self.origin.wrapping_add(other.origin) },
         }
     }

@@ -89,7 +89,7 @@ struct Location {
 }
 
 impl BasedEdit {
-    /// The client's key, or else the one that the edit has got.
+    /// The idempotency key of the request. The engine generates one if the client has sent none.
     #[must_use]
     pub const fn key(&self) -> IdempotencyKey {
         self.key
@@ -146,7 +146,7 @@ impl StoredDocument {
         Some(etag(&[head]))
     }
 
-    /// What the replay of a branch would make of the stored document.
+    /// Replays a branch on a copy of the stored document, and returns the result without storing it.
     pub fn preview(&self, scan: Scan<'_>, branch: &Branch) -> Result<Preview, EditError> {
         without_panic(|| {
             let mut document = match self.record {

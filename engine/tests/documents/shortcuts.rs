@@ -123,7 +123,7 @@ impl Pair {
         true
     }
 
-    /// Receives those of a peer's changes that are new.
+    /// Receives a peer's changes, and skips the known ones. Every new change must be accepted.
     fn pull(&mut self, changes: &[Bytes]) {
         for chunk in changes {
             assert!(self.changes.contains(chunk) || self.receive(chunk), "{chunk:x}");

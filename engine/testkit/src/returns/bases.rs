@@ -70,7 +70,7 @@ pub fn run(seed: u64) -> Checked {
     verdict(compare(&histories, &run_concurrently(&histories), route).breaches)
 }
 
-/// Every write has a key of its own here, and no time passes.
+/// Whether the history can run with bases. Such a run cannot repeat an idempotency key or let a document expire.
 pub fn suits(history: &History) -> bool {
     history.nodes_with(&[Verb::AddOnce, Verb::AppendOnce, Verb::PutOnce, Verb::Expire]).is_empty()
 }
@@ -88,7 +88,7 @@ pub fn compare(histories: &[History], merged: &[Reading], route: Route) -> Compa
     comparison
 }
 
-/// A cluster with a document for each history, whose servers cannot reach each other.
+/// Creates one document for each history on three servers, and then partitions the servers.
 pub fn partitioned_cluster(histories: &[History]) -> (Cluster, Vec<DocumentId>) {
     let mut cluster = Cluster::keeping(3, DAY);
     let ids: Vec<DocumentId> = (0..histories.len()).map(document).collect();

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`chunk`] | validates untrusted bytes, and reads a change's header |
 //! | [`op`] | defines operations and their ids |
+//! | [`by_operation`] | finds a change by the id of any of its operations |
 //! | [`rows`] | decodes the operations of a change |
 //! | [`encode`] | encodes a change |
 //! | [`genesis`](mod@genesis) | derives the empty first change of a document |
@@ -36,6 +37,7 @@
 //! A change is *silent* if it holds no write of a client. A server writes such changes for its own purposes, and they
 //! must not undo a concurrent delete.
 
+mod by_operation;
 pub(super) mod chunk;
 mod encode;
 mod genesis;
@@ -47,6 +49,7 @@ mod receipts;
 pub(super) mod requests;
 mod rows;
 
+pub(crate) use self::by_operation::ByOperation;
 pub(crate) use self::chunk::DELETE_MESSAGE;
 pub(crate) use self::encode::{Envelope, Operations, SEQ, START_OP};
 pub(crate) use self::genesis::{genesis, genesis_actor};

@@ -256,9 +256,7 @@ impl<'a> ReplaySearch<'a> {
     }
 
     fn is_in_shown_container(&self, value: Serial) -> bool {
-        let is_in_shown_life =
-            self.tree.ancestors(value).last().is_some_and(|root| self.state.roots.shown.contains(&root));
-        is_in_shown_life && !self.tree.has(self.tree.container(value), Flag::Hidden)
+        self.state.roots.show_life_of(self.tree, value) && !self.tree.has(self.tree.container(value), Flag::Hidden)
     }
 }
 

@@ -36,6 +36,149 @@ impl AutomergeDocument {
         Ok(authored.into_iter().collect())
     }
 
+    /// Writes and commits an edit, in the first [`Style`] that fits into a change.
+    fn commit_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+        let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
+        let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
+        let request = self.request(edit, receipt.as_ref(), deleted, author);
+
+        let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
+        loop {
+            let result = self
+                .write(by, &request, style)
+                .and_then(|written| self.commit_with_note(by, written, receipt, deleted));
+            match (result, style.next()) {
+                (Err(EditRefused::TooLarge), Some(next)) => style = next,
+                (authored, _) => return authored,
+            }
+        }
+    }
+
+    /// Bundles an edit with the id of its first operation.
+    /// A `receipt` records the idempotency key in the change, so that a retry is recognised.
+    fn request<'a>(
+        &mut self,
+        edit: &'a Edit,
+        receipt: Option<&'a Receipt>,
+        recreates: bool,
+        author: Author,
+    ) -> EditToWrite<'a> {
+        let first = Id { counter: self.built.state().history.last_op() + 1, author };
+        EditToWrite { edit, receipt, recreates, first }
+    }
+
+    /// What the signature's plan has found, if the document has not changed since.
+    fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
+        let PlannedEdit { heads, style, written } = by.plan?.as_edit()?;
+        (heads == self.built.state().history.heads()).then_some((*style, written))
+    }
+
+    /// Finds the operations of a request in one style, or takes them from the signature's plan.
+    fn write(&mut self, by: Signature<'_>, request: &EditToWrite<'_>, style: Style) -> Result<Written, EditRefused> {
+        if let Some((planned_style, written)) = self.planned(by)
+            && planned_style == style
+        {
+            return written.as_ref().map(|written| written.by(request.first.author)).map_err(Clone::clone);
+        }
+
+        let state = self.built.state();
+        RequestWriter { state, legacy_value: self.legacy_value.as_deref() }.write(by, request, style)
+    }
+
+    /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
+    fn commit_with_note(
+        &mut self,
+        by: Signature<'_>,
+        written: Written,
+        receipt: Option<Receipt>,
+        recreates: bool,
+    ) -> Result<Option<Authored>, EditRefused> {
+        if !written.has_effect && !by.renews {
+            return Ok(None);
+        }
+
+        let ops = written.with_note(recreates, receipt, by.replays);
+        self.commit(by, &by.message().unwrap_or_default(), ops).map(Some)
+    }
+
+    /// Encodes a local change and applies it. On error, the document is unchanged.
+    fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+        let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
+        let authored = self.encode(by, message, &operations)?;
+        self.built.apply_local(authored.clone());
+        self.legacy_value = None;
+        Ok(authored)
+    }
+
+    /// Encodes the next local change, without applying it.
+    fn encode(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
+        let history = &self.built.state().history;
+        let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
+        let start_op = u64::from(history.last_op()) + 1;
+        Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.encode_checked(operations)
+    }
+
+    /// Whether the edit is a first change that can be encoded straight from its JSON, without a state.
+    fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
+        let has_note = by.key.is_some() || by.replays.is_some();
+        self.built.source().is_empty() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
+    }
+
+    /// Encodes the first change straight from its JSON, without building a state.
+    fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+        let creation = plan::creation(by, edit)?;
+        if creation.is_empty() && !deleted {
+            return Ok(None);
+        }
+
+        let message = by.message().unwrap_or_default();
+        let deps = vec![self.built.source().genesis()];
+        let envelope =
+            Envelope { deps, actor: by.actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
+        let authored = envelope.encode_checked(&creation)?;
+        self.built.push_unbuilt(authored.clone());
+        Ok(Some(authored))
+    }
+
+    /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
+    fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
+        if by.horizon.is_some_and(|horizon| !horizon.covers(&provenance::lineage(self.built.state()).horizon)) {
+            return Err(EditRefused::EditedSince);
+        }
+
+        let mut authored = Vec::new();
+        if let Some(editor) = by.editor {
+            let ended = editor.is_expiry().then_some(Lifetime::ENDED);
+            if let Some(message) = lifetime::message(ended, by.keeps_deadline, Some(editor)) {
+                authored.push(self.commit_empty(by, &message)?);
+            }
+        }
+
+        authored.push(self.commit_empty(by, DELETE_MESSAGE)?);
+        Ok(authored)
+    }
+
+    /// Commits a change without operations, if possible without a state: a work queue deletes documents that it
+    /// has only created, and never reads them.
+    fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
+        let last = match self.built.source().changes().last() {
+            Some(last) if self.built.is_unbuilt() && last.header.actor == *by.actor => &last.header,
+            Some(_) | None => return self.commit(by, message, Vec::new()),
+        };
+
+        let envelope = Envelope {
+            deps: vec![last.hash],
+            actor: by.actor,
+            seq: last.seq + 1,
+            start_op: last.start_op + last.ops,
+            wall: by.wall,
+            message,
+        };
+        let authored = envelope.encode_checked(&Operations::default())?;
+        self.built.push_unbuilt(authored.clone());
+        Ok(authored)
+    }
+
     /// Commits a client's edit to its branch, in one style. Returns `None` if it has no effect.
     pub(in crate::documents::automerge) fn commit_to_branch(
         &mut self,
@@ -109,148 +252,5 @@ impl AutomergeDocument {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
         let operations = written.encode_by(op::author(&by.actor.0)?, recreates, receipt);
         self.encode(by, &by.message().unwrap_or_default(), &operations).ok()
-    }
-
-    /// Bundles an edit with the id of its first operation.
-    /// A `receipt` records the idempotency key in the change, so that a retry is recognised.
-    fn request<'a>(
-        &mut self,
-        edit: &'a Edit,
-        receipt: Option<&'a Receipt>,
-        recreates: bool,
-        author: Author,
-    ) -> EditToWrite<'a> {
-        let first = Id { counter: self.built.state().history.last_op() + 1, author };
-        EditToWrite { edit, receipt, recreates, first }
-    }
-
-    /// What the signature's plan has found, if the document has not changed since.
-    fn planned<'a>(&mut self, by: Signature<'a>) -> Option<(Style, &'a Result<Written, EditRefused>)> {
-        let PlannedEdit { heads, style, written } = by.plan?.as_edit()?;
-        (heads == self.built.state().history.heads()).then_some((*style, written))
-    }
-
-    /// Finds the operations of a request in one style, or takes them from the signature's plan.
-    fn write(&mut self, by: Signature<'_>, request: &EditToWrite<'_>, style: Style) -> Result<Written, EditRefused> {
-        if let Some((planned_style, written)) = self.planned(by)
-            && planned_style == style
-        {
-            return written.as_ref().map(|written| written.by(request.first.author)).map_err(Clone::clone);
-        }
-
-        let state = self.built.state();
-        RequestWriter { state, legacy_value: self.legacy_value.as_deref() }.write(by, request, style)
-    }
-
-    /// Whether the edit is a first change that can be encoded straight from its JSON, without a state.
-    fn is_plain_creation(&self, by: Signature<'_>, edit: &Edit) -> bool {
-        let has_note = by.key.is_some() || by.replays.is_some();
-        self.built.source().is_empty() && !has_note && matches!(edit, Edit::Put(_) | Edit::MergePatch(_))
-    }
-
-    /// Encodes the first change straight from its JSON, without building a state.
-    fn create(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
-        let creation = plan::creation(by, edit)?;
-        if creation.is_empty() && !deleted {
-            return Ok(None);
-        }
-
-        let message = by.message().unwrap_or_default();
-        let deps = vec![self.built.source().genesis()];
-        let envelope =
-            Envelope { deps, actor: by.actor, seq: SEQ, start_op: START_OP, wall: by.wall, message: &message };
-        let authored = envelope.encode_checked(&creation)?;
-        self.built.push_unbuilt(authored.clone());
-        Ok(Some(authored))
-    }
-
-    /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
-    fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
-        if by.horizon.is_some_and(|horizon| !horizon.covers(&provenance::lineage(self.built.state()).horizon)) {
-            return Err(EditRefused::EditedSince);
-        }
-
-        let mut authored = Vec::new();
-        if let Some(editor) = by.editor {
-            let ended = editor.is_expiry().then_some(Lifetime::ENDED);
-            if let Some(message) = lifetime::message(ended, by.keeps_deadline, Some(editor)) {
-                authored.push(self.commit_empty(by, &message)?);
-            }
-        }
-
-        authored.push(self.commit_empty(by, DELETE_MESSAGE)?);
-        Ok(authored)
-    }
-
-    /// Commits a change without operations, if possible without a state: a work queue deletes documents that it
-    /// has only created, and never reads them.
-    fn commit_empty(&mut self, by: Signature<'_>, message: &str) -> Result<Authored, EditRefused> {
-        let last = match self.built.source().changes().last() {
-            Some(last) if self.built.is_unbuilt() && last.header.actor == *by.actor => &last.header,
-            Some(_) | None => return self.commit(by, message, Vec::new()),
-        };
-
-        let envelope = Envelope {
-            deps: vec![last.hash],
-            actor: by.actor,
-            seq: last.seq + 1,
-            start_op: last.start_op + last.ops,
-            wall: by.wall,
-            message,
-        };
-        let authored = envelope.encode_checked(&Operations::default())?;
-        self.built.push_unbuilt(authored.clone());
-        Ok(authored)
-    }
-
-    /// Writes and commits an edit, in the first [`Style`] that fits into a change.
-    fn commit_edit(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
-        let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
-        let request = self.request(edit, receipt.as_ref(), deleted, author);
-
-        let mut style = self.planned(by).map_or(Style::Exact, |(style, _)| style);
-        loop {
-            let result = self
-                .write(by, &request, style)
-                .and_then(|written| self.commit_with_note(by, written, receipt, deleted));
-            match (result, style.next()) {
-                (Err(EditRefused::TooLarge), Some(next)) => style = next,
-                (authored, _) => return authored,
-            }
-        }
-    }
-
-    /// Attaches the note and commits the change, unless it has no effect. On error, the document is unchanged.
-    fn commit_with_note(
-        &mut self,
-        by: Signature<'_>,
-        written: Written,
-        receipt: Option<Receipt>,
-        recreates: bool,
-    ) -> Result<Option<Authored>, EditRefused> {
-        if !written.has_effect && !by.renews {
-            return Ok(None);
-        }
-
-        let ops = written.with_note(recreates, receipt, by.replays);
-        self.commit(by, &by.message().unwrap_or_default(), ops).map(Some)
-    }
-
-    /// Encodes the next local change, without applying it.
-    fn encode(&mut self, by: Signature<'_>, message: &str, operations: &Operations) -> Result<Authored, EditRefused> {
-        let history = &self.built.state().history;
-        let (seq, deps) = history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
-        let start_op = u64::from(history.last_op()) + 1;
-        Envelope { deps, actor: by.actor, seq, start_op, wall: by.wall, message }.encode_checked(operations)
-    }
-
-    /// Encodes a local change and applies it. On error, the document is unchanged.
-    fn commit(&mut self, by: Signature<'_>, message: &str, ops: Vec<Op>) -> Result<Authored, EditRefused> {
-        let operations = Operations::from_ops(ops.iter(), op::author(&by.actor.0).as_slice());
-        let authored = self.encode(by, message, &operations)?;
-        self.built.apply_local(authored.clone());
-        self.legacy_value = None;
-        Ok(authored)
     }
 }

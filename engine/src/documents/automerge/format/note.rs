@@ -27,9 +27,9 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::{Atom, Id, Op, OpAction, Target};
-use super::receipts::Receipt;
+use super::receipts::{CORRECTION, Receipt};
 use super::rows::Encoded;
-use crate::documents::lineage::ReplayRecord;
+use crate::documents::lineage::{EditHash, KeyHash, ReplayRecord};
 
 /// Starts every note, and is the whole of an empty one. A reader ignores notes of other versions.
 pub(crate) const EMPTY: &str = "k1";
@@ -101,8 +101,20 @@ impl Note {
         Self::read(change.closing_text()?)?.ok()
     }
 
-    /// Whether the change, which has this many operations, is a [key record](super::key_records).
-    pub(crate) fn only_records_key(&self, ops: u64) -> bool {
+    /// The hashes of each request of which the change is an attempt: that of its receipt, and then those that it
+    /// replays.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
+        let replayed = self.replays.iter().flat_map(|record| &record.keys).copied();
+        self.receipt.map(Receipt::hashes).into_iter().chain(replayed)
+    }
+
+    /// Whether the change, which has this many operations, holds no write of a client: it is a correction, or it only
+    /// records an idempotency key.
+    pub(crate) fn is_silent(&self, ops: u64) -> bool {
+        self.requests().any(|(_, edit)| edit == CORRECTION) || self.only_records_key(ops)
+    }
+
+    fn only_records_key(&self, ops: u64) -> bool {
         let key_record = Self { receipt: self.receipt, replays: Some(ReplayRecord::default()), ..Self::default() };
         ops == OPS as u64 && self.receipt.is_some() && *self == key_record
     }

@@ -3,7 +3,7 @@
 use super::chunk;
 use super::links::Original;
 use super::note::Note;
-use super::receipts::{CORRECTION, Receipt};
+use super::receipts::Receipt;
 use super::rows::Encoded;
 use crate::documents::{ChangeHeader, ChangeKind, Editor, lifetime};
 use crate::identity::ChangeHash;
@@ -18,10 +18,7 @@ pub(crate) fn editor(chunk: &[u8]) -> Option<Editor> {
 pub(crate) fn is_silent(chunk: &[u8]) -> bool {
     let Some(change) = Encoded::read(chunk) else { return false };
     let Some(note) = Note::from_change(&change) else { return change.len() == 0 };
-
-    let recorded = note.replays.iter().flat_map(|record| &record.keys).copied();
-    let is_correction = recorded.chain(note.receipt.map(Receipt::hashes)).any(|(_, edit)| edit == CORRECTION);
-    is_correction || note.only_records_key(change.len().into())
+    note.is_silent(change.len().into())
 }
 
 /// The request that a change has carried out when its client sent it. A returning server's replay has none.

@@ -23,7 +23,7 @@ use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType};
 use automerge::{ActorId, Automerge, Change, ChangeHash, ExpandedChange, ScalarValue};
 use serde_json::{Map, Value};
 
-use super::moved::{self, Move, MoveSearch};
+use super::moved::{self, Move, MoveSearch, id_of};
 use super::read;
 use crate::documents::Conflict;
 
@@ -440,10 +440,6 @@ impl ChangeContents {
         }
         Some(*hasher.finalize().as_bytes())
     }
-}
-
-pub(super) fn id_of(change: &ExpandedChange, number: usize) -> OpId {
-    OpId(change.start_op.get() + number as u64, change.actor_id.clone())
 }
 
 /// Consecutive operations of one author.

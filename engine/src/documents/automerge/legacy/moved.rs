@@ -19,7 +19,6 @@ use automerge::transaction::{Transactable, Transaction};
 use automerge::{ActorId, Automerge, ChangeHash, ExpandedChange, ObjId, ObjType, PatchLog, Prop, ReadDoc, ValueRef};
 use serde_json::Value;
 
-use super::merge::id_of;
 use super::{align, counters, read, refill};
 use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
@@ -510,4 +509,8 @@ impl ThreeWayMerge {
         }
         Value::Object(merged)
     }
+}
+
+pub(super) fn id_of(change: &ExpandedChange, number: usize) -> OpId {
+    OpId(change.start_op.get() + number as u64, change.actor_id.clone())
 }

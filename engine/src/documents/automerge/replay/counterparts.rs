@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::adopted::{AdoptedDuplicates, Candidates, UnknownElements};
 use super::old_log::{LateChange, OldLog};
-use crate::documents::automerge::format::{Author, Id, Link, links};
+use crate::documents::automerge::format::{ByOperation, Id, Link, links};
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::DocumentState;
 use crate::documents::automerge::trees::{Datum, Flag, Layout, Serial, Serials, TreeRef};
@@ -36,8 +36,8 @@ pub(super) struct Traces {
 /// they have written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SeenAttempts {
-    /// The number of their operations, by their author and first counter.
-    ops: BTreeMap<(Author, u32), u32>,
+    /// The first counter of each, and the number of its operations.
+    ops: ByOperation<(u32, u32)>,
 }
 
 /// How a late change has reached the present document.
@@ -77,12 +77,11 @@ struct ListIndex {
 
 impl SeenAttempts {
     pub(super) fn insert(&mut self, first: Id, ops: u32) {
-        self.ops.insert((first.author, first.counter), ops);
+        self.ops.insert(first, (first.counter, ops));
     }
 
-    fn contains(&self, Id { author, counter }: Id) -> bool {
-        let attempt = self.ops.range((author, 0)..=(author, counter)).next_back();
-        attempt.is_some_and(|((_, first), ops)| counter - first < *ops)
+    fn contains(&self, operation: Id) -> bool {
+        self.ops.last_up_to(operation).is_some_and(|(first, ops)| operation.counter - first < *ops)
     }
 }
 

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::receipts;
 use crate::documents::automerge::corrections;
 use crate::documents::automerge::document::AutomergeDocument;
-use crate::documents::automerge::format::{Author, CORRECTION, Digest, Id, Note, OpRole, Original, Receipt, links};
+use crate::documents::automerge::format::{
+    Author, ByOperation, CORRECTION, Digest, Id, Note, OpRole, Original, Receipt, links,
+};
 use crate::documents::automerge::read::Shown;
 use crate::documents::automerge::state::{DocumentState, HeldChange, Invalid, Rules};
 use crate::documents::automerge::trees::{Datum, Journal, Life, Pool, Serial, Stamp, Steps, TreeRef};
@@ -22,8 +24,8 @@ pub(crate) struct OldLog {
     state: DocumentState,
     /// The late changes in the order of their ids. It is causal, and every node that holds them chooses the same.
     changes: Vec<LateChange>,
-    /// The index of each late change with operations, by its author and first operation counter.
-    by_operation: BTreeMap<(Author, u32), usize>,
+    /// The index of each late change with operations.
+    by_operation: ByOperation<usize>,
     /// Every life by its root, with the index of its creation if that is late.
     lives: BTreeMap<Serial, (Arc<Life>, Option<usize>)>,
     /// The slots and values of the elements that a change has replaced although it [keeps its receipt](receipts). If a
@@ -77,7 +79,7 @@ impl OldLog {
         let mut log = Self {
             state,
             changes: Vec::new(),
-            by_operation: BTreeMap::new(),
+            by_operation: ByOperation::default(),
             lives: BTreeMap::new(),
             private: BTreeSet::new(),
             duplicates: BTreeMap::new(),
@@ -141,9 +143,9 @@ impl OldLog {
         self.change_with(operation).is_none_or(|change| change.is_covered_by(present))
     }
 
-    fn change_with(&self, Id { author, counter }: Id) -> Option<&LateChange> {
+    fn change_with(&self, operation: Id) -> Option<&LateChange> {
         // All changes of an author after a late one are late too.
-        let (_, index) = self.by_operation.range((author, 0)..=(author, counter)).next_back()?;
+        let index = self.by_operation.last_up_to(operation)?;
         Some(&self.changes[*index])
     }
 
@@ -278,7 +280,7 @@ impl OldLog {
             change.has_other_attempt = self.state.receipts.attempts_of(&change.receipt) > 1;
             change.concurrent_attempts = concurrent_attempts.remove(&change.first).unwrap_or_default();
             if change.has_operations() {
-                self.by_operation.insert((change.actor(), change.first.counter), index);
+                self.by_operation.insert(change.first, index);
             }
             if let Some((_, creation)) = change.created.and_then(|root| self.lives.get_mut(&root)) {
                 *creation = Some(index);
@@ -310,9 +312,8 @@ impl LateChange {
         let keeps_receipt = counts || receipts::is_kept(tree, &note, first, &added);
 
         let receipt = request_of(&note, first, held.header.seq);
-        let only_records_key = note.only_records_key(held.header.ops);
+        let is_silent = note.is_silent(held.header.ops) || (held.header.ops == 0 && created.is_none());
         let mut record = note.replays.unwrap_or_default();
-        let is_correction = record.keys.iter().chain([&receipt.hashes()]).any(|(_, edit)| *edit == CORRECTION);
         record.keys.retain(|&(key, edit)| is_of_client(edit) && (key, edit) != receipt.hashes());
 
         Some(Self {
@@ -328,7 +329,7 @@ impl LateChange {
             concurrent_attempts: Vec::new(),
             inserts_difference: note.roles.iter().any(|(_, role)| matches!(role, OpRole::Follows(_))),
             counts,
-            is_silent: is_correction || only_records_key || (held.header.ops == 0 && created.is_none()),
+            is_silent,
             is_legacy: held.rules == Rules::Legacy,
             stamp,
             added,

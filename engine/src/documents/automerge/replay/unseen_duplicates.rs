@@ -72,9 +72,10 @@ impl KnownDuplicates {
         }
 
         let present = found.tree();
-        let is_in_shown_life = |value| present.ancestors(value).any(|root| found.present.roots.shown.contains(&root));
         duplicates.retain(|value| {
-            is_in_shown_life(*value) && !present.has(*value, Flag::Hidden) && is_unedited(present, *value)
+            found.present.roots.show_life_of(present, *value)
+                && !present.has(*value, Flag::Hidden)
+                && is_unedited(present, *value)
         });
         duplicates
     }

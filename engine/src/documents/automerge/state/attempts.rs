@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::documents::ChangeHeader;
-use crate::documents::automerge::format::{Author, CORRECTION, Id, Note, OpRole, Original, Receipt};
+use crate::documents::automerge::format::{Author, ByOperation, CORRECTION, Id, Note, OpRole, Original, Receipt};
 use crate::documents::automerge::trees::{Serial, Stamp, TreeRef};
 use crate::documents::lineage::{DERIVED_KEY, EditHash, KeyHash};
 use crate::time::Wall;
@@ -39,8 +39,7 @@ type RequestHashes = (KeyHash, EditHash);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConcurrentAttempts {
     by_request: BTreeMap<RequestHashes, Vec<Arc<Attempt>>>,
-    /// The attempts by the author and counter of their first operation.
-    by_operation: BTreeMap<(Author, u32), DatedAttempt>,
+    by_operation: ByOperation<DatedAttempt>,
     /// Every two concurrent attempts of one request.
     pub(crate) pairs: Vec<[Arc<Attempt>; 2]>,
     /// The first operation of each correction. What a correction removes, no client has removed.
@@ -106,9 +105,7 @@ impl ConcurrentAttempts {
         wall: Wall,
         seen: &impl Fn(Id) -> bool,
     ) {
-        // The receipt names a client's request. A replay is an attempt of every request whose edit it writes again.
-        let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
-        let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
+        let mut requests = note.requests().peekable();
         let Some(&own_request) = requests.peek() else { return };
 
         let request = original.map_or(own_request, |original| original.request.hashes());
@@ -131,7 +128,7 @@ impl ConcurrentAttempts {
     fn pair_with_concurrent(&mut self, attempt: Arc<Attempt>, concurrent_attempts: BTreeMap<Id, Arc<Attempt>>) {
         let mut earliest = attempt.wall;
         for other in concurrent_attempts.into_values() {
-            if let Some(theirs) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
+            if let Some(theirs) = self.by_operation.get_mut(other.first) {
                 theirs.earliest = theirs.earliest.min(attempt.wall);
                 earliest = earliest.min(theirs.earliest);
             }
@@ -139,8 +136,7 @@ impl ConcurrentAttempts {
             self.pairs.push([other, Arc::clone(&attempt)]);
         }
 
-        let first = attempt.first;
-        self.by_operation.insert((first.author, first.counter), DatedAttempt { attempt, earliest });
+        self.by_operation.insert(attempt.first, DatedAttempt { attempt, earliest });
     }
 
     /// Handles a change that removes or replaces a value. An attempt that the change has not `seen` may revive that
@@ -199,8 +195,7 @@ impl ConcurrentAttempts {
     }
 
     fn attempt_of(&self, operation: Id) -> Option<&DatedAttempt> {
-        let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
-        found.attempt.wrote(operation).then_some(found)
+        self.by_operation.last_up_to(operation).filter(|found| found.attempt.wrote(operation))
     }
 
     /// Ranks a duplicated value. A value that no attempt has written gets `None`, which sorts first.

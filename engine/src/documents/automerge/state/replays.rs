@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::documents::automerge::format::{Author, Id, links};
+use crate::documents::automerge::format::{Author, ByOperation, Id, links};
 use crate::documents::lineage::{KeyHash, ReplayRecord, Replayed};
 
 /// If a search removes the first duplicate of an element, reads show the element at another place. Only a second search
@@ -22,8 +22,7 @@ const SEARCHES_MAX: u8 = 2;
 /// The replays since the snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConcurrentReplays {
-    /// By their author and first counter.
-    pub(crate) by_operation: BTreeMap<(Author, u32), ReplayedChange>,
+    pub(crate) by_operation: ByOperation<ReplayedChange>,
     /// The latest replay of each request.
     latest: BTreeMap<KeyHash, Id>,
     /// The replays that have a concurrent one.
@@ -67,7 +66,7 @@ impl ConcurrentReplays {
         has_seen: &impl Fn(Id) -> bool,
     ) {
         let first = replay.first;
-        self.by_operation.insert((first.author, first.counter), replay);
+        self.by_operation.insert(first, replay);
 
         // The record of a write with a base leaves out its own original.
         let (actor, seq) = replay.original;
@@ -142,8 +141,7 @@ impl ConcurrentReplays {
         })
     }
 
-    pub(crate) fn replay_with(&self, Id { author, counter }: Id) -> Option<&ReplayedChange> {
-        let (_, replay) = self.by_operation.range((author, 0)..=(author, counter)).next_back()?;
-        (counter <= replay.last_op).then_some(replay)
+    pub(crate) fn replay_with(&self, operation: Id) -> Option<&ReplayedChange> {
+        self.by_operation.last_up_to(operation).filter(|replay| operation.counter <= replay.last_op)
     }
 }

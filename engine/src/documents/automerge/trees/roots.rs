@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::Life;
 use super::pool::Serial;
+use super::tree::TreeRef;
 
 /// The top-level maps that a read uses. Each creation of the document is a *life* with its own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -26,6 +27,11 @@ pub(crate) struct ReplacedLife {
 }
 
 impl Roots {
+    /// Whether a merged value belongs to a life that the document shows.
+    pub(crate) fn show_life_of(&self, tree: TreeRef<'_>, value: Serial) -> bool {
+        tree.ancestors(value).last().is_some_and(|root| self.shown.contains(&root))
+    }
+
     pub(crate) fn are_those_of(&self, lives: &[Arc<Life>]) -> bool {
         self.lives.iter().map(|life| life.root).eq(lives.iter().map(|life| life.root))
     }
